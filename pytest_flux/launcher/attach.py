@@ -7,8 +7,9 @@ from pytest_flux.client.environment import ask_environment, enter
 from pytest_flux.client.handle import Flux
 from pytest_flux.client.uri import resolve
 from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.system.execute import execute
 from pytest_flux.system.sockets import is_served
-from pytest_flux.system.unpatched import os, tempfile
+from pytest_flux.system.unpatched import os, shutil, tempfile
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -28,11 +29,19 @@ def attach(target: str, command: Sequence[str]) -> NoReturn:
             environ = enter(os.environ, uri, ask_environment(flux, _PATIENCE))
     except (OSError, ValueError) as error:
         raise LaunchError(f"--attach={target}: {getattr(error, 'strerror', None) or error}") from None
-    argv = list(command) or [os.environ.get("SHELL") or "/bin/sh"]
+    argv = _argv(command, environ["PATH"])
     try:
-        os.execvpe(argv[0], argv, environ)
+        execute(argv[0], argv, environ)
     except OSError as error:
         raise LaunchError(f"{argv[0]}: {error.strerror}") from None
+
+
+def _argv(command: Sequence[str], path: str) -> list[str]:
+    """The program to execute. A single argument that names no executable is a command line for the shell."""
+    shell = os.environ.get("SHELL") or "/bin/sh"
+    if len(command) == 1 and shutil.which(command[0], path=path) is None:
+        return [shell, "-c", command[0]]
+    return list(command) or [shell]
 
 
 def find_instance(target: str) -> str:
@@ -46,7 +55,8 @@ def find_instance(target: str) -> str:
 
 def _newest() -> str:
     """The newest instance of this user that still answers."""
-    for _, path in sorted(_sockets(), reverse=True):
+    directories = sorted({tempfile.gettempdir(), "/tmp"})
+    for _, path in sorted(_sockets(directories), reverse=True):
         # Skip stale sockets quickly: a client would retry each for half a second.
         if not is_served(path):
             continue
@@ -57,12 +67,15 @@ def _newest() -> str:
         except OSError:
             continue
         return uri
-    raise ValueError("you have no running instances on this host")
+    raise ValueError(
+        f"found no instance of yours in {' or '.join(directories)}; for one that was started with --rundir=DIR or "
+        "another TMPDIR, give its URI (local://DIR/local-0) or the process id of its flux-start"
+    )
 
 
-def _sockets() -> Iterator[tuple[float, str]]:
+def _sockets(directories: Sequence[str]) -> Iterator[tuple[float, str]]:
     """Yield the socket of each instance of this user: its creation time and its path."""
-    for directory in sorted({tempfile.gettempdir(), "/tmp"}):
+    for directory in directories:
         with os.scandir(directory) as entries:
             names = [entry.path for entry in entries if entry.name.startswith("flux-") and entry.is_dir()]
         for name in names:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import gc
 import sys
 
@@ -23,12 +22,20 @@ from pytest_flux.launcher.spec import LaunchError, LaunchSpec, validate
 from pytest_flux.launcher.stderr import report, write_error
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 from pytest_flux.system.directories import SYSTEM_STATEDIR
-from pytest_flux.system.program_exit import end_program
+from pytest_flux.system.program_exit import end_by_signal, end_program
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from typing import NoReturn
+
+_INTRODUCTION = (
+    "Start a Flux instance, run the command (or a shell) in it, and shut the instance down when the command exits.",
+    "\nExamples:",
+    "  flux-start -s4 flux run -N4 hostname    # run a job on four local brokers",
+    "  flux-start -s2                          # open a shell in an instance",
+    "\nOptions:",
+)
 
 OPTIONS = (
     Option("setattr", "S", "ATTR=VAL", split=True, usage="Set broker attribute ATTR to VAL"),
@@ -54,7 +61,8 @@ OPTIONS = (
         "test-exit-timeout",
         argument="FSD",
         group=2,
-        usage="Kill the remaining brokers this long after the first one exits (default=20s)",
+        usage="Kill the remaining brokers this long after the first one exits (default=20s). FSD is a Flux "
+        "Standard Duration: a number of seconds, a value such as 500ms, 30s, 5m, 2h or 1d, or inf",
     ),
     Option(
         "test-exit-mode",
@@ -183,19 +191,28 @@ OPTIONS = (
 def main(argv: Sequence[str] | None = None) -> int:
     """Run `flux-start` with the arguments ``argv``, and return the exit code.
 
-    Without ``argv``, use the arguments of this process, and end the process with the exit code. In normal mode, this
-    function does not return: the process becomes the broker.
+    Without ``argv``, use the arguments of this process, and end the process with the exit code, or by SIGINT after
+    Ctrl-C. In normal mode, this function does not return: the process becomes the broker.
     """
-    return end_program(_run(sys.argv[1:])) if argv is None else _run(argv)
+    try:
+        status = run(sys.argv[1:] if argv is None else argv)
+    except KeyboardInterrupt as interrupt:
+        from pytest_flux.launcher.terminal import is_from_terminal
+
+        # A shell stops its script or loop only if the command dies of the signal.
+        if argv is None and is_from_terminal(interrupt):
+            end_by_signal("SIGINT")
+        status = 130
+    return end_program(status) if argv is None else status
 
 
-def _run(argv: Sequence[str]) -> int:
+def run(argv: Sequence[str]) -> int:
+    """As ``main(argv)``, but raise KeyboardInterrupt after Ctrl-C."""
     try:
         # Check the working directory first, to report one clear error: otherwise each program below would fail in its
         # own way.
         _check_working_directory()
-        parser = OptionParser("flux-start", OPTIONS, "[OPTIONS] command ...", width=32)
-        options = parser.parse(argv)
+        options = _parse(argv)
         if options.has("version"):
             return _show_version()
         if any(options.has(name) for name in ("link", "install-bindings")):
@@ -203,6 +220,8 @@ def _run(argv: Sequence[str]) -> int:
         if options.has("attach"):
             _attach(options)
         spec = _make_spec(options)
+        if spec.recovery and spec.recovery_target is None and options.arguments:
+            _warn_of_detached_target(options.arguments[0])
         if options.has("cluster"):
             from pytest_flux.launcher.cluster import with_cluster
 
@@ -230,8 +249,23 @@ def _run(argv: Sequence[str]) -> int:
     except LaunchError as error:
         report(str(error))
         return 1
-    except KeyboardInterrupt:
-        return 130
+
+
+def _parse(argv: Sequence[str]) -> Options:
+    headings = [Option("", usage=line, group=-1) for line in _INTRODUCTION]
+    return OptionParser("flux-start", (*headings, *OPTIONS), "[OPTIONS] command ...", width=32).parse(argv)
+
+
+def _warn_of_detached_target(word: str) -> None:
+    """Point out the missing "=" in ``--recovery dump.tar``, unless ``word`` looks like a command."""
+    import shlex
+
+    from pytest_flux.system.unpatched import shutil
+
+    is_command_line = " " in word and not os.path.exists(word)
+    # `flux` may be on PATH only inside the instance.
+    if not (is_command_line or word == "flux" or shutil.which(word)):
+        report(f"Warning: {word} is taken as the command; to recover from it, write --recovery={shlex.quote(word)}")
 
 
 def _warn_of_scripts(spec: LaunchSpec, engine: Engine) -> None:
@@ -357,6 +391,8 @@ def _rundir(options: Options) -> str | None:
 
 def _become_broker(spec: LaunchSpec, engine: Engine) -> int:
     """Replace this process by the broker (normal mode). Returns only with ``--noexec``."""
+    from pytest_flux.system.execute import execute
+
     spec = with_conf_file(spec, engine, None)
     argv = broker_argv(spec, engine, None, "")
     write_error(announcement(spec, argv, None))
@@ -371,24 +407,9 @@ def _become_broker(spec: LaunchSpec, engine: Engine) -> int:
     if engine.kind == "embedded" and not spec.wrap:
         argv = [sys.executable, *argv]
     try:
-        _execute(argv, environ)
+        execute(argv[0], argv, environ)
     except OSError as error:
         raise LaunchError(f"error execing broker: {error.strerror}") from None
-
-
-def _execute(argv: list[str], environ: dict[str, str]) -> NoReturn:
-    """Execute a program as C's execvp does."""
-    from pytest_flux.system.unpatched import signal
-
-    # Python ignores these signals. Reset them: otherwise the program would ignore them, too.
-    for number in (signal.SIGPIPE, signal.SIGXFSZ):
-        signal.signal(number, signal.SIG_DFL)
-    try:
-        os.execvpe(argv[0], argv, environ)
-    except OSError as error:
-        if error.errno != errno.ENOEXEC:
-            raise
-        os.execve("/bin/sh", ["/bin/sh", *argv], environ)
 
 
 def _attach(options: Options) -> NoReturn:

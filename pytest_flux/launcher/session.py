@@ -24,7 +24,7 @@ from pytest_flux.launcher.signal_pipe import Debounce, Links, encode_signal
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
 from pytest_flux.launcher.sweeper import Sweeper
-from pytest_flux.launcher.terminal import Terminal
+from pytest_flux.launcher.terminal import Terminal, TerminalInterrupt
 from pytest_flux.system.current_process import keep_to_ourselves, open_standard_descriptors
 from pytest_flux.system.optional_features import become_subreaper, wait_for_signal
 from pytest_flux.system.program_exit import exit_after, flush_output
@@ -47,6 +47,7 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
     is closed, the whole session is killed immediately. For ``status`` see Links.
 
     Call this in the main thread of a process without other threads. Raises LaunchError if nothing can be started.
+    After Ctrl-C, raises TerminalInterrupt when everything has been removed.
     """
     open_standard_descriptors()
     terminal = Terminal.save()
@@ -125,12 +126,14 @@ class _Front:
         """Pass signals on until the supervisor has ended, and return the exit code."""
         debounce = Debounce()
         given = 0
+        is_interrupted = False
         while True:
             signum, from_terminal = wait_for_signal(self._signals)
+            is_interrupted |= from_terminal and signum == signal.SIGINT
             if signum == signal.SIGCHLD:
                 pid, status = os.waitpid(self._pid, os.WNOHANG)
                 if pid:
-                    return self._end(os.waitstatus_to_exitcode(status))
+                    break
                 continue
             # Resume the supervisor, which may be suspended. (We also get SIGCONT when the fork server or the
             # supervisor has died.)
@@ -145,6 +148,10 @@ class _Front:
                     continue
                 if given >= _MAX_SIGNALS:
                     os.kill(self._pid, signal.SIGKILL)
+        code = self._end(os.waitstatus_to_exitcode(status))
+        if is_interrupted:
+            raise TerminalInterrupt
+        return code
 
     def _end(self, code: int) -> int:
         if code >= 0 and not (self._owns_descendants and _has_children()):

@@ -1,4 +1,4 @@
-"""Save the terminal on standard input at the start, and restore it at the end of the session."""
+"""The terminal of a session: save its settings, restore them at the end, and recognize its Ctrl-C."""
 
 from __future__ import annotations
 
@@ -8,6 +8,15 @@ from pytest_flux.system.unpatched import os, signal
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
+
+
+class TerminalInterrupt(KeyboardInterrupt):
+    """A SIGINT that is known to come from the terminal, not from kill(2)."""
+
+
+def is_from_terminal(interrupt: KeyboardInterrupt) -> bool:
+    """Whether Ctrl-C has caused ``interrupt``. If the sender is unknown, assume so while we are in the foreground."""
+    return isinstance(interrupt, TerminalInterrupt) or os.getpgrp() in map(_foreground_group, range(3))
 
 
 class Terminal(NamedTuple):
@@ -53,10 +62,10 @@ class Terminal(NamedTuple):
             return
 
 
-def _foreground_group() -> int | None:
-    """The foreground process group; None if standard input is not our controlling terminal."""
+def _foreground_group(descriptor: int = 0) -> int | None:
+    """The foreground process group; None if ``descriptor`` is not our controlling terminal."""
     try:
-        return os.tcgetpgrp(0)
+        return os.tcgetpgrp(descriptor)
     except OSError:
         return None
 

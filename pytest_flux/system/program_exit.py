@@ -43,6 +43,21 @@ def end_program(status: int) -> int:
     return os._exit(status & 0xFF)
 
 
+def end_by_signal(name: str, flush: Callable[[], None] | None = None) -> NoReturn:
+    """Flush the output and die of a signal, as a C program without handlers does. Shells can tell the difference."""
+    from pytest_flux.system.unpatched import signal
+
+    signum = signal.Signals[name]
+    signal.signal(signum, signal.SIG_DFL)
+    try:
+        (flush or flush_output)()
+    except OSError:
+        pass
+    os.kill(os.getpid(), signum)
+    # The signal is blocked, or this is the first process of a container.
+    os._exit(128 + signum)
+
+
 def flush_output() -> None:
     """Write what is left in the buffers of Python's standard output and error."""
     for stream in (sys.stdout, sys.stderr):

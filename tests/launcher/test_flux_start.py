@@ -277,7 +277,9 @@ def test_version(place: Place) -> None:
 def test_help(place: Place) -> None:
     status, stdout, stderr = place.run("--help", COLUMNS="80")
     assert (status, stdout) == (0, "")
-    assert stderr.startswith("Usage: flux-start [OPTIONS] command ...\n  -h, --help  ")
+    assert stderr.startswith("Usage: flux-start [OPTIONS] command ...\nStart a Flux instance, run the command")
+    assert stderr.partition("\n  -h, --help  ")[0].count("\n  flux-start -s") == 2
+    assert "FSD is a Flux Standard Duration" in " ".join(stderr.split())
     assert "killer-timeout" not in stderr
     for name in ("-s, --test-size=N ", "    --rundir=DIR ", "    --broker=auto|system|embedded|PATH\n"):
         assert f"\n  {name}" in stderr

@@ -12,12 +12,11 @@ from pytest_flux.embedded.commands.stdio import ClosedInput, await_readers
 from pytest_flux.environment.child_environment import prefer_called_flux
 from pytest_flux.protocol.fluid import wants_ascii, write_ascii
 from pytest_flux.protocol.options import OptionExit
-from pytest_flux.system.program_exit import end_program
+from pytest_flux.system.program_exit import end_by_signal, end_program
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
-    from typing import NoReturn
 
     from pytest_flux.protocol.options import Options
 
@@ -39,11 +38,11 @@ def main(argv: Sequence[str] | None = None) -> int:
         status = _dispatch(sys.argv[1:])
         _flush()
     except KeyboardInterrupt:
-        _end_by_signal("SIGINT")
+        end_by_signal("SIGINT", _flush)
     except BrokenPipeError:
         # The reader of stdout has closed it: end by SIGPIPE, as other programs do. While a command runs, Python
         # ignores SIGPIPE, because a lost connection to the broker would also cause this signal.
-        _end_by_signal("SIGPIPE")
+        end_by_signal("SIGPIPE", _flush)
     except OSError as error:
         # The output cannot be written, for example because the disk is full. Exit without Python's cleanup, which
         # would try to write the output again, and print another error.
@@ -99,21 +98,6 @@ def _flush() -> None:
     """Write the buffered output in the order of flux-core's commands."""
     sys.stderr.flush()
     sys.stdout.flush()
-
-
-def _end_by_signal(name: str) -> NoReturn:
-    """End by a signal, as a C program without handlers does, so that shells see the right exit status."""
-    import signal
-
-    signum = signal.Signals[name]
-    signal.signal(signum, signal.SIG_DFL)
-    try:
-        # Write buffered output first, for example the job ids of `flux submit --wait`.
-        _flush()
-    except OSError:
-        pass
-    os.kill(os.getpid(), signum)
-    os._exit(128 + signum)
 
 
 def _enter_instance(options: Options) -> int:

@@ -30,9 +30,9 @@ if TYPE_CHECKING:
 
 def start(options: Options, context: Context) -> int:
     """Start an instance as `flux-start` does."""
-    from pytest_flux.launcher.flux_start import main
+    from pytest_flux.launcher.flux_start import run
 
-    return main(options.arguments)
+    return run(options.arguments)
 
 
 def broker(options: Options, context: Context) -> int:

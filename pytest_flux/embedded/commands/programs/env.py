@@ -71,15 +71,12 @@ def _python_versions() -> list[str]:
 
 def become(program: str, words: list[str]) -> str:
     """Replace this process by a program; search PATH if its name has no slash. Return the reason if that fails."""
-    import signal
+    from pytest_flux.system.execute import execute
 
     sys.stdout.flush()
-    # Restore the default action of SIGPIPE: Python ignores the signal, and the new program would inherit that.
-    previous = signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     try:
-        os.execvp(program, words)
+        execute(program, words, os.environ)
     except OSError as error:
-        signal.signal(signal.SIGPIPE, previous)
         return str(error.strerror)
 
 
