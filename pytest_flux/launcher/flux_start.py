@@ -93,6 +93,20 @@ OPTIONS = (
         usage="Use DIR as the run directory (test mode); if missing, it is created and later removed",
     ),
     Option(
+        "test-cores",
+        argument="N",
+        exact=True,
+        group=3,
+        usage="Make each broker offer N cores, whatever the machine has (test mode); tasks are not bound",
+    ),
+    Option(
+        "test-gpus",
+        argument="N",
+        exact=True,
+        group=3,
+        usage="Make each broker offer N GPUs (test mode; default with --test-cores: none)",
+    ),
+    Option(
         "recovery-in-place",
         exact=True,
         group=3,
@@ -227,6 +241,10 @@ def run(argv: Sequence[str]) -> int:
 
             spec = with_cluster(spec, options.all("cluster"))
         validate(spec)
+        if spec.has_counts:
+            from pytest_flux.launcher.counts import check_counts
+
+            check_counts(spec, os.environ)
         engine = _choose_engine(spec)
         if options.has("cluster") and engine.kind != "embedded":
             report("real brokers run only mock jobs on fake nodes; real tasks need --broker=embedded")
@@ -319,6 +337,8 @@ def _make_spec(options: Options) -> LaunchSpec:
     return LaunchSpec(
         command=_command(options),
         size=size,
+        cores=options.integer("test-cores", 0) if options.has("test-cores") else None,
+        gpus=options.integer("test-gpus", 0) if options.has("test-gpus") else None,
         setattrs=tuple(options.all("setattr")),
         broker_opts=tuple(options.all("broker-opts")),
         config_path=options.get("config-path"),
