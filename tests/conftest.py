@@ -105,6 +105,7 @@ def pytest_configure() -> None:
     # Tests read the output of their programs, which must be formatted for a pipe rather than for our terminal.
     for name in ("COLUMNS", "LINES", "FORCE_COLOR", "NO_COLOR", "PY_COLORS", "PYTHON_COLORS", "CLICOLOR_FORCE"):
         os.environ.pop(name, None)
+        os.unsetenv(name)  # readline exports the terminal's size without telling os.environ
     # For the sessions that tests start without `pytester`.
     os.environ["PYTEST_ADDOPTS"] = f"{os.environ.get('PYTEST_ADDOPTS', '')} {WITHOUT_RETRIES}"
     # Whether the tests are started by a launcher or inside of an instance must not show in their results.

@@ -1,8 +1,9 @@
 """A pytest plugin that gives each phase of each test a time limit, so that a run always ends.
 
-pytest-timeout would add a handler for SIGALRM or a Python thread to this process. The virtual clock reacts to both, so
-its tests would see a different process than users have. faulthandler's watchdog is invisible to Python, and also works
-if the interpreter is stuck. It prints all stacks and exits; pytest-xdist then fails the test and replaces the worker.
+pytest-timeout would add a handler for SIGALRM or a Python thread to this process. The virtual clock reacts to both,
+so its tests would see a different process than users have. faulthandler's watchdog is invisible to Python, and also
+works if the interpreter is stuck. It prints all stacks and exits; pytest-xdist then fails the test and replaces the
+worker.
 """
 
 import faulthandler

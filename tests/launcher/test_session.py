@@ -15,7 +15,7 @@ from tests.shell import PYTHON
 
 __all__ = ["start"]
 
-PYTHON = "/usr/bin/env python3"
+PYTHON3 = "/usr/bin/env python3"
 CLIENT = "import os, socket\ns = socket.socket(fileno=int(os.environ['PMI_FD']))\n"
 
 
@@ -143,7 +143,7 @@ def test_abort_kills_all(start: Start) -> None:
         "    s.sendall(b'cmd=abort exitcode=42 error_msg=woops it broke\\n')\n"
         "s.recv(4096); s.recv(4096)\n"
     )
-    ended = start("-s2", broker=broker, interpreter=PYTHON).end()
+    ended = start("-s2", broker=broker, interpreter=PYTHON3).end()
     assert ended.code == 137
     assert ended.stderr.startswith("flux-start: 1: PMI_Abort(): woops it broke\n")
     assert without_pids(ended.stderr)[0] == "flux-start: 0 (pid N) Killed"
@@ -152,7 +152,7 @@ def test_abort_kills_all(start: Start) -> None:
 def test_last_words_of_a_broker_are_heard(start: Start) -> None:
     # It exits at once, and its end may well be noticed before what it has said.
     broker = CLIENT + "s.sendall(b'cmd=get_maxes\\ncmd=get_appnum\\n'); os._exit(5)"
-    ended = start("-s1", "-vv", broker=broker, interpreter=PYTHON).end()
+    ended = start("-s1", "-vv", broker=broker, interpreter=PYTHON3).end()
     assert "0: C: cmd=get_appnum\n" in ended.stderr
     assert ended.stderr.endswith("exited with rc=5\n")
 
@@ -163,13 +163,13 @@ def test_broken_protocol_ends_the_session(start: Start) -> None:
         "os.write(1, b'%r\\n' % s.recv(4096))\n"
         "if os.environ['PMI_RANK'] == '1': s = os.read(os.pipe()[0], 1)\n"
     )
-    ended = start("-s2", broker=broker, interpreter=PYTHON).end()
+    ended = start("-s2", broker=broker, interpreter=PYTHON3).end()
     assert ended == (1, "b''\nb''\n", "flux-start: channel_cb: pmi_simple_server_request: Protocol error\n")
 
 
 def test_conversation_is_traced(start: Start) -> None:
     broker = CLIENT + "s.sendall(b'cmd=get_appnum\\n'); print(s.recv(4096))"
-    ended = start("-s1", "-vv", broker=broker, interpreter=PYTHON).end()
+    ended = start("-s1", "-vv", broker=broker, interpreter=PYTHON3).end()
     assert ended.stdout == "b'cmd=appnum rc=0 appnum=0\\n'\n"
     assert ended.stderr.splitlines()[1:] == ["0: C: cmd=get_appnum", "0: S: cmd=appnum rc=0 appnum=0"]
 
@@ -200,7 +200,7 @@ def test_run_directory_of_the_users_is_left_empty(start: Start, private_tmpdir: 
         f"for name in ('local-0', 'tbon-0'): socket.socket(socket.AF_UNIX).bind('{rundir}/' + name)\n"
         f"os.mkdir('{rundir}/bin'); os.symlink('/flux', '{rundir}/bin/flux')\n"
     )
-    ended = start("-s1", f"--test-rundir={rundir}", broker=broker, interpreter=PYTHON).end()
+    ended = start("-s1", f"--test-rundir={rundir}", broker=broker, interpreter=PYTHON3).end()
     assert ended == (0, "", "")
     assert [path.name for path in rundir.iterdir()] == ["mine"]
     (rundir / "mine").unlink()
