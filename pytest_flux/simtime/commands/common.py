@@ -17,10 +17,23 @@ _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 def parse_duration(word: str) -> float:
     """Convert an operand such as 90, 1.5h or inf to seconds. Raises ValueError."""
+    if "," in word:
+        word = word.replace(_decimal_point(), ".")
     seconds = float(word[:-1]) * _UNITS[word[-1]] if word[-1:] in _UNITS else float(word)
     if not seconds >= 0 or "_" in word or word.startswith("-"):
         raise ValueError(word)
     return seconds
+
+
+def _decimal_point() -> str:
+    """The decimal point of the user's locale, which coreutils accept besides the period."""
+    import locale
+
+    try:
+        locale.setlocale(locale.LC_NUMERIC, "")
+    except locale.Error:
+        return "."
+    return str(locale.localeconv()["decimal_point"])
 
 
 def other_options(pairs: Sequence[tuple[str, str]], omitted: Container[str]) -> list[str]:

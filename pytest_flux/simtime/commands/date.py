@@ -115,7 +115,9 @@ def _complete_date(text: str, now: int, *, is_utc: bool) -> str:
         day = date(*moment[:3]) + timedelta(days=ahead + 7 * (ordinal - (ordinal > 0 and ahead > 0)))
         return f"{text[: match.start()]} {day} {text[match.end() :].lstrip('.,')}"
     # `date` rejects a string with two dates or two times. A string with a date, or an empty one, means midnight.
-    forms = ("%F",) if not text.strip() else ("%F %T", "%F")
+    # Without its zone, a time is ambiguous in the hour that repeats when daylight saving time ends.
+    zone = "%z" if "TZ=" in text else "%Z"
+    forms = ("%F",) if not text.strip() else (f"%F %T {zone}", "%F %T", "%F")
     for candidate in (f"{text} {time.strftime(form, moment)}" for form in forms):
         if _run_date("-d", candidate).returncode == 0:
             return candidate
