@@ -48,7 +48,7 @@ from pytest_flux.system import process_table
 from pytest_flux.system.current_process import surroundings, take_surroundings
 from pytest_flux.system.optional_features import name_process, wake_with_parent
 from pytest_flux.system.sockets import receive_descriptors, send_descriptors, socket, socketpair
-from pytest_flux.system.unpatched import os, select, signal
+from pytest_flux.system.unpatched import os, select, signal, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -363,6 +363,7 @@ def _run(
         os.close(output)
         os.environ.clear()
         os.environ.update(environ)
+        time.tzset()
         take_surroundings(around)
         code = _run_session(LaunchSpec(*fields), lifeline, status)  # type: ignore[arg-type]
     except BaseException:  # noqa: BLE001 - the frames above are the server's

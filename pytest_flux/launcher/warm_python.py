@@ -54,7 +54,9 @@ def environ() -> dict[str, str]:
     # Leave out PYTHONPATH: the program adds its directories to sys.path, after the standard places.
     # And the interpreter must not end with the test that happens to start it, or with that test's instance.
     unwanted = ("PYTHONPATH", "PYTEST_FLUX_STARTED_BY", "FLUX_START_URI", *unwanted_variables())
-    return {name: value for name, value in os.environ.items() if name not in unwanted}
+    kept = {name: value for name, value in os.environ.items() if name not in unwanted}
+    # It must encode paths and variables as we do, even if that test has set another locale.
+    return {**kept, "PYTHONUTF8": "1"} if sys.getfilesystemencoding() == "utf-8" else kept
 
 
 def compile_commands() -> None:

@@ -11,7 +11,8 @@ avoids both costs: the child borrows the parent's memory until it executes the p
 posix_spawn cannot change the child's directory and soft limits. So the parent changes its own directory and limits,
 starts the program, and restores them. That is safe only in a process with one thread: do not use this module where
 other threads run. Some limits would hit the parent before it could restore them (RLIMIT_CPU, RLIMIT_AS, ...).
-Programs with such limits are forked.
+Programs with such limits are forked. So are those for which the parent would leave a directory that it may not enter
+again, as after ``sudo -u``.
 
 What must stay true:
 
@@ -126,9 +127,10 @@ def spawn(
     _settle_descriptors()
     restore: list[Callable[[], None]] = []
     try:
-        if program.cwd is not None:
+        if program.cwd is not None and os.access(".", os.X_OK):
             restore.append(_enter(program.cwd))
-        path = find_program(program.argv[0], program.environ)
+            program = program._replace(cwd=None)
+        path = find_program(program.argv[0], program.environ, program.cwd or "")
         limits = program.limits
         if not any(kind in _DANGEROUS or _excludes(kind, soft, streams) for kind, soft in limits):
             for kind, soft in limits:
@@ -154,13 +156,13 @@ def _excludes(kind: int, soft: int, streams: Mapping[int, int]) -> bool:
     return kind == resource.RLIMIT_NOFILE and soft != resource.RLIM_INFINITY and soft <= max(streams, default=0)
 
 
-def find_program(name: str, environ: Mapping[str, str]) -> str:
-    """Find a program as execvp(3) does. Raises FileNotFoundError or PermissionError."""
+def find_program(name: str, environ: Mapping[str, str], cwd: str = "") -> str:
+    """Find a program as execvp(3) does in the directory ``cwd``. Raises FileNotFoundError or PermissionError."""
     if "/" in name:
         return name
     number = errno.ENOENT
     for directory in environ.get("PATH", os.defpath).split(":") if name else ():
-        path = f"{directory}/{name}" if directory else f"./{name}"
+        path = os.path.join(cwd, f"{directory or '.'}/{name}")
         try:
             is_file = stat.S_ISREG(os.stat(path).st_mode)
         except OSError:
@@ -199,6 +201,7 @@ def _execute(
         group=program.group,
         session=program.terminal is not None,
         limits=limits,
+        cwd=program.cwd,
         instead=instead,
     )
     try:

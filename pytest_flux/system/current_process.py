@@ -124,7 +124,11 @@ def take_surroundings(given: Surroundings) -> None:
     import resource
 
     directory, umask, limits, cpus = given
-    os.chdir(directory)
+    try:
+        os.chdir(directory)
+    except PermissionError:
+        # After `sudo -u`, a process can be in a directory that its user may not enter.
+        os.chdir("/")
     os.umask(umask)
     if allowed_cpus() != cpus:
         use_cpus(cpus)

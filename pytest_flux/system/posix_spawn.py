@@ -1,9 +1,9 @@
 """posix_spawn(3), or a fork if posix_spawn cannot do what is needed.
 
 The child of posix_spawn borrows the parent's memory until it executes the program, which is several times faster than
-a fork of a broker. But it cannot set limits, conda-forge's Python has no ``setsid``, and container runtimes that are
-older than the C library may forbid the system call behind it. Callers must not have other threads that a fork could
-harm.
+a fork of a broker. But it cannot set limits or the directory, conda-forge's Python has no ``setsid``, and container
+runtimes that are older than the C library may forbid the system call behind it. Callers must not have other threads
+that a fork could harm, so never call this in pytest's process.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ def posix_spawn(
     group: int | None = None,
     session: bool = False,
     limits: Sequence[tuple[int, int]] = (),
+    cwd: str | None = None,
     instead: Callable[[], NoReturn] | None = None,
 ) -> int:
     """Start a program, with no signal blocked, and return its process id. Raises OSError if it cannot be executed.
@@ -48,7 +49,7 @@ def posix_spawn(
     close the descriptors that it does not need: we wait until it has.
     """
     how: dict[str, Any] = {"setsid": True} if session else {} if group is None else {"setpgroup": group}
-    if not limits and instead is None:
+    if not limits and cwd is None and instead is None:
         try:
             start = os.posix_spawn if "/" in path else os.posix_spawnp
             return start(path, argv, environ, file_actions=actions, setsigmask=(), setsigdef=defaults, **how)
@@ -65,6 +66,8 @@ def posix_spawn(
             os.setpgid(0, group)
         for kind, descriptor, *arguments in actions:
             _act(kind, descriptor, *arguments)
+        if cwd is not None:
+            os.chdir(cwd)
         _limit(limits)
         _reset_signals(defaults)
         if instead is not None:

@@ -8,6 +8,7 @@ import pytest
 
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.state import state_of
+from pytest_flux.system import current_process
 from pytest_flux.system.unpatched import os
 
 _OF_EACH_TEST = ("PYTEST_CURRENT_TEST", "PYTEST_FLUX_STARTED_BY")
@@ -62,10 +63,7 @@ def add_finalizer(config: pytest.Config, finalizer: Callable[[], None]) -> None:
         owner.addfinalizer(finalizer)
 
 
-def surroundings() -> tuple[dict[str, str], str]:
-    """What an instance inherits from the process that starts it: the environment and the working directory."""
+def surroundings() -> tuple[dict[str, str], current_process.Surroundings]:
+    """What an instance inherits from the process that starts it: environment, directory, umask, limits and CPUs."""
     environ = {name: value for name, value in os.environ.items() if name not in _OF_EACH_TEST}
-    try:
-        return environ, os.getcwd()
-    except FileNotFoundError:
-        return environ, ""
+    return environ, current_process.surroundings()
