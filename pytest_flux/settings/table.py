@@ -9,6 +9,7 @@ from pytest_flux.protocol import literals
 from pytest_flux.settings import kinds, path_kinds
 from pytest_flux.settings.kinds import Choice, Count, Flag, Seconds, Text
 from pytest_flux.settings.path_kinds import Path
+from pytest_flux.settings.presets import PRESETS
 from pytest_flux.settings.row import Setting
 
 GROUPS = {
@@ -289,6 +290,13 @@ OF_TEST = (
 # Options of the whole run. Read one with ``options.value_of(config, NAME)``.
 OF_RUN = (
     Setting(
+        "preset",
+        Choice(*PRESETS),
+        "none",
+        "common",
+        "start from the settings that catch the most bugs; any setting that you give overrides them",
+    ),
+    Setting(
         "rundir",
         Path("DIR"),
         "",
@@ -360,7 +368,14 @@ OF_RUN = (
     Setting("shared", Flag(), False, "reuse", "share flux_instance between all pytest-xdist workers"),
     Setting("prestart", Count(), 0, "reuse", "start up to N instances in advance"),
     Setting("keep_alive", Flag(), False, "reuse", "keep instances running for reuse by the next run"),
-    Setting("max_instances", Count(), 8, "reuse", "maximum number of shared or kept-alive instances"),
+    Setting(
+        "max_instances",
+        Count(),
+        8,
+        "reuse",
+        "stop idle instances when N reused ones (of wide scope, shared or kept alive) are running; those in use are "
+        "never stopped",
+    ),
     Setting("uri", Text("URI"), "", "reuse", "use the existing instance at URI"),
     Setting("attach", Flag(), False, "reuse", "use the instance that pytest is running in (FLUX_URI)"),
     Setting(

@@ -1,4 +1,4 @@
-"""The value of one setting for the whole run: that of the command line, else of the ini file, else the default."""
+"""The value of one setting for the whole run: that of the command line, ini file or preset, else the default."""
 
 # ruff: noqa: ANN401 - the type of a value depends on its setting
 
@@ -11,6 +11,7 @@ import pytest
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.settings import paths
 from pytest_flux.plugin.settings.interface import UNSET, read_ini
+from pytest_flux.settings.presets import PRESETS
 from pytest_flux.settings.row import Setting
 from pytest_flux.settings.table import OPTIONS
 
@@ -32,7 +33,9 @@ def early_value(config: pytest.Config, name: str) -> Any:
     """The value of a setting that is not repeatable. This works before pytest has parsed all options."""
     setting = OPTIONS[name]
     given = (getattr(parsed, setting.key, None) for parsed in (config.option, config.known_args_namespace))
-    value = next((value for value in given if value is not None), _ini(config, setting))
+    value = next((value for value in given if value is not None), None)
+    if value is None:
+        return _configured(config, setting)[0]
     return setting.default if value in UNSET else convert(setting, value)
 
 
@@ -47,14 +50,29 @@ def origin(config: pytest.Config, setting: Setting) -> tuple[Any, str]:
     value = config.getoption(setting.key)
     if value is not None:
         return convert(setting, value), "command line"
-    value = _ini(config, setting)
-    return (setting.default, "default") if value in UNSET else (convert(setting, value), "ini")
+    return _configured(config, setting)
+
+
+def _configured(config: pytest.Config, setting: Setting) -> tuple[Any, str]:
+    """The value and the source of a setting that is not on the command line."""
+    value, source = _ini(config, setting), "ini"
+    if value in UNSET and setting.name != "preset":
+        value, source = _preset(config).get(setting.name), "preset"
+    return (setting.default, "default") if value in UNSET else (convert(setting, value), source)
+
+
+def _preset(config: pytest.Config) -> dict[str, object]:
+    return PRESETS[early_value(config, "preset")]
 
 
 def entries(config: pytest.Config, setting: Setting) -> list[tuple[str, str]]:
     """Each entry of a repeatable setting, with its source. Later ones override earlier ones. Raises UsageError."""
     found = []
-    for source, lines in (("ini", _ini(config, setting)), ("command line", config.getoption(setting.key) or [])):
+    for source, lines in (
+        ("preset", _preset(config).get(setting.name, ())),
+        ("ini", _ini(config, setting)),
+        ("command line", config.getoption(setting.key) or []),
+    ):
         if not isinstance(lines, (list, tuple)) or not all(isinstance(line, str) for line in lines):
             raise _invalid(setting, f"{lines!r}: expected an array of strings, each {setting.kind.metavar}")
         for line in lines:

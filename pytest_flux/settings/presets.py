@@ -1,0 +1,22 @@
+"""The values of ``flux_preset``.
+
+A released preset never changes, because that would change the results of its users' tests. Add a new one instead.
+"""
+
+PRESETS: dict[str, dict[str, object]] = {
+    "recommended": {
+        "embed_sites": True,
+        "pedantic": True,
+        "stall_timeout": 60,
+        "findings": (
+            "error:enclosing-instance",
+            "error:endless-here-document",
+            "error:missed-fault",
+            "error:needs-owner",
+            "error:not-portable",
+            "error:ran-in-tmp",
+            "error:stand-in-bypassed",
+        ),
+    },
+    "none": {},
+}
