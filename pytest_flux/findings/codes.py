@@ -92,6 +92,24 @@ CODES = {
         "state leaked by tests (restored)",
         "The test has left jobs or other changes in an instance that later tests reuse.",
     ),
+    "fixture-state-lost": Code(
+        NOTICE,
+        "state that fixtures have prepared and lost",
+        "A test ran without the state that a class, module, package or session fixture had prepared, or the teardown "
+        "of such a fixture could not clean up because the instance had been replaced. See `scopes <scopes.rst>`_.",
+    ),
+    "fixture-jobs-omitted": Code(
+        NOTICE,
+        "empty job lists that omit the jobs of a fixture",
+        "``jobs`` or ``wait_all()`` was empty, although a class, module, package or session fixture has a failed or "
+        "unfinished job. These lists contain only the test's own jobs, so a loop over them has checked nothing.",
+    ),
+    "marker-ignored": Code(
+        NOTICE,
+        "markers that had no effect",
+        "None of the test's instances has a value that its ``flux`` marker sets. A test's markers do not apply if a "
+        "class, module, package or session fixture calls ``flux_instance_factory``.",
+    ),
     "missed-fault": Code(
         NOTICE,
         "planned faults that never happened",

@@ -44,6 +44,8 @@ class History(JobSource):
         self._environ: Mapping[str, str] = os.environ
         self._owns_spools = False
         self._listed: tuple[Flux | None, dict[int, Job]] = (None, {})
+        # Lets the plugin explain an empty list of jobs.
+        self.on_empty: Callable[[], None] = lambda: None
 
     def begin(self, uri: str, engine: str | None, *, exclusive: bool) -> None:
         """Start keeping purged jobs. ``engine`` is None if the instance was not started for tests."""
@@ -98,6 +100,8 @@ class History(JobSource):
         known = earlier if flux is self._listed_by else {}
         listed = {jobid: known.get(jobid) or make(jobid) for jobid in ids}
         self._listed = self._listed_by, listed
+        if not listed:
+            self.on_empty()
         return list(listed.values())
 
     def add_to(self, environ: dict[str, str]) -> None:

@@ -46,6 +46,10 @@ WITH_INSTANCES = (
     "features.stale_handles",
     "features.stuck.hooks",
     "features.unused_instance",
+    "features.wide_fixtures.ignored_markers",
+    "features.wide_fixtures.lost_state",
+    "features.wide_fixtures.omitted_jobs",
+    "features.wide_fixtures.work",
 )
 """For a process in which an instance starts."""
 

@@ -81,6 +81,7 @@ def _holding(
     wanted: Wanted,
     *,
     shared: bool = False,
+    keywords: resolve_settings.Given | None = None,
 ) -> Iterator[FluxInstance]:
     """Yield an instance for the fixture of ``request``, or for the test itself if that is None. Then release it.
 
@@ -107,7 +108,7 @@ def _holding(
     else:
         nodeid = node.nodeid or (item.nodeid if item is not None and scope == "function" else name)
         held = pool.acquire(name, settings, scope, nodeid, item, make)
-    held.request = request
+    held.request, held.keywords = request, keywords
     try:
         with config.hook.pytest_flux_holding(config=config, held=held) or contextlib.nullcontext():
             config.hook.pytest_flux_provided(held=held)
@@ -266,7 +267,7 @@ class FluxInstanceFactory:
             sandbox = {name: value for name in names if marked and (value := getattr(marked.settings, name))}
             return Wanted(replace(settings, **sandbox), is_fresh=state_of(self._config).is_repeated)
 
-        steps = _holding(self._pool, NAME, request, node, wanted_by(item))
+        steps = _holding(self._pool, NAME, request, node, wanted_by(item), keywords=keywords)
         with _placing(self._pool, request, wanted_by):
             instance = next(steps)
         # Finalizers run in reverse order, so the teardown of earlier fixtures can check what the instance has left.

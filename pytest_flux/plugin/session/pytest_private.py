@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 
 import pytest
@@ -155,6 +156,16 @@ def log_records(config: pytest.Config) -> list[Any]:
 def finish_fixture(definition: Any, request: pytest.FixtureRequest) -> None:  # noqa: ANN401
     """Tear a fixture down before its scope ends. No fallback: the next test would get the wrong instance."""
     definition.finish(request)
+
+
+def wrap_finalizers(request: Any, call: Callable[[Callable[[], object]], None]) -> None:  # noqa: ANN401
+    """Let ``call`` run the finalizers that a fixture adds from now on, including the code after its ``yield``.
+
+    No hook surrounds the teardown of a fixture. Fallback: pytest runs them directly.
+    """
+    add = partial(type(request).addfinalizer, request)
+    with suppress(AttributeError):
+        request.addfinalizer = lambda finalizer: add(partial(call, finalizer))
 
 
 @contextmanager

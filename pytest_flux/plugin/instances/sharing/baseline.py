@@ -35,7 +35,9 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.kvs import PRIMARY, Kvs
 from pytest_flux.client.releases import OTHER_NAMES, ask
-from pytest_flux.plugin.instances.sharing.reloads import Loads, read_loads, reloaded, request_log
+from pytest_flux.plugin.instances.sharing.lost_jobs import find_lost_jobs
+from pytest_flux.plugin.instances.sharing.reloads import read_loads, reloaded, request_log
+from pytest_flux.plugin.instances.sharing.state import Entries, Facts, State
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.idset import decode_idset
@@ -74,28 +76,6 @@ _CHANGEABLE = frozenset(
 _NOT_ASKED = "?"
 # Root keys that belong to services. The state of these is requested from the services instead.
 _SERVICE_KEYS = frozenset({"admin", "checkpoint", "job", "modprobe", "resource"})
-
-# Entries of a directory: tree objects (RFC 11) as JSON, which can be compared.
-Entries = dict[str, dict[str, Any]]
-
-
-class Facts:
-    """The state of an instance at one moment: everything that a test can change."""
-
-    def __init__(self) -> None:
-        self.attributes: dict[str, str] = {}
-        self.processes: dict[int, dict[int, str]] = {}
-        self.config: dict[str, Any] | None = None
-        self.modules: frozenset[str] = frozenset()
-        self.loads: Loads = {}
-        self.namespaces: frozenset[str] = frozenset()
-        self.roots: dict[str, str] = {}
-        self.jobs: dict[int, dict[str, Any]] = {}
-        self.inactive: list[int] = []
-        self.queues: dict[str, dict[str, Any]] = {}
-        self.drains: dict[str, str] = {}
-        self.cron: dict[str, str] = {}
-        self.health = "full"
 
 
 class Inquiry:
@@ -246,51 +226,8 @@ class Verdict:
     def __init__(self) -> None:
         self.leaks: list[str] = []
         self.broken = ""
-
-
-class State:
-    """The facts of an instance, and the entries of its KVS namespaces."""
-
-    def __init__(self, facts: Facts, entries: dict[str, Entries]) -> None:
-        self.facts = facts
-        self.entries = entries
-
-    def undo(self, before: State, after: State) -> None:
-        """Undo what has changed from ``before`` to ``after``. Keep the values that have changed again after that."""
-        self.entries = _undo(self.entries, before.entries, after.entries)
-        facts = Facts()
-        for name, value in vars(self.facts).items():
-            old, new = getattr(before.facts, name), getattr(after.facts, name)
-            if isinstance(value, (list, frozenset)):
-                kept = _undo(dict.fromkeys(value), dict.fromkeys(old), dict.fromkeys(new))
-                setattr(facts, name, type(value)(kept))
-            else:
-                kept = _undo(value, old, new)
-                # Copy dicts: a check updates those of the baseline, and must not change those of earlier states.
-                setattr(facts, name, dict(kept) if isinstance(kept, dict) else kept)
-        # The state of a job changes by itself, so recognize new jobs by their ids.
-        new = {*after.facts.jobs, *after.facts.inactive}.difference(before.facts.jobs, before.facts.inactive)
-        facts.jobs = {jobid: job for jobid, job in facts.jobs.items() if jobid not in new}
-        facts.inactive = [jobid for jobid in facts.inactive if jobid not in new]
-        self.facts = facts
-
-
-_ABSENT = object()
-
-
-def _undo(value: Any, before: Any, after: Any, depth: int = 2) -> Any:  # noqa: ANN401 - of any fact
-    """``value`` without the change from ``before`` to ``after``. Dicts are compared by key, up to a ``depth``."""
-    if before == after:
-        return value
-    if value == after:
-        return before
-    if not depth or not all(isinstance(each, dict) for each in (value, before, after)):
-        return value
-    merged = {
-        name: _undo(value.get(name, _ABSENT), before.get(name, _ABSENT), after.get(name, _ABSENT), depth - 1)
-        for name in {**before, **value}
-    }
-    return {name: inner for name, inner in merged.items() if inner is not _ABSENT}
+        # What has happened to jobs of the baseline, by id. That is no leak, and cannot be undone.
+        self.lost_jobs: dict[int, str] = {}
 
 
 class Baseline:
@@ -308,11 +245,14 @@ class Baseline:
         self._states = [self._ask() if path is None else _load(path)]
         self._dead = instance.lifecycle.dead_brokers()
         self.is_due = False
+        # The states of the fixtures that have ended since the last check.
+        self._ended: list[State] = []
         # Modules that a fixture reloaded before it ended.
         self._stale: list[str] = []
 
     @property
-    def _state(self) -> State:
+    def state(self) -> State:
+        """The state to which the instance is restored."""
         return self._states[-1]
 
     def _ask(self) -> State:
@@ -325,7 +265,7 @@ class Baseline:
         Return a function to call when the fixture has ended: it removes the fixture's changes from the baseline.
         Raises FluxError or OSError if the instance is not responding.
         """
-        facts, known = self._inquiry.ask(), self._state
+        facts, known = self._inquiry.ask(), self.state
         entries = {
             name: known.entries[name] if root == known.facts.roots.get(name) else self._inquiry.entries(name)
             for name, root in facts.roots.items()
@@ -335,25 +275,30 @@ class Baseline:
         changed = reloaded(known.facts.modules, known.facts.loads, facts.loads)
 
         def go_back() -> None:
-            position = self._states.index(adopted)
-            for later in self._states[position + 1 :]:
-                later.undo(self._states[position - 1], adopted)
-            del self._states[position]
+            self._ended.append(adopted)
             self._stale += changed
             self.is_due = True
 
         return go_back
 
+    def _remove_ended(self) -> None:
+        """Remove the changes of the fixtures that have ended. This may need requests, so it waits for a check."""
+        while self._ended:
+            position = self._states.index(self._ended.pop(0))
+            ended = self._states.pop(position)
+            for later in self._states[position:]:
+                later.undo(self._states[position - 1], ended, self._instance.lifecycle.client)
+
     def save(self, path: str) -> None:
         """Write the state to a file, for another process that will use the instance."""
-        facts = self._state.facts
+        facts = self.state.facts
         values = {
             **vars(facts),
             "modules": sorted(facts.modules),
             "namespaces": sorted(facts.namespaces),
         }
         with open(f"{path}.new", "w", encoding="utf-8") as file:
-            json.dump({"facts": values, "entries": self._state.entries}, file)
+            json.dump({"facts": values, "entries": self.state.entries}, file)
         os.replace(f"{path}.new", path)
 
     def check(self) -> Verdict:
@@ -387,7 +332,9 @@ class Baseline:
             self._instance.brokers[rank].cont()
 
     def _compare(self, verdict: Verdict, *, may_skip_keys: bool) -> None:
-        facts, before = self._inquiry.ask(), self._state.facts
+        facts = self._inquiry.ask()
+        self._remove_ended()
+        before = self.state.facts
         if facts.health != before.health:
             verdict.broken = f"the overlay is {facts.health}"
             verdict.leaks.append(verdict.broken)
@@ -398,12 +345,14 @@ class Baseline:
             verdict.leaks += [f"module {name} reloaded" for name in changed if changed.count(name) == 1]
             verdict.broken = f"module {changed[0]} was reloaded"
             return
+        active = list(before.jobs.values())
         has_purged = _Restoration(self._instance, before, facts, verdict.leaks).run()
         if verdict.leaks:
             # Check the facts before restoring the keys. The keys need no check afterwards: the commit succeeds, or
             # raises an error.
             facts = self._inquiry.ask()
             verdict.broken = _difference(before, facts, verdict.leaks)
+        verdict.lost_jobs = dict(find_lost_jobs(self._instance.lifecycle.client, active, before, facts))
         if has_purged and PRIMARY in facts.roots:
             facts.roots[PRIMARY] = self._inquiry.kvs(PRIMARY).root().ref
         for name, root in facts.roots.items():
@@ -414,7 +363,7 @@ class Baseline:
 
     def _restore_keys(self, namespace: str, root: str, leaks: list[str]) -> str:
         """Restore the entries of a root directory, and so all keys below them. Return the new root reference."""
-        before, now = self._state.entries[namespace], self._inquiry.entries(namespace)
+        before, now = self.state.entries[namespace], self._inquiry.entries(namespace)
         if before == now:
             return root
         where = "" if namespace == PRIMARY else f" of namespace {namespace}"

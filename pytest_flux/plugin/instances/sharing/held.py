@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.instance.log import InstanceLog
     from pytest_flux.instance.settings import Settings
-    from pytest_flux.plugin.settings.resolve_settings import Node
+    from pytest_flux.plugin.settings.resolve_settings import Given, Node
 
 
 class Shape(NamedTuple):
@@ -77,6 +77,10 @@ class Held:
         self.request: pytest.FixtureRequest | None = None
         self.node: Node | None = None
         self.shape: Shape | None = None
+        # The keywords of the call, if the instance is from ``flux_instance_factory``.
+        self.keywords: Given | None = None
+        # For each replacement of the instance so far: the last test that had used it.
+        self.replaced_after: list[str] = []
         self.reset()
 
     def reset(self) -> None:
@@ -84,6 +88,8 @@ class Held:
         self.is_new = True
         self.is_spent = False
         self.broken = ""
+        # What has happened to jobs of fixtures, by id, such as "purged during test_a.py::test_a".
+        self.lost_jobs: dict[int, str] = {}
         # If the instance has a virtual clock: the time at which the current test began.
         self.since = None if self.instance.settings.clock is None else 0.0
         self._mark = (self.instance.lifecycle.output, 0)

@@ -69,6 +69,7 @@ from pytest_flux.protocol.errors import FluxError
 __tracebackhide__ = is_plain
 # The maximum number of instances that stop in the background at a time. More would slow down the running tests.
 _MAX_STOPPING = 4
+_AFTER_REPLACEMENT = "fixture teardown failed on the instance that replaced the one of this test: "
 
 Maker = Callable[[Settings], FluxInstance]
 
@@ -105,6 +106,8 @@ class Pool:
         self.enclosing: Held | None = None
         # The instances that the teardown of the current test has given up. Its outcome is decided only afterwards.
         self.released: list[Held] = []
+        # The instance whose fixtures are being torn down because it has been replaced.
+        self.replaced: Held | None = None
         self.places = Places(config, self._prepare_fixtures)
         self._is_strict: bool = options.value_of(config, "strict")
         self._kept = options.value_of(config, "keep")
@@ -368,6 +371,7 @@ class Pool:
     def _replace(self, held: Held, nodeid: str) -> None:
         """Start a new instance in place of one that does not suit a test. Raises InstanceError."""
         lifecycle = held.instance.lifecycle
+        held.replaced_after.append(nodeid if held.last is None else held.last.nodeid)
         if held.is_stopped and isinstance(lifecycle, AttachedLifecycle) and not held.broken:
             # stop() has only disconnected, and another run may have leased the instance since then.
             return
@@ -390,17 +394,20 @@ class Pool:
     def _set_up_again(self, held: Held) -> None:
         """Tear down the fixture of a replaced instance, and the fixtures that depend on it.
 
-        pytest then sets them up again, so that they prepare the new instance as they had prepared the old one. If a
-        fixture cannot clean up in the new instance, the test that broke the old instance gets the error.
+        pytest then sets them up again, so that they prepare the new instance as they had prepared the old one. The
+        teardown comes after the replacement, because it may need a running instance.
         """
         if held not in self.held:
             return
         assert held.request is not None
         if held.baseline is not None:
             held.baseline.is_due = True
-        culprit = held.last or current_item(self.config)
-        with self._reporting_late(held, culprit, "fixture teardown failed because this test broke the instance: "):
-            tear_down(held.request)
+        self.replaced = held
+        try:
+            with self._reporting_late(held, held.last or current_item(self.config), _AFTER_REPLACEMENT):
+                tear_down(held.request)
+        finally:
+            self.replaced = None
 
     def after_fixture_ran(self, request: pytest.FixtureRequest) -> None:
         """Let a fixture of wide scope define the state of its own instances, even if its set-up has failed."""
@@ -444,6 +451,9 @@ class Pool:
             held.end_use()
         if go_back is not None:
             go_back()
+            if held.baseline is not None:
+                # This may be the baseline of a replacement, which the teardown is about to change.
+                held.baseline.is_due = True
 
     def clear(self, request: pytest.FixtureRequest) -> None:
         """Restore instances after one fixture of wide scope has ended, before another one is set up in its place."""
@@ -501,6 +511,8 @@ class Pool:
             held.instance.lifecycle.history.close()
             verdict = held.baseline.check()
             held.broken = verdict.broken
+            when = f"during {held.user.nodeid}" if held.user and is_teardown(self.config) else "by another fixture"
+            held.lost_jobs = {jobid: f"{what} {when}" for jobid, what in verdict.lost_jobs.items()} | held.lost_jobs
             return [f"{held.name}: {leak}" for leak in verdict.leaks]
         return [f"{held.name}: {held.broken}"]
 

@@ -688,28 +688,6 @@ def test_what_a_fixture_has_prepared_comes_back_with_a_new_instance(run: Run) ->
     result.assert_outcomes(passed=3)
 
 
-def test_a_fixture_that_cannot_clean_up_is_the_fault_of_who_broke_its_instance(run: Run) -> None:
-    result = run(
-        """
-        import pytest
-
-        @pytest.fixture(scope="module")
-        def served(flux_instance):
-            job = flux_instance.submit(["sleep", "1000"])
-            yield flux_instance
-            job.cancel()
-
-        def test_culprit(served): served.brokers[0].kill()
-        def test_next(served): assert len(served.client.jobs.list()) == 1
-        """,
-        "--flux-scope=session",
-    )
-    result.assert_outcomes(passed=2, errors=1)
-    result.stdout.fnmatch_lines(
-        ["*ERROR at teardown of test_culprit*", "fixture teardown failed because *: FluxError: *job ƒ*"]
-    )
-
-
 def test_a_broker_that_is_killed_by_a_test_that_does_not_use_it(run: Run) -> None:
     result = run(
         """

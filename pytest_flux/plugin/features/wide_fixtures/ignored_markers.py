@@ -1,0 +1,64 @@
+"""Report a marker that has no effect, because all instances of its test come from the factory in wide fixtures."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import pytest
+
+from pytest_flux.findings import Finding
+from pytest_flux.plugin.features.wide_fixtures import notices
+from pytest_flux.plugin.instances import run, users
+from pytest_flux.plugin.settings import markers, resolve_settings
+from pytest_flux.plugin.settings.resolve_settings import FRESH
+from pytest_flux.settings.table import OF_TEST
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.verdict.phase import Phase
+
+_REMEDY = "get the instance from a pytest_flux.flux_instance(scope=...) fixture, which follows markers"
+
+
+def pytest_flux_add_facts(phase: Phase) -> None:
+    """Compare after the call, because the test may start or request further instances."""
+    if not phase.is_test_call or phase.outcome == "skipped":
+        return
+    used = run.of_fixtures(phase.item)
+    callers = {held: held.request for held in used if held.request and held.request.scope != "function"}
+    if not used or any(held.keywords is None or held not in callers for held in used):
+        return
+    # No fixture of this test has checked its markers.
+    with suppress(pytest.UsageError):
+        ignored = ", ".join(_ignored(phase.item, callers))
+        for request in callers.values() if ignored else ():
+            fact = f"the marker's {ignored} does not apply to flux_instance_factory() in {notices.describe(request)}"
+            notices.report_once(request, Finding("marker-ignored", fact, _REMEDY))
+
+
+def _ignored(item: pytest.Item, callers: dict[Held, pytest.FixtureRequest]) -> Iterator[str]:
+    """The keywords of the test's markers that no instance has, and that no call overrides."""
+    marked, variant = resolve_settings.marked(item), markers.variant_of(item)
+    if variant.get(FRESH, marked.get(FRESH)) and all(held.scope != "function" for held in callers):
+        yield f"{FRESH}=True"
+    settled = {setting.name for setting in OF_TEST}
+    for held, request in callers.items():
+        # The markers of the fixture's own class or module have applied, even if a hook has changed their values.
+        inherited = resolve_settings.marked(request.node)
+        settled.update(held.keywords or (), (name for name in inherited if inherited[name] == marked.get(name)))
+    for name in (name for name in marked if name not in settled):
+        value, wanted = variant.get(name, marked[name]), resolve_settings.of_item(item)
+        normal = value if wanted is None else getattr(wanted.settings, name)
+        instances = [*(held.instance for held in callers), *users.instances_of(item)]
+        if not any(_has(instance, name, normal) for instance in instances):
+            yield f"{name}={value!r}"
+
+
+def _has(instance: FluxInstance, name: str, value: object) -> bool:
+    if name == "broker" and value in ("auto", instance.lifecycle.engine()):
+        return True
+    return getattr(instance.settings, name, None) == value

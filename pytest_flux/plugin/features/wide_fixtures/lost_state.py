@@ -1,0 +1,115 @@
+"""Report that a test or a teardown runs without what a wide fixture has prepared.
+
+When the pool replaces an instance, it sets up the dependent fixtures again. Their teardown then runs
+on the new instance, where a correct clean-up may fail. Other fixtures are not set up again, because that might be
+expensive or impossible, so their tests lack the prepared state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from traceback import walk_tb
+
+import pytest
+
+from pytest_flux import findings
+from pytest_flux.client.job_follow import JobFailed
+from pytest_flux.instance.job import Job
+from pytest_flux.plugin.features.wide_fixtures import notices
+from pytest_flux.plugin.features.wide_fixtures.work import by_fixture
+from pytest_flux.plugin.instances import run
+from pytest_flux.plugin.session import pytest_private
+from pytest_flux.plugin.session.state import state_of
+from pytest_flux.plugin.session.tracebacks import chain_of
+from pytest_flux.plugin.verdict.phase import Phase
+from pytest_flux.system.unpatched import subprocess
+
+__tracebackhide__ = True
+
+
+# -- tests
+
+
+def pytest_flux_add_facts(phase: Phase) -> None:
+    """Give the notice to each test that uses such a fixture."""
+    if phase.outcome == "skipped" or not (phase.is_test_call or (phase.when == "setup" and phase.failed)):
+        return
+    for request in by_fixture(phase.item.config):
+        if request.fixturename in pytest_private.requested_fixtures(phase.item):
+            _report_loss(request)
+
+
+def _report_loss(request: pytest.FixtureRequest) -> None:
+    if reason := next(_lost_instances(request), "") or next(_lost_jobs(request), ""):
+        fact = f"the test ran without the state that {notices.describe(request)} has prepared: {reason}"
+        findings.report(findings.Finding("fixture-state-lost", fact, "prepare this state for each test"))
+
+
+def _lost_instances(request: pytest.FixtureRequest) -> Iterator[str]:
+    """Yield a reason for each instance that the fixture has prepared, and that tests no longer get."""
+    for held, work in by_fixture(request.config).get(request, {}).items():
+        if not (work.jobs or work.has_changes):
+            continue
+        if len(held.replaced_after) > work.generation:
+            yield f"its instance was replaced after {held.replaced_after[work.generation]}"
+        elif held.request is not request and held not in run.pool_of(request.config).held:
+            yield f"{held.fixture!r} no longer provides the same instance"
+
+
+def _lost_jobs(request: pytest.FixtureRequest) -> Iterator[str]:
+    for held, work in by_fixture(request.config)[request].items():
+        for jobid in sorted(work.jobs & held.lost_jobs.keys()):
+            yield f"job {held.instance.lifecycle.history.f58(jobid)} was {held.lost_jobs[jobid]}"
+
+
+# -- teardowns
+
+
+def pytest_flux_before_wide_fixture(request: pytest.FixtureRequest) -> None:
+    """Guard each finalizer separately. pytest 7 keeps only the first error of a teardown, and drops the others."""
+    pytest_private.wrap_finalizers(request, partial(_finalize, request))
+
+
+def pytest_flux_after_start(config: pytest.Config) -> None:
+    """Also guard the fixtures whose setup had started before this plugin was registered."""
+    for request in state_of(config).requests:
+        if request.scope != "function":
+            pytest_flux_before_wide_fixture(request)
+
+
+def _finalize(request: pytest.FixtureRequest, finalizer: Callable[[], object]) -> None:
+    try:
+        finalizer()
+    except Exception as error:
+        pool = run.pool_if_any(request.config)
+        if pool is not None and pool.replaced is not None:
+            reason = f"its instance was replaced after {pool.replaced.replaced_after[-1]}"
+        else:
+            reason = next(_lost_instances(request), "")
+        if not reason or not _is_of_cleanup(error):
+            raise
+        text = f"{type(error).__name__}: {error}".partition("\n")[0]
+        fact = f"the teardown of {notices.describe(request)} did not finish, because {reason}: {text}"
+        findings.report(findings.Finding("fixture-state-lost", fact))
+
+
+def _is_of_cleanup(error: BaseException) -> bool:
+    """Whether a request or a command has failed, and its error hides no failed check."""
+    if any(map(_is_of_check, chain_of(error))):
+        return False
+    # Python 3.10 has no class for groups of exceptions.
+    if members := getattr(error, "exceptions", ()):
+        return all(map(_is_of_cleanup, members))
+    # Flux's bindings raise plain built-in errors, so only their origin tells them from those of files.
+    modules = [str(frame.f_globals.get("__name__")) for frame, _ in walk_tb(error.__traceback__)]
+    is_of_client = any(
+        name.partition(".")[0] in ("flux", "pytest_flux") and name != __name__ for name in modules[-1:]
+    )
+    is_of_request = is_of_client and isinstance(error, (OSError, LookupError))
+    return is_of_request or isinstance(error, subprocess.SubprocessError)
+
+
+def _is_of_check(error: BaseException) -> bool:
+    is_of_job = any(frame.f_code is Job.check.__code__ for frame, _ in walk_tb(error.__traceback__))
+    return is_of_job or isinstance(error, (AssertionError, JobFailed, pytest.fail.Exception))

@@ -1,0 +1,119 @@
+"""Record what each wide fixture has done to each instance during its setup.
+
+A fixture can reach an instance without depending on its fixture, as ``setUpClass`` does through ``FLUX_URI``. So we
+look at the instances before and after each setup.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+import pytest
+
+from pytest_flux.plugin.instances import run
+from pytest_flux.plugin.instances.sharing.baseline import Baseline
+from pytest_flux.plugin.session import current
+from pytest_flux.plugin.session.state import state_of
+from pytest_flux.system.unpatched import os
+
+if TYPE_CHECKING:
+    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.state import State
+
+_TIMEOUT = 10.0
+
+
+@dataclass
+class Work:
+    """What a fixture has done to an instance, which had been replaced ``generation`` times by then."""
+
+    generation: int
+    earlier_state: State | None = None
+    earlier_jobs: set[int] = field(default_factory=set)
+    has_changes: bool = False
+    jobs: set[int] = field(default_factory=set)
+    completed: set[int] = field(default_factory=set)
+
+
+_WORK = pytest.StashKey[dict[pytest.FixtureRequest, dict["Held", Work]]]()
+
+
+def by_fixture(config: pytest.Config) -> dict[pytest.FixtureRequest, dict[Held, Work]]:
+    """The work of the fixtures whose teardown has not finished."""
+    return config.stash.setdefault(_WORK, {})
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_flux_before_wide_fixture(request: pytest.FixtureRequest) -> None:
+    """Look at the instances, which the pool has just restored."""
+    caller = current.current_request(request.config)
+    if caller is not None and caller.scope != "function":
+        # The setup of this fixture starts a new history of jobs.
+        pytest_flux_wide_fixture_ran(caller)
+    is_restored = caller is None and not state_of(request.config).is_called
+    for held in _watched(request.config):
+        work = _work_of(request, held)
+        work.earlier_state, work.earlier_jobs = _state_of(held, is_at_baseline=is_restored), _jobs_of(held)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_flux_wide_fixture_ran(request: pytest.FixtureRequest) -> None:
+    """Take the fixture's jobs from the history, before the pool starts a new one."""
+    for held in _watched(request.config):
+        work = _work_of(request, held)
+        work.jobs |= _jobs_of(held) - work.earlier_jobs
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_flux_after_wide_fixture(request: pytest.FixtureRequest) -> None:
+    """Look for other changes, which the pool has just added to the baselines."""
+    for held in _watched(request.config):
+        work = _work_of(request, held)
+        if work.earlier_state is not None and (state := _state_of(held, is_at_baseline=True)):
+            work.has_changes = state.has_changed_since(work.earlier_state)
+
+
+def _work_of(request: pytest.FixtureRequest, held: Held) -> Work:
+    by_instance, generation = by_fixture(request.config).setdefault(request, {}), len(held.replaced_after)
+    if held not in by_instance or by_instance[held].generation != generation:
+        by_instance[held] = Work(generation)
+    return by_instance[held]
+
+
+def pytest_fixture_post_finalizer(fixturedef: pytest.FixtureDef[object], request: pytest.FixtureRequest) -> None:
+    """Forget a fixture. If its parameter changes, older releases of pytest pass the next ``request``."""
+    fixtures, definitions = by_fixture(request.config), state_of(request.config).definitions
+    for ended in [each for each in fixtures if definitions.get(each) is fixturedef]:
+        del fixtures[ended]
+
+
+def _watched(config: pytest.Config) -> list[Held]:
+    pool = run.pool_if_any(config)
+    return [] if pool is None else [held for held in pool.held if _is_watched(held)]
+
+
+def _is_watched(held: Held) -> bool:
+    """Whether an instance of a wide fixture is running, and is either reused or the one in the environment."""
+    instance, is_wide = held.instance, held.request is not None and held.request.scope != "function"
+    if not (is_wide and held.is_usable and instance.is_running) or held.is_finished or instance.is_suspended:
+        return False
+    return (held.scope != "function" and not held.keeps_state) or instance.uri == os.environ.get("FLUX_URI")
+
+
+def _jobs_of(held: Held) -> set[int]:
+    history = held.instance.lifecycle.history
+    # The instance may have no job services, or be broken in any way.
+    with suppress(Exception), history.answering_within(_TIMEOUT):
+        return set(history.ids())
+    return set()
+
+
+def _state_of(held: Held, *, is_at_baseline: bool) -> State | None:
+    if held.baseline is not None and is_at_baseline:
+        return held.baseline.state
+    with suppress(Exception):
+        if held.instance.lifecycle.can_be_restored:
+            return Baseline(held.instance).state
+    return None
