@@ -280,7 +280,7 @@ CODES = {
     ),
     "unsatisfiable": _cause(
         "A job has requested more than the instance has. By default, there is one node per broker, with your "
-        "machine's cores and GPUs."
+        "machine's cores and GPUs; ``cores=`` and ``gpus=`` set other counts."
     ),
     "time-limit": _cause("A job has exceeded its time limit."),
     "dependency-failed": _cause(

@@ -20,10 +20,10 @@ import pytest
 
 from pytest_flux.client.releases import ask
 from pytest_flux.environment import login_node
-from pytest_flux.instance.attached import attached_instance
+from pytest_flux.instance.attached import attached_instance, offered_counts
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
-from pytest_flux.instance.settings import DEFINING, describe, non_defaults
+from pytest_flux.instance.settings import COUNTS, DEFINING, describe, non_defaults
 from pytest_flux.plugin.instances import rundirs
 from pytest_flux.plugin.instances.broker_choice import check_start, require_engine, settle
 from pytest_flux.plugin.instances.sharing.idleness import names_paths
@@ -218,12 +218,15 @@ def attach_to(uri: str, settings: Settings) -> FluxInstance:
             scheduler = "fluxion" if QMANAGER in modules else "simple" if "sched-simple" in modules else None
             role = "owner" if instance.getattr("security.owner") == str(os.getuid()) else "guest"
             found = {"size": instance.lifecycle.client.size, "clock": mode, "scheduler": scheduler, "role": role}
+            if not set(wanted).isdisjoint(COUNTS):
+                found |= offered_counts(instance)
         except OSError as error:
             raise InstanceError(f"instance at {uri}: {error}") from None
         if any(name not in found or getattr(settings, name) != found[name] for name in wanted):
             instance.kill()
             values = ", ".join(f"{name}={getattr(settings, name)!r}" for name in wanted)
             has = f"size {found['size']}, {found['clock'] or 'no'} clock" + f", role {role}" * ("role" in wanted)
+            has += "".join(f", {found[name]} {name}" for name in COUNTS if name in found)
             skip(f"{values} was requested, but the instance at {uri} differs ({has})", _DETACH)
     if settings.pedantic:
         from pytest_flux.pedantic.reporter import is_lenient
