@@ -274,7 +274,8 @@ OF_TEST = (
         0.0,
         "failures",
         "fail a test if no job is submitted or changes state for this long",
-        doc="fail the test if no job is submitted or changes state for this much real time; None turns this off",
+        doc="fail the test if no job is submitted or changes state for this much real time, or for up to ten "
+        "times as long while virtual time approaches a job's next event; None turns this off",
     ),
     Setting(
         "findings",

@@ -234,6 +234,7 @@ class Broker:
             has_jobs=subsystems.has_active_jobs,
             live_jobs=subsystems.live_jobs,
             initial_program=self._initial_program,
+            waits_for_site=subsystems.waits_for_site,
         )
         self._timekeeper, services = make_timekeeper(
             self.reactor, self.router, self.overlay, self.attributes, self.log, workload
