@@ -83,7 +83,8 @@ def _count(config: pytest.Config, kind: str | None = None) -> int:
 def pytest_sessionfinish(session: pytest.Session) -> None:
     """Fail a run that requires a real Flux and has not used it. ``--flux-verify`` has a stricter rule."""
     config = session.config
-    if hasattr(config, "workerinput") or config.getoption("setuponly", False) or session.exitstatus:
+    # The sessions of pytester.getitem() and similar helpers have no exit status.
+    if hasattr(config, "workerinput") or config.getoption("setuponly", False) or getattr(session, "exitstatus", 0):
         return
     is_required = options.value_of(config, "require") and config.option.flux_verify is None
     if is_required and _count(config) and not _count(config, "system"):
