@@ -12,7 +12,7 @@ from pytest_flux import _host
 from pytest_flux.environment import following, topology
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.environment.temporary_rundir import make_temporary_directory
-from pytest_flux.instance.settings import Settings, SettingsError, check_counts
+from pytest_flux.instance.settings import CORES_OF_PERSONALITY, Settings, SettingsError, check_counts
 from pytest_flux.launcher.engine import Engine, find_engine, system_sockets
 from pytest_flux.launcher.requirements import falls_back
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
@@ -22,9 +22,6 @@ from pytest_flux.protocol.release_features import CONF, HOST_NAMES, MODPROBE
 from pytest_flux.system.directories import KEPT_STATE, make_socket_directory
 from pytest_flux.system.sockets import gethostname
 from pytest_flux.system.unpatched import open, os, shutil, subprocess
-
-CORES_PER_RANK = 2
-"""Number of fake cores of each rank in the personality ``job``."""
 
 _COMMANDS = "PYTEST_FLUX_BIN"
 _SCRIPTS = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded", "libexec")
@@ -179,8 +176,6 @@ def _with_attributes(spec: LaunchSpec, attributes: Mapping[str, str]) -> LaunchS
 def _with_services(settings: Settings, spec: LaunchSpec, rundir: str, environ: dict[str, str]) -> LaunchSpec:
     engine = find_engine(settings.broker, environ, dry_run=True)
     has_fake_cores = settings.personality == "job" and not spec.has_counts
-    if settings.personality == "job" and spec.has_counts:
-        spec = spec._replace(cores=spec.cores or CORES_PER_RANK)
     if engine.kind == "embedded":
         if not settings.recovery:
             spec = _with_attributes(spec, {"broker.personality": settings.personality})
@@ -190,7 +185,7 @@ def _with_services(settings: Settings, spec: LaunchSpec, rundir: str, environ: d
     if os.path.isfile(spec.recovery_target or ""):
         # Only Flux's own rc1 restores a dump.
         return spec
-    environ["PYTEST_FLUX_CORES"] = str(CORES_PER_RANK) if has_fake_cores else ""
+    environ["PYTEST_FLUX_CORES"] = str(CORES_OF_PERSONALITY["job"]) if has_fake_cores else ""
     if engine.lacks(MODPROBE, environ):
         script, what = f"{_SCRIPTS}/rc-without-modprobe", settings.personality
         return _with_attributes(
@@ -209,7 +204,7 @@ def _with_fake_cores(settings: Settings, spec: LaunchSpec, rundir: str) -> Launc
     os.makedirs(rundir, mode=0o700, exist_ok=True)
     # The rundir may be the user's, with an R of its own.
     file = f"{rundir}/pytest-flux.R"
-    _write(file, json.dumps(_resources(hosts, settings.size, CORES_PER_RANK)))
+    _write(file, json.dumps(_resources(hosts, settings.size, CORES_OF_PERSONALITY["job"])))
     path = json.dumps(file)
     return spec._replace(conf=("resource.noverify=true", f"resource.path={path}", *spec.conf))
 
@@ -229,7 +224,8 @@ def _bootstrap_from_file(settings: Settings, spec: LaunchSpec, rundir: str, envi
         f'hosts = [{{ host = "{hosts}" }}]',
     ]
     _write(f"{directory}/bootstrap.toml", *bootstrap)
-    _write(f"{rundir}/R", json.dumps(_resources(hosts, settings.size, spec.cores or 1, spec.gpus or 0)))
+    cores = spec.cores or CORES_OF_PERSONALITY["system"]
+    _write(f"{rundir}/R", json.dumps(_resources(hosts, settings.size, cores, spec.gpus or 0)))
     _write(f"{directory}/resource.toml", "[resource]", f'path = "{rundir}/R"', "noverify = true")
     attributes = {
         "broker.quorum": "1" if settings.start_mode == "leader" else str(settings.size),

@@ -26,6 +26,9 @@ NAMES = tuple(setting.name for setting in OF_INSTANCE)
 DEFINING = tuple(setting.name for setting in OF_INSTANCE if setting.is_defining)
 """The settings that an existing instance must match for a test to run on it."""
 
+CORES_OF_PERSONALITY = {"job": 2, "system": 1}
+"""The default number of cores per rank, where it is not that of the machine."""
+
 COUNTS = ("cores", "gpus")
 _RESOURCE_SOURCES = ("cluster", "recovery", "conf", "broker_opts", "statedir", "attrs")
 """The settings that can determine the resources in another way."""
@@ -116,6 +119,8 @@ class Settings(SettingsFields):  # noqa: D101 - the docstring is generated too
             broker_opts=split_words(self.broker_opts),
             admits_guests="access.allow-guest-user=true" in conf,
         )
+        if spec.has_counts and spec.cores is None:
+            spec = spec._replace(cores=CORES_OF_PERSONALITY.get(self.personality))
         return self._with_cluster(spec)
 
 

@@ -45,11 +45,16 @@ class Source(NamedTuple):
 
 def write_topology(spec: LaunchSpec, engine: Engine, rundir: str) -> None:
     """Write the topology for the counts of a spec into the rundir. Raises OSError."""
-    cores = spec.cores or discovery.core_count(obeys_quota=engine.kind == "embedded")
-    # Embedded brokers are forks of this process, and must not inherit what it has found.
-    discovery.forget()
+    cores = _cores_of(spec, is_embedded=engine.kind == "embedded")
     with open(f"{rundir}/{topology.FILE}", "w", encoding="utf-8") as file:
         file.write(encode_topology(cores, spec.gpus or 0))
+
+
+def _cores_of(spec: LaunchSpec, *, is_embedded: bool) -> int:
+    cores = spec.cores or discovery.core_count(obeys_quota=is_embedded)
+    # Embedded brokers may be forks of this process, and must not inherit what it has found.
+    discovery.forget()
+    return cores
 
 
 def check_counts(spec: LaunchSpec, environ: Mapping[str, str]) -> None:
@@ -78,9 +83,11 @@ def find_other_source(spec: LaunchSpec, environ: Mapping[str, str]) -> Source | 
     attributes = dict(setting.partition("=")[::2] for setting in (*spec.setattrs, *options.all("setattr")))
     # An archive replaces the database of the statedir.
     name = "statedir" if attributes.get("content.restore", "auto") == "auto" else "content.restore"
+    # The engine has not been chosen yet.
+    wanted = {(_cores_of(spec, is_embedded=each), spec.gpus or 0) for each in (True, False)}
     for node in _saved_resources(attributes.get(name, "")).nodes.values():
         cores, gpus = node.cores.bit_count(), node.gpus.bit_count()
-        if (cores, gpus) != (spec.cores or cores, spec.gpus or 0):
+        if (cores, gpus) not in wanted:
             return Source(f"{name}={attributes[name]}, which was saved with cores={cores}, gpus={gpus}", cores, gpus)
     return None
 

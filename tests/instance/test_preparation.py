@@ -6,7 +6,6 @@ import json
 import os
 
 import pytest_flux
-from pytest_flux.instance.preparation import CORES_PER_RANK
 from pytest_flux.protocol.resource_set import ResourceSet
 
 
@@ -16,8 +15,8 @@ def test_the_personality_job_has_cores_that_are_made_up() -> None:
         path = flux.rpc("config.get", {})["resource"]["path"]
         with open(path, encoding="utf-8") as file:
             written = ResourceSet.decode(json.load(file))
-        assert [node.cores.bit_count() for node in written.nodes.values()] == [CORES_PER_RANK] * 2
+        assert [node.cores.bit_count() for node in written.nodes.values()] == [2, 2]
         found = ResourceSet.decode(flux.rpc("resource.sched-status", {})["all"])
         assert found.nodes == written.nodes
-        assert flux.submit(["true"], tasks=2 * CORES_PER_RANK, nodes=2).result().success
+        assert flux.submit(["true"], tasks=4, nodes=2).result().success
     assert not os.path.exists(path)
