@@ -113,17 +113,26 @@ class _Guard:
             self._sandboxes[sandbox.directory] = sandbox
             wrap_functions()
             if not self._is_installed:
-                self._is_installed = True
-                sys.addaudithook(self._audit)
+                self._install()
 
-    def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if not self._sandboxes or event not in _EVENTS or (event == "open" and _is_irrelevant_open(*arguments)):
+    def _install(self) -> None:
+        # Python looks for the attribute __cantrace__ of a hook at every event, even id(). On a bound method, that
+        # raises and discards an AttributeError, which takes longer than the call.
+        def hook(event: str, arguments: tuple[Any, ...]) -> None:
+            if event in _EVENTS and self._sandboxes:
+                self._audit(event, arguments, sys._getframe().f_back)
+
+        self._is_installed = True
+        sys.addaudithook(hook)
+
+    def _audit(self, event: str, arguments: tuple[Any, ...], caller: FrameType | None) -> None:
+        if event == "open" and _is_irrelevant_open(*arguments):
             return
         self._forget_removed()
         # The test may have mocked a function while it called path().
         wrap_functions()
         try:
-            changed = self._routes_of(event, arguments, sys._getframe().f_back)
+            changed = self._routes_of(event, arguments, caller)
         except (OSError, TypeError):
             # For example, the descriptor is closed, or the path is None. The operation has its own way to say so.
             return
