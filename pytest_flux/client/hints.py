@@ -45,6 +45,6 @@ class Hinting:
                 return object.__getattribute__(self, name)
             text = f"{kind.__name__!r} object has no attribute {name!r}"
             if not name.startswith("_"):
-                known = [each for each in dir(self) if not each.startswith("_")]
+                known = [each for each in sorted(object.__dir__(self)) if not each.startswith("_")]
                 text += f": {nearest(name, known, self._others)}"
             raise AttributeError(text)

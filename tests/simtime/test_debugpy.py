@@ -1,4 +1,4 @@
-"""Virtual time under debugpy, the debugger of VS Code, with its default settings."""
+"""Virtual time and stand-ins under debugpy, the debugger of VS Code, with its default settings."""
 
 from __future__ import annotations
 
@@ -36,12 +36,22 @@ subprocess.run(["plot"], check=True)  # breakpoint
 time.sleep(60)
 print(round(time.time() - start))
 """
+CONSOLE = """
+import pytest
+
+@pytest.mark.flux(broker="embedded")
+def test_it(flux_instance):
+    solver = flux_instance.program("solver")
+    assert solver.calls  # breakpoint
+"""
 
 
 class Editor:
     """Speaks the Debug Adapter Protocol. Like an editor, it attaches to each child that the debugger announces."""
 
-    def __init__(self, files):
+    def __init__(self, files, expression="None"):
+        self.expression = expression
+        """The input for the Debug Console at each breakpoint."""
         self.files, self.stops, self.children, self.output = files, [], [], ""
 
     def debug(self, reader, writer, request, settings):
@@ -71,6 +81,8 @@ class Editor:
                 self.stops.append(body["stackFrames"][0]["name"])
                 # Long enough for the tool to notice if its clock ran meanwhile.
                 time.sleep(1 if self.stops[-1] == "<module>" else 0)
+                send("evaluate", expression=self.expression, context="repl", frameId=body["stackFrames"][0]["id"])
+            elif kind == "evaluate":
                 send("continue", threadId=thread)
             elif kind == "output":
                 self.output += body["output"]
@@ -91,12 +103,8 @@ class Editor:
             self.debug(stream, stream, "attach", settings)
 
 
-@pytest.mark.slow
-def test_the_debugger_stops_in_the_users_code_and_follows_no_process_of_ours(tmp_path):
+def debug_pytest(editor, tmp_path):
     (tmp_path / "pytest.ini").touch()
-    (test := tmp_path / "test_it.py").write_text(TEST)
-    (tool := tmp_path / "tool.py").write_text(TOOL)
-    editor = Editor([test, tool])
     settings = {
         "module": "pytest",
         "args": ["-p", "pytest_flux.plugin", f"--basetemp={tmp_path}/t"],
@@ -114,4 +122,17 @@ def test_the_debugger_stops_in_the_users_code_and_follows_no_process_of_ours(tmp
     for child in editor.children:
         child.join()
     assert status == 0, editor.output
+
+
+@pytest.mark.slow
+def test_the_debugger_stops_in_the_users_code_and_follows_no_process_of_ours(tmp_path):
+    (test := tmp_path / "test_it.py").write_text(TEST)
+    (tool := tmp_path / "tool.py").write_text(TOOL)
+    debug_pytest(editor := Editor([test, tool]), tmp_path)
     assert (editor.stops, len(editor.children)) == (["test_it", "solver", "<module>"], 1)
+
+
+@pytest.mark.slow
+def test_a_stand_in_answers_a_job_from_the_debug_console(tmp_path):
+    (test := tmp_path / "test_it.py").write_text(CONSOLE)
+    debug_pytest(Editor([test], "flux_instance.run('flux run solver')"), tmp_path)

@@ -40,5 +40,9 @@ class Call(Hinting):
         """
         return self._read_stdin()
 
+    def __dir__(self) -> list[str]:
+        # Debuggers read every listed attribute. Reading stdin can block, or consume the input of a script.
+        return [name for name in super().__dir__() if name != "stdin"]
+
     def __repr__(self) -> str:
         return f"<Call {shlex.join(self.argv)}{'' if self.job is None else f' in job {self.job}'}>"

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
+from pytest_flux.environment.user_debugger import exempt_thread
 from pytest_flux.feature_support import stand_in
 from pytest_flux.findings import Finding
 from pytest_flux.findings.shortage import shortage_of
@@ -54,9 +55,16 @@ class Server:
         self._accepting.acquire()
         # Closing a socket does not wake a thread that waits for it, so the thread also watches this pair.
         self._control, other_end = socketpair()
-        _thread.start_new_thread(self._accept_connections, (other_end,))
+        starting = _thread.allocate_lock()
+        starting.acquire()
+        _thread.start_new_thread(self._accept_connections, (other_end, starting.release))
+        # The test's next line may have a breakpoint.
+        starting.acquire()
 
-    def _accept_connections(self, control: socket) -> None:
+    def _accept_connections(self, control: socket, started: Callable[[], None]) -> None:
+        # The user may launch a stand-in from the debugger's console.
+        exempt_thread(is_exempt=True)
+        started()
         poll = select.poll()
         for each in (control, self._listener):
             poll.register(each, select.POLLIN)
@@ -73,6 +81,7 @@ class Server:
         finally:
             self._listener.close()
             control.close()
+            exempt_thread(is_exempt=False)
             self._accepting.release()
 
     def _answer_connection(self, connection: socket) -> None:
