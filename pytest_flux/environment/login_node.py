@@ -29,6 +29,8 @@ BLOCKED = "disabled-by-pytest-flux-for-guests"
 NEEDS_OWNER = "flux-start: needs owner rights: "
 """The start of a broker's report about a request that a guest could not make."""
 
+_CONNECTOR_PATH = "FLUX_CONNECTOR_PATH"
+
 
 def log_in(environ: Mapping[str, str], inside: Mapping[str, str]) -> dict[str, str]:
     """Return ``environ`` as on a login node. ``inside`` is the environment of the broker's own programs."""
@@ -59,7 +61,14 @@ def log_out(environ: MutableMapping[str, str]) -> None:
 
 def _is_of_job(name: str) -> bool:
     """Whether the variable tells a tool that it runs in an allocation, as pytest itself may."""
-    return name.startswith(("FLUX_JOB_", "FLUX_TASK_")) or name in ("FLUX_ENCLOSING_ID", "FLUX_KVS_NAMESPACE")
+    signs = ("FLUX_ENCLOSING_ID", "FLUX_KVS_NAMESPACE", _CONNECTOR_PATH)
+    return name.startswith(("FLUX_JOB_", "FLUX_TASK_")) or name in signs
+
+
+def add_connector_path(environ: MutableMapping[str, str], libexec: str) -> None:
+    """Restore the variable that a login node lacks, for a job or a child of the `flux` command."""
+    if is_blocked(environ):
+        environ.setdefault(_CONNECTOR_PATH, libexec)
 
 
 def instance_uri(environ: Mapping[str, str]) -> str:

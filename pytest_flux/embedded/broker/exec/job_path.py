@@ -6,7 +6,7 @@ import os
 from functools import lru_cache
 
 from pytest_flux.embedded.broker.core import defaults
-from pytest_flux.environment import child_environment
+from pytest_flux.environment import child_environment, login_node
 from pytest_flux.environment.login_shell import keep_directories, keep_our_commands, kept_directories
 from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.protocol import job_spool
@@ -14,6 +14,7 @@ from pytest_flux.protocol import job_spool
 
 def with_our_flux(environ: dict[str, str], rundir: str) -> dict[str, str]:
     """Return ``environ`` with the `flux` of the broker in ``rundir``, unless the submitter has chosen another."""
+    login_node.add_connector_path(environ, defaults.LIBEXEC)
     if "PATH" not in environ:
         return environ
     found = first_on_path("flux", environ["PATH"])
