@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 _REMEDIES = {
     **dict.fromkeys(
-        ("not-portable", "beyond-personality", "module-left-loaded"),
+        ("not-portable", "beyond-personality", "module-left-loaded", "step-too-long"),
         "pytest_flux.start() ignores pytest's options, so pass it pedantic=True",
     ),
     "needs-owner": "pytest_flux.start() ignores pytest's options, so pass it role='guest'",

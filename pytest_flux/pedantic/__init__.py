@@ -57,15 +57,15 @@ def check(name: str, **values: object) -> None:
 
 def mention(name: str, **values: object) -> None:
     """Report a leniency that a correct test may rely on. Even pedantic mode continues."""
-    from pytest_flux.pedantic.leniencies import LENIENCIES
+    from pytest_flux.pedantic.leniencies import LENIENCIES, code_of
     from pytest_flux.pedantic.reporter import ask
 
     text = LENIENCIES[name][1].format(**values)
     relied_on.add(name)
     if report is not None:
-        report(text)
+        report(text, code_of(name))
     else:
-        ask(login_node.instance_uri(os.environ), text, is_forwarded=True)
+        ask(login_node.instance_uri(os.environ), text, is_forwarded=True, code=code_of(name))
 
 
 def tolerate(name: str, **values: object) -> bool:

@@ -18,6 +18,13 @@ LENIENCIES = {
         "{key} was overwritten, which embedded brokers ignore; flux-core's job shell would read the new value",
     ),
     "a start without a shell": (ENOENT, "SHELL={shell} does not exist; flux-core needs it to run rc1"),
+    "a step may be as long as its allocation": (
+        EINVAL,
+        (
+            "a step has the time limit {duration}, which is all that its allocation has left; flux-core rejects it "
+            "once a moment has passed; request a few seconds less, or omit the limit"
+        ),
+    ),
     "arguments that resemble options": (
         EINVAL,
         (
@@ -141,7 +148,11 @@ LENIENCIES = {
     "wrong types in a jobspec": (EINVAL, "in a jobspec, {mistake}; flux-core {effect}"),
 }
 
-_CODES = {"modules may stay loaded": "module-left-loaded", "personalities have all services": "beyond-personality"}
+_CODES = {
+    "a step may be as long as its allocation": "step-too-long",
+    "modules may stay loaded": "module-left-loaded",
+    "personalities have all services": "beyond-personality",
+}
 """The filter ``error`` covers ``not-portable``, so a leniency that 0.4.0 did not report needs another code."""
 
 ADOPTED = {"logs are followed to their end": "0.89", "virtual queues": "0.89"}

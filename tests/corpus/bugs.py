@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-FAILS = "fails"
+CAUGHT = "caught"
 NOTICE = "notice"
 """The test passes, but the terminal summary names it."""
 MISSED = "missed"
@@ -42,7 +42,7 @@ class Kind(NamedTuple):
 
 # fmt: off
 KINDS = [
-    Kind("Wrong request or command that the test asserts on", Row(FAILS, FAILS, FAILS, FAILS, FAILS), [
+    Kind("Wrong request or command that the test asserts on", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CAUGHT), [
         Bug("minutes_for_hours", "commands.py", "{hours}h", "{hours}", "test_request", "job.time_limit =="),
         Bug("gpus_forgotten", "commands.py", ', "--gpus-per-task=1"', "", "test_request", "job.gpus"),
         Bug("name_split_at_space", "commands.py", '["convert-mesh", name]', 'f"convert-mesh {name}".split()',
@@ -50,7 +50,7 @@ KINDS = [
         Bug("misspelled_program", "commands.py", '*options, "solver"', '*options, "solvr"', "test_submit", "solvr"),
         Bug("variable_not_passed", "commands.py", '"--env=THREADS=4", ', "", "test_convert", "THREADS"),
     ]),
-    Kind("Request that the site rejects or cannot satisfy", Row(FAILS, FAILS, FAILS, FAILS, FAILS), [
+    Kind("Request that the site rejects or cannot satisfy", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CAUGHT), [
         Bug("too_long_for_default_queue", "commands.py", '"--queue=batch", ', "",
             "test_request", "CalledProcessError"),
         Bug("queue_of_another_site", "commands.py", "--queue=batch", "--queue=pbatch",
@@ -58,7 +58,8 @@ KINDS = [
         Bug("more_cores_than_a_node_has", "commands.py", "--cores-per-task=8", "--cores-per-task=16",
             "test_simulate", r"assert commands.simulate\(\)"),
     ]),
-    Kind("Mishandled failure, timeout or outage that the test causes", Row(FAILS, FAILS, FAILS, FAILS, CANNOT_RUN), [
+    Kind("Mishandled failure, timeout or outage that the test causes",
+         Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
         Bug("timeout_taken_for_success", "commands.py", 'wait(submit()) == "COMPLETED"', 'wait(submit()) != "FAILED"',
             "test_time_limit", r"assert not commands.simulate\(\)"),
         Bug("no_retry", "commands.py", "range(2)", "range(1)", "test_node_failure", r"assert commands.simulate\(\)"),
@@ -69,32 +70,37 @@ KINDS = [
         Bug("plot_after_any_result", "commands.py", "afterok", "afterany", "test_no_plot_after_failure",
             "plot.calls"),
     ]),
-    Kind("Job wrapper that drops a nonzero exit code, on fake nodes", Row(FAILS, FAILS, FAILS, FAILS, NOTICE), [
+    Kind("Job wrapper that drops a nonzero exit code, on fake nodes", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, NOTICE), [
         Bug("exit_code_swallowed", "commands.py", '["convert-mesh", name]',
             '["sh", "-c", f"convert-mesh {name}; echo done"]', "test_failed_conversion", "assert not"),
         Bug("exit_code_swallowed_without_fixture", "commands.py", '["convert-mesh", name]',
             '["sh", "-c", f"convert-mesh {name}; echo done"]', "test_failed_conversion_without_fixture",
             "assert not"),
     ]),
-    Kind("Giving up after a number of polls or retries", Row(FAILS, FAILS, NOTICE, FAILS, CANNOT_RUN), [
+    Kind("Giving up after a number of polls or retries", Row(CAUGHT, CAUGHT, NOTICE, CAUGHT, CANNOT_RUN), [
         Bug("polls_are_counted", "api.py", "_poll in itertools.count()", "_poll in range(150)",
             "test_long_job", "gave up polling"),
         Bug("retries_are_counted", "api.py", "_attempt in itertools.count()", "_attempt in range(150)",
             "test_long_outage", "gave up connecting"),
     ]),
     Kind("Needing the owner's rights or ``FLUX_URI``, tested as a guest",
-         Row(FAILS, FAILS, FAILS, FAILS, CANNOT_RUN), [
+         Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
         Bug("high_urgency", "commands.py", "*options, ", '"--urgency=20", ', "test_simulate", "CalledProcessError"),
         Bug("waitable_job", "api.py", "submit(handle, request())", "submit(handle, request(), waitable=True)",
             "test_run", "owner"),
         Bug("uri_expected_on_login_node", "api.py", "flux.Flux()", 'flux.Flux(os.environ["FLUX_URI"])',
             "test_long_job", "KeyError"),
     ]),
+    Kind("Mistake in code that runs only on a login node, as a guest",
+         Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
+        Bug("allocation_too_small", "commands.py", '"alloc", "--nodes=2"', '"alloc", "--nodes=1"',
+            "test_mesh", "CalledProcessError"),
+    ]),
     Kind("Needing the owner's rights, tested as the owner", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
         Bug("high_urgency_as_owner", "commands.py", "*options, ", '"--urgency=20", ',
             "test_simulate_as_owner", "needs-owner"),
     ]),
-    Kind("Race between two quick requests of one process", Row(CHANCE, FAILS, CHANCE, CHANCE, CHANCE), [
+    Kind("Race between two quick requests of one process", Row(CHANCE, CAUGHT, CHANCE, CHANCE, CHANCE), [
         Bug("result_after_finish", "api.py", '"clean", raiseJobException', '"finish", raiseJobException',
             "test_run", "api.run"),
         Bug("result_after_future", "api.py", 'flux.job.event_wait(handle, future.jobid(), "clean")', "",
@@ -108,7 +114,7 @@ KINDS = [
         Bug("output_after_submit_in_real_time", "api.py", "wait_for_shell(handle, job)\n    return", "return",
             "test_output_in_real_time", "FileNotFoundError"),
     ]),
-    Kind("Relying on what only the embedded broker allows", Row(NOTICE, FAILS, NOTICE, NOTICE, FAILS), [
+    Kind("Relying on what only the embedded broker allows", Row(NOTICE, CAUGHT, NOTICE, NOTICE, CAUGHT), [
         Bug("removed_command", "commands.py", '"cancel", job', '"job", "cancel", job',
             "test_cancel", "CalledProcessError"),
         Bug("iso_begin_time", "commands.py", "%d %H", "%dT%H", "test_begin_time", "localtime"),
@@ -122,10 +128,10 @@ KINDS = [
         Bug("wait_trusted_in_outage", "commands.py", 'wait(done.stdout.strip()) == "COMPLETED"',
             "done.returncode == 0", "test_outage_while_waiting", r"jobs\[0\].status"),
     ]),
-    Kind("Option that the site's ``flux-version`` lacks", Row(NOTICE, FAILS, NOTICE, NOTICE, CANNOT_RUN), [
+    Kind("Option that the site's ``flux-version`` lacks", Row(NOTICE, CAUGHT, NOTICE, NOTICE, CANNOT_RUN), [
         Bug("option_too_new", "commands.py", "afterok", "afterstart", "test_plot", "CalledProcessError"),
     ]),
-    Kind("Script: the shell's own error, failed or abandoned step", Row(FAILS, FAILS, FAILS, FAILS, CANNOT_RUN), [
+    Kind("Script: the shell's own error, failed or abandoned step", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
         Bug("misspelled_command", "job.sh", "module load", "modul load", "test_script", "modul: command not found"),
         Bug("error_in_emptied_log", "job.sh", "module load", "exec >run.log 2>&1\nmodul load",
             "test_script", "modul: command not found"),
@@ -134,7 +140,7 @@ KINDS = [
         Bug("write_in_read_only_directory", "job.sh", "seq 100", "seq 100 >reference/steps.txt\necho finished",
             "test_script_in_checkout", "Permission denied"),
     ]),
-    Kind("Script: failed command, with ``check(strict=True)``", Row(FAILS, FAILS, FAILS, FAILS, CANNOT_RUN), [
+    Kind("Script: failed command, with ``check(strict=True)``", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
         Bug("copy_fails", "job.sh", "cp energy.txt", "cp energy.dat", "test_script_strictly", "cp energy.dat"),
     ]),
     Kind("Script: failed command inside ``bash -c`` or ``bash <<EOF``",
@@ -151,7 +157,7 @@ KINDS = [
     Kind("Script: here-document that never ends", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
         Bug("indented_end_marker", "job.sh", "\nEOF\n", "\n  EOF\n", "test_script", "here-document"),
     ]),
-    Kind("Script: step with the time limit of its batch job", Row(CHANCE, CHANCE, CHANCE, FAILS, CANNOT_RUN), [
+    Kind("Script: step with the time limit of its batch job", Row(NOTICE, CAUGHT, NOTICE, CAUGHT, CANNOT_RUN), [
         Bug("step_as_long_as_job", "job.sh", "--time-limit=150m", "--time-limit=3h", "test_script",
             "remaining instance lifetime"),
     ]),
@@ -165,7 +171,7 @@ KINDS = [
         Bug("fault_after_the_job", "checks.py", 'job=1, at="20m"', 'job=1, at="20h"',
             "test_node_failure", "missed-fault"),
     ]),
-    Kind("Test that forgets ``environ()``", Row(FAILS, FAILS, FAILS, FAILS, FAILS), [
+    Kind("Test that forgets ``environ()``", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CAUGHT), [
         Bug("environ_forgotten", "checks.py", "    with flux_instance.environ():\n        commands.log",
             "    commands.log", "test_log", r"FileNotFoundError|CalledProcessError|environ\(\)"),
     ]),

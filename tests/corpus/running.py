@@ -9,7 +9,7 @@ import pytest
 
 from pytest_flux.findings import codes
 from tests.capabilities import lacks
-from tests.corpus.bugs import CANNOT_RUN, FAILS, MISSED, NOTICE
+from tests.corpus.bugs import CANNOT_RUN, CAUGHT, MISSED, NOTICE
 from tests.corpus.setups import COLUMNS, SETUPS, allowed_outcomes
 from tests.verdicts import run_session
 
@@ -81,7 +81,7 @@ def outcome_of(session, bug):
     verdict = session.verdicts.get(id_of(bug), "vanished")
     if verdict == "passed":
         return NOTICE if notices_of(session, id_of(bug)) else MISSED
-    return {"failed": FAILS, "error": FAILS, "skipped": CANNOT_RUN}.get(verdict, verdict)
+    return {"failed": CAUGHT, "error": CAUGHT, "skipped": CANNOT_RUN}.get(verdict, verdict)
 
 
 def find_problems(name, bugs, session):
@@ -95,7 +95,7 @@ def find_problems(name, bugs, session):
         outcome, allowed = outcome_of(session, bug), allowed_outcomes(bug, name)
         if outcome not in allowed and not (may_skip and outcome == CANNOT_RUN):
             yield f"{bug.name}: expected {' or '.join(sorted(allowed))}, got {outcome}"
-        elif outcome == FAILS and not re.search(bug.symptom, session.failures[id_of(bug)]):
+        elif outcome == CAUGHT and not re.search(bug.symptom, session.failures[id_of(bug)]):
             yield f"{bug.name}: the failure does not match {bug.symptom!r}"
     if session.failures and session.exit_code != pytest.ExitCode.TESTS_FAILED:
         yield f"tests have failed, but pytest exited with {session.exit_code}"

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from tests.corpus.bugs import CHANCE, FAILS, KIND_OF, MISSED, NOTICE
+from tests.corpus.bugs import CAUGHT, CHANCE, KIND_OF, MISSED, NOTICE
 
 BASIC = """\
 [pytest]
@@ -78,7 +78,6 @@ EXCEPTIONS = {
     "copy_fails_in_inline_shell": Escape(NOTICE, "such a shell cannot be watched, and correct scripts have them too"),
     "copy_fails_before_pipe": Escape(MISSED, "as for `set -e`, only the last command of a pipeline counts"),
     "copy_fails_without_strict": Escape(MISSED, "the test does not ask for strict=True"),
-    "step_as_long_as_job": Escape(CHANCE, "virtual time rarely passes before the step; --flux-verify catches it"),
     "misspelled_shell_option": Escape(MISSED, "flux-core also ignores unknown shell options"),
     "misspelled_directive": Escape(MISSED, "flux-core also takes the line for a comment"),
     "server_on_localhost": Escape(MISSED, "fake nodes share one network"),
@@ -98,13 +97,13 @@ def expected_outcome(bug, name):
     escape = EXCEPTIONS.get(bug.name)
     if escape is not None and (SETUPS[name].has_flux or not escape.only_with_flux):
         return escape.outcome
-    return FAILS
+    return CAUGHT
 
 
 def allowed_outcomes(bug, name):
     outcome = expected_outcome(bug, name)
     if outcome == CHANCE:
-        return {FAILS, MISSED}
-    if outcome == FAILS and name in REAL_SITES:
-        return {FAILS, NOTICE}
+        return {CAUGHT, MISSED}
+    if outcome == CAUGHT and name in REAL_SITES:
+        return {CAUGHT, NOTICE}
     return {outcome}

@@ -43,9 +43,9 @@ def test_every_bug_can_be_planted(tmp_path):
     ("verdict", "failure", "exit_code", "problem"),
     [
         ("failed", "assert job.gpus", 1, None),
-        ("passed", None, 0, "expected fails, got missed"),
-        ("skipped", None, 0, "expected fails, got n/a"),
-        (None, None, 0, "expected fails, got vanished"),
+        ("passed", None, 0, "expected caught, got missed"),
+        ("skipped", None, 0, "expected caught, got n/a"),
+        (None, None, 0, "expected caught, got vanished"),
         ("failed", "NameError", 1, "does not match"),
         ("failed", "assert job.gpus", 0, "exited with 0"),
     ],

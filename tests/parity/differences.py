@@ -14,7 +14,7 @@ from pytest_flux.protocol.idset import decode_idset
 
 FILES, TESTS = 163, 5_524
 """The size of flux-core 0.88's own test suite. Each script in its ``issues`` directory counts as a file."""
-PASSED = 5_244
+PASSED = 5_260
 """The tests that embedded brokers passed at the last measurement, counting for no file more than flux-core did."""
 
 LENIENT = "lenient"
@@ -212,10 +212,9 @@ DIFFERENCES = {
         "Signals do not reach those processes, so canceling the job takes 25 s.",
     ),
     "a step may be as long as its allocation": Difference(
-        UNDETECTED,
-        "On a virtual clock, the first job inside an allocation may ask for the allocation's whole time limit. "
-        "`--flux-verify` finds this.",
-        "That job is rejected, because starting the allocation has taken some of its time.",
+        LENIENT,
+        "On a virtual clock, a job inside an allocation may ask for all the time that the allocation has left.",
+        "That job is rejected, because some of this time passes before the request arrives.",
     ),
     "nothing outlives an instance": Difference(
         UNDETECTED, "Background processes are killed when the instance exits.", "They keep running."

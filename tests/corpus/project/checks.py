@@ -174,6 +174,12 @@ def test_begin_time(site):
 
 
 @as_starter
+def test_mesh(site):
+    site.program("mesher", stdout="done\n")
+    assert commands.mesh() == "done"
+
+
+@as_starter
 def test_compress(site):
     site.program("gzip")
     Path("energy.txt").touch()

@@ -62,6 +62,12 @@ def convert(name, directory, nodes=1):
     return subprocess.run(["flux", "run", *flags, *command]).returncode == 0
 
 
+def mesh():
+    """Run the mesher on two nodes. On a login node, get an allocation first."""
+    allocate = [] if "FLUX_CONNECTOR_PATH" in os.environ else ["alloc", "--nodes=2", "flux"]
+    return flux(*allocate, "run", "--nodes=2", "mesher")
+
+
 def compress(name):
     return wait(flux("submit", "gzip", name))
 

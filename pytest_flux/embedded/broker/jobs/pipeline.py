@@ -12,6 +12,7 @@ import errno
 import os
 from collections.abc import Callable, Collection, Mapping
 
+from pytest_flux import pedantic
 from pytest_flux.feature_support.cli_plugins import find_cli_plugins, has_bindings
 from pytest_flux.protocol.config_tables import has_own_plugins, queue_table, unpack_table
 from pytest_flux.protocol.duration import format_duration, parse_duration
@@ -314,10 +315,23 @@ def check_lifetime(jobtap: Jobtap, expiration: float, now: float, jobspec: dict[
     except ProtocolError as error:
         raise FluxError(errno.EINVAL, str(error)) from None
     duration = system.get("duration", 0.0)
-    if expiration and duration > expiration - now:
+    if expiration and duration and not _fits(duration, expiration - now):
         left = _short(max(0.0, expiration - now))
         text = f"job duration ({_short(duration)}) exceeds remaining instance lifetime ({left})"
         raise FluxError(errno.EINVAL, text)
+
+
+def _fits(duration: float, left: float) -> bool:
+    """Whether to accept a time limit. In flux-core, some of the time that is ``left`` here would have passed."""
+    leniency = "a step may be as long as its allocation"
+    # Dates in floating point are not exact to the microsecond.
+    spare = round(left - duration, 5)
+    if spare == 0:
+        return pedantic.tolerate(leniency, duration=format_duration(duration))
+    if 0 < spare < 1:
+        # `flux job timeleft` rounds down, so its result looks the same as a limit that was meant to be shorter.
+        pedantic.mention(leniency, duration=format_duration(duration))
+    return spare > 0
 
 
 def _short(seconds: float) -> str:
