@@ -51,6 +51,9 @@ STDIN, STDOUT, STDERR = range(3)
 PYTHON_IGNORES = (signal.SIGPIPE, signal.SIGXFSZ)
 """Signals that Python ignores. Executed programs would ignore them, too, unless they are reset."""
 
+# flux-core resets these signals for a broker's programs, even if the broker has inherited them as ignored.
+_STANDARD_SIGNALS = tuple(set(range(1, 31)) - {signal.SIGKILL, signal.SIGSTOP})
+
 # Limits that this process cannot safely set for itself, even for a moment.
 _DANGEROUS = {KINDS.get(name) for name in ("cpu", "as", "data", "nproc", "fsize", "memlock")}
 
@@ -103,7 +106,8 @@ def start_program(
                 theirs[stream], ours[stream] = (reading, writing) if stream == STDIN else (writing, reading)
             elif discard:
                 theirs[stream] = os.open(os.devnull, os.O_RDWR)
-        program = Program(argv, os.environ if environ is None else environ, cwd, 0 if group else None, to_sh=to_sh)
+        environ = os.environ if environ is None else environ
+        program = Program(argv, environ, cwd, 0 if group else None, signals=_STANDARD_SIGNALS, to_sh=to_sh)
         pid = spawn(program, theirs)
     except BaseException:
         close_all(ours.values())
