@@ -9,8 +9,11 @@ import sys
 from tests import leaks
 from tests.conftest import LEFT_OUT
 from tests.lifetimes.judge import judge
+from tests.lifetimes.layers import LayerGenerator, judge_layers
 from tests.lifetimes.projects import Generator
 from tests.warm import Template
+
+KINDS = {"stops": (Generator, judge), "layers": (LayerGenerator, judge_layers)}
 
 
 def main() -> int:
@@ -19,6 +22,7 @@ def main() -> int:
     parser.add_argument("--count", type=int, default=200, help="the number of projects (default: 200)")
     parser.add_argument("--seed", default="1", help="selects other projects")
     parser.add_argument("--only", type=int, metavar="N", help="run only project N, and print its files and output")
+    parser.add_argument("--kind", choices=KINDS, help="run only this kind of project (default: they alternate)")
     options = parser.parse_args()
 
     left_out = " ".join(f"-p no:{name}" for name in LEFT_OUT)
@@ -28,10 +32,12 @@ def main() -> int:
     failures = 0
     try:
         for number in numbers:
-            project = Generator(f"{options.seed}/{number}").project()
-            wrong, output = judge(project, template, options.broker)
+            generator, judge_project = KINDS[options.kind or list(KINDS)[number % len(KINDS)]]
+            project = generator(f"{options.seed}/{number}").project()
+            wrong, output = judge_project(project, template, options.broker)
             if options.only is not None:
-                print(*(f"# {name}\n{text}" for name, text in project.files.items() if "/" in name), output, sep="\n")
+                files = [f"# {name}\n{text}" for name, text in project.files.items() if name != "bodies.py"]
+                print(*files, output, sep="\n")
             if wrong:
                 failures += 1
                 print(f"project {number}:", *wrong, sep="\n  ", flush=True)
