@@ -20,6 +20,7 @@ import pytest
 
 from pytest_flux.client.releases import ask
 from pytest_flux.environment import login_node
+from pytest_flux.instance import environ_blocks
 from pytest_flux.instance.attached import attached_instance, offered_counts
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
@@ -109,6 +110,7 @@ def _holding(
         nodeid = node.nodeid or (item.nodeid if item is not None and scope == "function" else name)
         held = pool.acquire(name, settings, scope, nodeid, item, make)
     held.request, held.keywords = request, keywords
+    pool.add_finalizer(environ_blocks.make_finalizer(held.instance.lifecycle))
     try:
         with config.hook.pytest_flux_holding(config=config, held=held) or contextlib.nullcontext():
             config.hook.pytest_flux_provided(held=held)
