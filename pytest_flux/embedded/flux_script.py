@@ -5,14 +5,11 @@ from __future__ import annotations
 import errno
 
 from pytest_flux.environment.login_node import SYSTEM_URI
+from pytest_flux.environment.shebang import shebang
 from pytest_flux.environment.user_coverage import IMPORT_SITE
-from pytest_flux.environment.user_debugger import follows_scripts
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.optional_features import forbids_programs
 from pytest_flux.system.unpatched import open, os
-
-# The longest first line of a script before Linux 5.1. The kernel cuts longer lines without an error.
-_MAX_FIRST_LINE = 127
 
 # The script imports the same package that the broker is running, even from a source tree. The source tree is at the
 # end of the path, so that it hides no other modules. The first entry of the path is removed: it is the directory of
@@ -130,11 +127,8 @@ def flux_script(python: str, preamble: str = "") -> bytes:
         raise FluxError(errno.EINVAL, f"rundir cannot write bin/flux: no path to Python in {python!r}")
     package = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
     program = _PROGRAM.format(parent=ascii(os.path.dirname(package)), preamble=preamble, import_site=IMPORT_SITE)
-    first_line = f"#!{python} -S\n"
-    fits = len(os.fsencode(first_line)) <= _MAX_FIRST_LINE and not any(letter.isspace() for letter in python)
-    if fits and not follows_scripts():
+    if first_line := shebang(python, "-S"):
         return os.fsencode(first_line + program)
-    # The first line of a script cannot contain a long path, or one with blanks. So let a shell execute Python.
     argument = program.replace("import sys\n", "import sys\ndel sys.argv[0]\n", 1)
     return os.fsencode(f'#!/bin/sh\nexec {_quote(python)} -S -c {_quote(argument)} "$0" "$@"\n')
 

@@ -21,7 +21,7 @@ _RANKED = re.compile(rf"{_PREFIX}\.\w+\[(\d+)\]: ")
 
 _ERROR = re.compile(r"\b[\w-]+\.(?:emerg|alert|crit|err)\[\d+\]: ")
 # Example: "broker.info[0]: quorum-full: quorum->run 21.0ms"
-_TRANSITION = re.compile(r"\[(\d+)\]: [\w-]+: [\w-]+->([\w-]+) [\d.]+\w+$", re.MULTILINE)
+_TRANSITION = re.compile(r"\[(\d+)\]: [\w-]+: [\w-]+->([\w-]+) [\d.,]+\w+$", re.MULTILINE)
 # The line that a broker logs about its boot.
 _BOOTS = re.compile(rf"{_PREFIX}\.info\[[^]]*\]: boot: rank=\d+ size=\d+$")
 _ROUTINE = re.compile(rf"{_PREFIX}\.(?:info|debug)\[\d+\]: ")

@@ -87,6 +87,11 @@ def finite(seconds: float) -> float:
     return min(seconds, _LARGEST)
 
 
+def parse_starttime(text: str) -> float:
+    """Parse ``broker.starttime``, which flux-core writes with the locale's decimal point. Raises ValueError."""
+    return float(text.replace(",", "."))
+
+
 def format_duration(seconds: float, digits: int = 6) -> str:
     """A duration as flux-core prints it: with ``digits`` significant digits, in the largest unit that fits.
 

@@ -17,6 +17,7 @@ from typing import Any
 
 from pytest_flux.client.handle import Flux, own_time
 from pytest_flux.client.story import tell
+from pytest_flux.protocol.duration import parse_starttime
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
@@ -232,7 +233,7 @@ def own_times(flux: Flux, patience: float) -> tuple[float, float] | None:
         if now is None:
             return None
         started = flux.rpc("attr.get", {"name": "broker.starttime"}, nodeid=0).get(patience)["value"]
-        return float(started), now
+        return parse_starttime(started), now
     except _FAILURES:
         return None
 

@@ -12,6 +12,7 @@ from pytest_flux.embedded.bindings.handle import Handle
 from pytest_flux.embedded.bindings.library import core, function
 from pytest_flux.embedded.bindings.rpc import call_json, consume, get_attribute, response_member
 from pytest_flux.environment import site_environ
+from pytest_flux.protocol.duration import parse_starttime
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.release import parse_release
 from pytest_flux.system.unpatched import os
@@ -98,7 +99,7 @@ def flux_get_instance_starttime(h: Handle, starttime: Any) -> int:
     value = consume(future, response_member, "value")
     if value is None:
         return -1
-    starttime[0] = float(value)
+    starttime[0] = parse_starttime(value)
     return 0
 
 

@@ -18,6 +18,12 @@ _MAX_LINE = 4096
 _LABEL = re.compile(r"\n(?=[\0 \d])\0*(?: *\d+: )*")
 """The task ranks that ``--label-io`` puts before each line, and the hole in a file that was truncated."""
 
+_DIRECTORY = r"/(?:[^\s:]| (?![/.]))*/"
+"""The directory of an absolute path. It may contain spaces, except where another path seems to begin."""
+
+FILE = rf"(?:\S+|(?=[^\s:]* ){_DIRECTORY}[^\s:/]+)"
+"""A pattern for the name of a script or program."""
+
 _SYSTEM_ERROR = (
     "(?i:no such file(?: or directory)?|directory nonexistent|permission denied|read-only file system"
     "|(?:is|not) a directory|exec format error|text file busy|bad file descriptor|file exists"
@@ -32,7 +38,7 @@ _STRICT_BUILTIN = (
 """Builtins that complain only about a line that they cannot run."""
 
 _HARMLESS = re.compile(
-    r"\d: (?:\S+: )?(?:warning|alias|bg|command|disown|fg|hash|jobs|kill|type|ulimit|unalias|wait): "
+    rf"\d: (?:{FILE}: )?(?:warning|alias|bg|command|disown|fg|hash|jobs|kill|type|ulimit|unalias|wait): "
     r"(?!(?:command )?not found$|.*(?:invalid|Illegal) option)"
     r"|(?i:broken pipe|I/O error|interrupted system call)$"
     r"|: (?:declare|typeset): \S+: not found$|: export: \S+: not a function$"
@@ -56,7 +62,7 @@ def _messages(prefix: str, *messages: str) -> list[tuple[str, str]]:
 # of a redirection or of `source`, because the shell uses the same words for those.
 _BASH_AND_DASH = _messages(
     # Dash adds the name of a sourced file, and `eval`.
-    r"(?:.+?: line \d+: |[^:]+: \d+: (?:\S*/\S+: |\S+\.sh: )?(?:eval: )?)",
+    rf"(?:.+?: line \d+: |[^:]+: \d+: (?:(?=\S*/){FILE}: |\S+\.sh: )?(?:eval: )?)",
     r"(?:exec: )?(?P<program>[^:]*): (?:command )?not found",
     r"(?:exec: )?(?P<path>[^:]+): No such file or directory",
     rf"cd: .+|.*: {_SYSTEM_ERROR}",
@@ -78,7 +84,7 @@ _OF_BUILTINS = _messages(
 )
 _ZSH = [
     *_messages(
-        r"[^:]+:\d+: |\S+: ", r"command not found: (?P<program>.+)", r"bad (?:substitution|math expression: .+)"
+        rf"[^:]+:\d+: |{FILE}: ", r"command not found: (?P<program>.+)", r"bad (?:substitution|math expression: .+)"
     ),
     *_messages(
         r"[^:]+:\d+: ",
@@ -88,7 +94,7 @@ _ZSH = [
     *_messages(rf"[^:]+:{_STRICT_BUILTIN}:\d+: ", rf"(?=[a-z]){_SYSTEM_ERROR}: .*"),
 ]
 _PLAIN_ZSH = [
-    *_messages("", rf"[^:]+:{_STRICT_BUILTIN}:\d+: .+", r"\S+: no matches found: .+"),
+    *_messages("", rf"[^:]+:{_STRICT_BUILTIN}:\d+: .+", rf"{FILE}: no matches found: .+"),
     *_messages(
         r"[^:]+:\d+: ",
         rf"(?=[a-z]){_SYSTEM_ERROR}: .*|\d+: bad file descriptor|fork failed: .+",
@@ -98,7 +104,7 @@ _PLAIN_ZSH = [
 ]
 _CSH = _messages(
     "",
-    r"(?P<program>\S+): Command not found\.",
+    rf"(?P<program>{FILE}): Command not found\.",
     r"\S+: (?:Undefined variable|Subscript out of range|Event not found|\S*end\w* not found)\.",
     r"(?:@|cd|foreach|if|set|setenv|source|switch|while): (?:Expression Syntax|Syntax Error|Variable name must .+"
     r"|Too (?:few|many) arguments|Badly formed number|Improper then|Empty if|Words not parenthesized|Missing .+)\.",
@@ -107,13 +113,13 @@ _CSH = _messages(
 )
 _PLAIN_CSH = _messages(
     "",
-    rf"\S+: {_SYSTEM_ERROR}\.(?: Wrong Architecture\.| Binary file not executable\.)?",
+    rf"{FILE}: {_SYSTEM_ERROR}\.(?: Wrong Architecture\.| Binary file not executable\.)?",
     r"(?:\S+: No match|\S+: Ambiguous|Division by 0)\.",
 )
 _WITHOUT_LINE_NUMBER = _messages(
     "",
-    r"\S+: (?P<program>[^:]+): command not found",
-    r".+: bad interpreter: .+|\S+: fork: (?:Resource temporarily unavailable|Cannot allocate memory)",
+    rf"{FILE}: (?P<program>[^:]+): command not found",
+    rf".+: bad interpreter: .+|{FILE}: fork: (?:Resource temporarily unavailable|Cannot allocate memory)",
     rf"(?:\S*/)?(?:ba|da|z)?sh: (?:[^:]+: {_SYSTEM_ERROR}|can't open input file: .+|0: Can't open .+)",
     # This is how `#!/usr/bin/env` reports a missing interpreter.
     r"(?:\S*/)?env: ['\u2018]?(?P<program>.+?)['\u2019]?: No such file or directory",
@@ -121,7 +127,9 @@ _WITHOUT_LINE_NUMBER = _messages(
 _MESSAGES = [*_BASH_AND_DASH, *_OF_BUILTINS, *_ZSH, *_CSH, *_WITHOUT_LINE_NUMBER]
 _PLAIN_MESSAGES = {"csh": _PLAIN_CSH, "zsh": _PLAIN_ZSH}
 
-_ABSOLUTE_PATH = re.compile(rf"(?:^|(?::|cd to|create|open) )(/[^\s:]+)(?=: (?:{_SYSTEM_ERROR}|.*not found)|$)")
+_ABSOLUTE_PATH = re.compile(
+    rf"(?:^|(?::|cd to|create|open) )(/[^\s:]+|{_DIRECTORY}[^\s:/]+)(?=: (?:{_SYSTEM_ERROR}|.*not found)|$)"
+)
 
 _PLACE = re.compile(rf"(.+?)(?:: line |: |:({_STRICT_BUILTIN}):|:)(\d+): (?:({_STRICT_BUILTIN}|shift): )?")
 _REFUSED_REDIRECTION = re.compile(f"cannot overwrite existing file|{_SYSTEM_ERROR}")
@@ -174,7 +182,7 @@ def unlabeled_lines(text: str) -> list[str]:
 
 def without_directory(line: str) -> str:
     """Remove the directory of the script from the start of a message."""
-    return re.sub(r"^/[^ :]*/", "", line)
+    return re.sub(f"^{_DIRECTORY}", "", line)
 
 
 def shell_of(command: Sequence[str], script: str | None = None) -> str:

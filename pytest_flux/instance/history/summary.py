@@ -233,7 +233,7 @@ def _mask_paths(text: str, base: str | None, *, is_numbered: bool = False) -> st
     """Replace paths that vary. With ``is_numbered``, further temporary directories are <tmp2>, <tmp3> and so on."""
     directory, cwd = tempfile.gettempdir(), _current_directory()
     temporary = f"(?:{re.escape(directory)}|{re.escape(os.path.realpath(directory))})"
-    usual = rf"(?:/{_NAME})*/pytest-of-[^/\s]+/pytest-\d+(?:/popen-gw\d+)?"
+    usual = rf"{temporary}?(?:/{_NAME})*/pytest-of-[^/\s]+/pytest-\d+(?:/popen-gw\d+)?"
     # The order matters: the project may be in a temporary directory, and pytest's directories in the project.
     rules = [
         (re.escape(sys.executable), "python"),

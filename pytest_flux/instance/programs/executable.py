@@ -10,13 +10,10 @@ from contextlib import suppress
 
 from pytest_flux.environment.child_environment import SHELL_RC_PATH, contribute, withdraw
 from pytest_flux.environment.login_shell import keep_directories, kept_directories
-from pytest_flux.environment.user_debugger import follows_scripts
+from pytest_flux.environment.shebang import shebang
 from pytest_flux.feature_support import stand_in
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.system.unpatched import open, os
-
-# Linux before 5.1 cuts a longer first line of a script.
-_MAX_FIRST_LINE = 127
 
 _SHELL_RC = os.path.join(os.path.dirname(EMBEDDED_BROKER), "stand-in.lua")
 
@@ -85,9 +82,7 @@ def _make_script(path: str, main: str, python: str) -> str:
         # Octal escapes are valid both in Python and for printf.
         escaped = re.sub(rb"[^\w/.-]", lambda match: b"\\%03o" % ord(match[0]), os.fsencode(path))
         for_shells = _FOR_SHELLS.format(path=escaped.decode())
-    # Avoid sh if possible: it drops variables such as BASH_FUNC_module%%, and adds others.
-    first_line = f"#!{python} -IS\n"
-    if len(os.fsencode(first_line)) <= _MAX_FIRST_LINE and len(first_line.split()) == 2 and not follows_scripts():
+    if first_line := shebang(python, "-IS"):
         return first_line + for_shells + main
     start = f'exec {shlex.join([python, "-IS", "-c", main])} "$@"'
     if for_shells:

@@ -31,7 +31,7 @@ def test_adding_and_removing_restores_the_environment():
     assert environ == original
 
 
-@pytest.mark.parametrize("name", ["with blank", "long" * 40])
+@pytest.mark.parametrize("name", ["with blank and '", "long" * 40])
 def test_an_interpreter_that_does_not_fit_into_the_first_line(tmp_path, monkeypatch, name):
     (tmp_path / name).symlink_to(sys.executable)
     monkeypatch.setattr(sys, "executable", str(tmp_path / name))

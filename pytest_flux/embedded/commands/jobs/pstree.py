@@ -13,6 +13,7 @@ from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.format import Format
 from pytest_flux.embedded.commands.jobs.jobs import headings_for, look_into
 from pytest_flux.embedded.commands.jobs.query import Query, fetch
+from pytest_flux.protocol.duration import parse_starttime
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import RUN
@@ -184,7 +185,7 @@ def find_root(flux: Flux) -> JobRecord:
             "annotations": {"user": {"uri": uri}},
         }
         try:
-            values["t_run"] = float(flux.getattr("broker.starttime"))
+            values["t_run"] = parse_starttime(flux.getattr("broker.starttime"))
         except FluxError:
             values["t_run"] = 0.0
         record = _Root(values)

@@ -20,6 +20,7 @@ from pytest_flux.embedded.commands.broker.attr import find_attribute
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.dates import brief_duration
 from pytest_flux.embedded.commands.jobs.query import count_pending, count_running
+from pytest_flux.protocol.duration import parse_starttime
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import RUNNING
@@ -58,7 +59,7 @@ class View:
         self.size = self.flux.size
         self.depth = int(find_attribute(self.flux, "instance-level") or 0)
         self.version = self.flux.getattr("version")
-        self.started = float(find_attribute(self.flux, "broker.starttime") or 0.0)
+        self.started = parse_starttime(find_attribute(self.flux, "broker.starttime") or "0")
         table = self.flux.rpc("config.get").get().get("queues", {})
         self.queues: list[str] = list(table)
         if queue is not None and queue not in self.queues:

@@ -14,6 +14,7 @@ from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.jobs.common import format_shell_log
 from pytest_flux.embedded.commands.lost_broker import LostBroker
 from pytest_flux.embedded.commands.stdio import honour_pythonunbuffered
+from pytest_flux.protocol.duration import parse_starttime
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.options import Option
@@ -346,7 +347,7 @@ def watch(options: Options, context: Context) -> int:
         lost_broker, started = LostBroker(flux, context), None
         if every or options.has("since"):
             # The instance may have its own clock: convert its start time to the system's clock.
-            started = time.time() - instance_time(flux) + float(flux.getattr("broker.starttime"))
+            started = time.time() - instance_time(flux) + parse_starttime(flux.getattr("broker.starttime"))
         records, errors = fetch(flux, query, ids, options.arguments)
         query.truncate(records)
         for line in errors:

@@ -13,11 +13,12 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import cache, cached_property
 
+from pytest_flux.instance.history.shell_errors import FILE
 from pytest_flux.system.unpatched import open, os
 
 _DIRECTORIES = ("/usr/share/locale", "/usr/share/locale-langpack")
 _CONVERSION = re.compile(r"%(?:\d\$)?l?[cdsu]")
-_WITHOUT_LINE_NUMBER = re.compile(r"(?:\S*/)?(?:bash|sh|env): |\S+: \S*/\S+: /\S+ ?: ")
+_WITHOUT_LINE_NUMBER = re.compile(rf"(?:\S*/)?(?:bash|sh|env): |{FILE}: (?=\S*/){FILE}: /\S+ ?: ")
 """The start of a message about a missing script or interpreter."""
 
 _FOREIGN_PLACE = re.compile(r"/script: ?(?!line )[^\W\d]+[ :]*\d")
