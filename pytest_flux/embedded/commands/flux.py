@@ -9,6 +9,7 @@ from pytest_flux.embedded.commands import LACKING, find_entry
 from pytest_flux.embedded.commands.command import Command, run_command
 from pytest_flux.embedded.commands.help import FluxParser, similar_commands
 from pytest_flux.embedded.commands.stdio import ClosedInput, await_readers
+from pytest_flux.environment import login_node
 from pytest_flux.environment.child_environment import prefer_called_flux
 from pytest_flux.protocol.fluid import wants_ascii, write_ascii
 from pytest_flux.protocol.options import OptionExit
@@ -90,6 +91,7 @@ def _behave_as_program() -> None:
         elif stream is None:
             setattr(sys, name, io.TextIOWrapper(io.FileIO(os.devnull, "w")))
     await_readers()
+    login_node.add_connector_path(os.environ, os.path.dirname(_PY_RUNNER))
     if os.path.basename(sys.argv[0]) == "flux":
         prefer_called_flux(os.environ, os.path.dirname(sys.argv[0]))
 
