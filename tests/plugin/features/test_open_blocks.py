@@ -1,0 +1,59 @@
+"""An ``environ()`` block that a generator has left open ends with the fixture of its instance."""
+
+import pytest
+
+SOURCE = """
+    import os, sys, pytest, pytest_flux
+
+    of_class = pytest_flux.flux_instance(scope="class")
+    generators = []
+
+    def state():
+        return [os.environ.get(name) for name in ("FLUX_URI", "PATH", "PYTHONPATH")], list(sys.path)
+
+    def uris(flux):
+        with flux.environ():
+            yield os.environ["FLUX_URI"]
+
+    def leave_open(flux):
+        generators.append(uris(flux))
+        assert next(generators[-1]) == flux.uri
+
+    def test_before():
+        global before
+        before = state()
+
+    def test_fixture_and_factory(flux_instance, flux_instance_factory, monkeypatch):
+        leave_open(flux_instance)
+        leave_open(flux_instance_factory())
+        monkeypatch.setenv("FLUX_URI", "patched")
+
+    def test_after_function():
+        assert state() == before
+
+    class TestClass:
+        def test_open(self, of_class):
+            leave_open(of_class)
+
+        def test_other_instance(self, flux_instance):
+            leave_open(flux_instance)
+
+        def test_still_open(self, of_class):
+            assert os.environ["FLUX_URI"] == of_class.uri
+
+    def test_after_class():
+        assert state() == before
+
+    def test_late_end_changes_nothing(flux_instance):
+        with flux_instance.environ():
+            inside = state()
+            for generator in generators:
+                generator.close()
+            assert state() == inside
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("environ", ["no", "test"])
+def test_block_ends_with_the_fixture(run, environ):
+    run(SOURCE, f"--flux-environ={environ}", "-Werror").assert_outcomes(passed=8)
