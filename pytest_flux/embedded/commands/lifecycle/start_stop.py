@@ -13,6 +13,7 @@ from pytest_flux.client.kvs import SYNC, Kvs
 from pytest_flux.embedded.commands.broker.attr import find_attribute
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, naming, reason
 from pytest_flux.embedded.commands.dates import brief_duration
+from pytest_flux.protocol.duration import parse_starttime
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog, encode_event, make_event
 from pytest_flux.protocol.idset import decode_idset
@@ -273,7 +274,7 @@ def _start_time(flux: Flux) -> float:
     name = "broker.starttime"
     answer = _request(flux, "attr.get", {"name": name}, f"Error fetching {name} attribute")
     try:
-        return float(answer["value"])
+        return parse_starttime(answer["value"])
     except ValueError:
         raise CommandError(f"Error parsing {name}") from None
 
