@@ -1,3 +1,4 @@
+import shlex
 from pathlib import Path
 
 import pytest
@@ -8,7 +9,7 @@ def test_job(flux_instance, tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
     scratch = tmp_path / "scratch"
     scratch.mkdir()
-    text = Path(__file__).with_name("job.sh").read_text().replace("/p/scratch", str(scratch))
+    text = Path(__file__).with_name("job.sh").read_text().replace("/p/scratch", shlex.quote(str(scratch)))
     flux_instance.program("module")
     flux_instance.program("./solver", takes="2h", writes={"result.dat": "42"})
     flux_instance.run("flux batch --cwd=.", input="#!/bin/bash -eu\n" + text, cwd=tmp_path, check=True)

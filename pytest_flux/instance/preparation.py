@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import json
+import shlex
 import stat
 from collections.abc import Mapping
 
@@ -186,14 +187,15 @@ def _with_services(settings: Settings, spec: LaunchSpec, rundir: str, environ: d
         # Only Flux's own rc1 restores a dump.
         return spec
     environ["PYTEST_FLUX_CORES"] = str(CORES_OF_PERSONALITY["job"]) if has_fake_cores else ""
+    scripts = shlex.quote(_SCRIPTS)
     if engine.lacks(MODPROBE, environ):
-        script, what = f"{_SCRIPTS}/rc-without-modprobe", settings.personality
+        script, what = f"{scripts}/rc-without-modprobe", settings.personality
         return _with_attributes(
             spec, {"broker.rc1_path": f"{script} load {what}", "broker.rc3_path": f"{script} remove {what}"}
         )
     paths = {
-        "broker.rc1_path": f"flux modprobe run {_SCRIPTS}/{_RC[settings.personality]}",
-        "broker.rc3_path": f"flux modprobe run {_SCRIPTS}/modprobe/rc3.py",
+        "broker.rc1_path": f"flux modprobe run {scripts}/{_RC[settings.personality]}",
+        "broker.rc3_path": f"flux modprobe run {scripts}/modprobe/rc3.py",
     }
     return _with_attributes(spec, paths)
 
