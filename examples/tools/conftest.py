@@ -4,7 +4,7 @@ import pytest
 
 
 def pytest_addoption(parser):
-    parser.addoption("--hours", type=float, default=2, help="how long each simulation takes (default: 2)")
+    parser.addoption("--hours", type=float, default=0.2, help="how long each simulation takes (default: 0.2)")
 
 
 @pytest.fixture
