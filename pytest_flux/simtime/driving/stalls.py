@@ -53,6 +53,23 @@ def _with_dependencies(awaited: set[int], jobs: list[dict[str, Any]]) -> set[int
     return found
 
 
+def _is_confirmed(flux: Flux, state: dict[str, Any], programs: list[int]) -> bool:
+    """Whether a look finds the next deadline of ``state``, and no further holds.
+
+    ``clock.holds`` reads each process only once, so a script seems idle if its command exits at that moment. A look
+    also compares the processes with the previous look, which may be old. So we allow a second one.
+    """
+    for _ in range(2):
+        look = flux.rpc("clock.look", {"programs": programs}, nodeid=0).get(thresholds.STALL_CHECK_TIMEOUT)
+        if look["next"] == state["next"] and _holders(look) <= _holders(state):
+            return True
+    return False
+
+
+def _holders(answer: dict[str, Any]) -> set[tuple[str, int]]:
+    return {(kind, pid) for kind, pid, *_ in answer["holds"]}
+
+
 class StallWatch:
     """Watches one blocking call on the instance at ``uri``. ``programs`` lists the processes that it waits for."""
 
@@ -85,8 +102,8 @@ class StallWatch:
             is_blocked = state["next"] is not None and (state["has_client"] or self._programs is None)
             is_unasked = is_blocked and holds and holds[-1].kind == UNASKED and not _has_other_thread()
             if is_unasked and not (self._is_brief and self._ends_other_job(flux, state)):
-                due = state["next"] * 1e6
-                if self._arbiter.move(holds[:-1], round(state["now"] * 1e6), due, due)[0] == JUMP:
+                now, due = round(state["now"] * 1e6), state["next"] * 1e6
+                if self._arbiter.move(holds[:-1], now, due, due)[0] == JUMP and _is_confirmed(flux, state, programs):
                     reports.report_jump(holds[-1])
                     flux.rpc("clock.look", {"to": state["next"]}, nodeid=0).get(thresholds.STALL_CHECK_TIMEOUT)
             # A broker in a sandbox cannot see what our programs wait for.
