@@ -9,17 +9,10 @@ BASIC = """\
 flux_bindings = true
 flux_stall_timeout = 60
 """
-RECOMMENDED = f"""\
-{BASIC}flux_pedantic = true
-flux_embed_sites = true
-flux_findings =
-    error:enclosing-instance
-    error:endless-here-document
-    error:missed-fault
-    error:needs-owner
-    error:not-portable
-    error:ran-in-tmp
-    error:stand-in-bypassed
+RECOMMENDED = """\
+[pytest]
+flux_preset = recommended
+flux_bindings = true
 """
 
 
