@@ -23,5 +23,5 @@ def test_only_jobs_have_the_variable(monkeypatch):
 @pytest.mark.slow
 def test_the_flux_command_sets_the_variable():
     with pytest_flux.start(broker="embedded", role="guest") as flux:
-        for command in ("run", "alloc -n1"):
+        for command in ("env", "run", "alloc -n1"):
             flux.run(f"flux {command} printenv {NAME}", check=True)
