@@ -18,6 +18,7 @@ from pytest_flux.instance.history.purged import PurgedFile, PurgedRoots
 from pytest_flux.instance.history.sources import JobSource, in_order
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.protocol import job_spool
+from pytest_flux.protocol.duration import parse_starttime
 from pytest_flux.system.unpatched import os, shutil, time
 
 if TYPE_CHECKING:
@@ -152,7 +153,7 @@ class History(JobSource):
     def ids(self) -> list[int]:
         """See JobSource. In an instance that was not started for tests, only our own user's jobs count."""
         # An instance that was restarted from a state directory also holds the jobs of its earlier runs.
-        since, highest = self._start or (float(self.connect().getattr("broker.starttime")) - 0.01, math.inf)
+        since, highest = self._start or (parse_starttime(self.connect().getattr("broker.starttime")) - 0.01, math.inf)
         if self.is_foreign:
             ids = [jobid for jobid in reversed(self.connect().jobs.last("[:]")) if jobid > highest]
             return ids if self._own is None else self._own.select(self.connect(), ids)
