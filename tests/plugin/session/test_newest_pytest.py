@@ -1,0 +1,184 @@
+"""The newest pytest has every private name that we use. A fallback would hide the loss of one from other tests.
+
+Each function of ``pytest_private`` has a test of the same name, whose assertion its fallback cannot satisfy.
+"""
+
+import inspect
+import logging
+from types import SimpleNamespace
+
+import pytest
+
+from pytest_flux.plugin.session import pytest_private as private
+
+pytestmark = pytest.mark.skipif(pytest.version_tuple < (9, 2), reason="older releases may need the fallbacks")
+
+
+@pytest.fixture
+def kept_request(request):
+    return request
+
+
+@pytest.fixture
+def outer(kept_request):
+    pass
+
+
+@pytest.fixture
+def item(pytester):
+    """A test that is not running, so that we may change it."""
+    [collected] = pytester.getitems("class TestIt:\n    def test_it(self): pass")
+    return collected
+
+
+@pytest.fixture(autouse=True)
+def _without_other_plugins(monkeypatch):
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+
+
+def test_every_function_has_a_test():
+    functions = inspect.getmembers(private, inspect.isfunction)
+    names = [name for name, each in functions if each.__module__ == private.__name__ and not name.startswith("_")]
+    assert [name for name in names if f"test_{name}" not in globals()] == []
+
+
+def test_has_session_started(pytestconfig):
+    assert private.has_session_started(pytestconfig)
+
+
+def test_raw_ini(pytester):
+    pytester.makeini("[pytest]\nxfail_strict = perhaps")
+    assert private.raw_ini(pytester.parseconfig(), "xfail_strict") == "perhaps"
+
+
+def test_tmp_path_factory(pytestconfig, tmp_path_factory):
+    assert private.tmp_path_factory(pytestconfig) is tmp_path_factory
+
+
+def test_requested_fixtures(request):
+    request.getfixturevalue("outer")
+    assert "outer" in private.requested_fixtures(request.node)
+
+
+def test_fixture_definitions(request, outer):
+    assert "outer" in [each.argname for each in private.fixture_definitions(request.node)]
+
+
+def test_watch_lookups(request, monkeypatch):
+    names = []
+    with monkeypatch.context() as patch:
+        patch.setattr(request.config, "add_cleanup", request.addfinalizer)
+        private.watch_lookups(request.config, lambda _, name: names.append(name))
+    request.getfixturevalue("outer")
+    assert "kept_request" in names
+
+
+def test_repeat_lookup(request):
+    private.repeat_lookup(request.node, request, "outer")
+    assert "outer" not in request.fixturenames
+    private.repeat_lookup(request.node, object(), "outer")
+    assert "outer" in request.fixturenames
+
+
+def test_set_argument(request):
+    definition = private.definition_of(request.node, "outer")
+    private.set_argument(definition, "kept_request", is_requested=False)
+    try:
+        with pytest.raises(TypeError, match="kept_request"):
+            request.getfixturevalue("outer")
+    finally:
+        private.set_argument(definition, "kept_request", is_requested=True)
+
+
+def test_definition_of(request, kept_request):
+    for name in ("kept_request", "outer"):
+        assert private.definition_of(request.node, name).argname == name
+
+
+def test_set_nodeid(item):
+    private.set_nodeid(item, f"{item.nodeid}@group")
+    assert item.nodeid.endswith("::test_it@group")
+
+
+def test_failure_text():
+    longrepr = private.failure_text("test_it.py", 1, "first\nsecond")
+    assert longrepr.reprcrash.message == "first"
+    assert "first\nsecond" in str(longrepr)
+
+
+def test_junit_writer(pytester):
+    writer, escape = private.junit_writer(pytester.parseconfigure("--junitxml=report.xml"))
+    assert "\0" not in escape("\0")
+    assert hasattr(writer, "node_reporter")
+    assert writer.node_reporters_ordered == []
+
+
+def test_failed_subtests(pytestconfig):
+    assert private.failed_subtests(pytestconfig) is private.failed_subtests(pytestconfig)
+
+
+def test_is_condition_true(request):
+    assert private.is_condition_true(request.node, pytest.mark.xfail("1 < 2").mark, "1 < 2")
+
+
+def test_run_state(item):
+    item.stash[key := pytest.StashKey()] = "value"
+    item.add_report_section("call", "stdout", "text")
+    stash, sections = private.run_state(item)
+    assert (stash[key], sections) == ("value", [("call", "stdout", "text")])
+
+
+def test_renew(item):
+    request, instance = item._request, item.obj.__self__
+    private.renew(item)
+    assert item._request is not request
+    assert item.obj.__self__ is not instance
+
+
+def test_log_records(pytestconfig):
+    logging.getLogger(__name__).error("logged")
+    assert private.log_records(pytestconfig)[-1].msg == "logged"
+
+
+def test_finish_fixture(request, kept_request):
+    calls = []
+    kept_request.addfinalizer(lambda: calls.append("finalizer"))
+    private.finish_fixture(private.definition_of(request.node, "kept_request"), kept_request)
+    assert calls == ["finalizer"]
+
+
+@pytest.fixture
+def wrapped(request):
+    calls = []
+    private.wrap_finalizers(request, lambda finalizer: (calls.append("wrapper"), finalizer()))
+    yield SimpleNamespace(request=request, calls=calls)
+    calls.append("teardown")
+
+
+def test_wrap_finalizers(request, wrapped):
+    private.finish_fixture(private.definition_of(request.node, "wrapped"), wrapped.request)
+    assert wrapped.calls[-2:] == ["wrapper", "teardown"]
+
+
+def test_wrapping_hooks(request):
+    with private.wrapping_hooks(request.session, lambda _: "wrapped"):
+        assert request.node.ihook == "wrapped"
+
+
+@pytest.mark.slow
+def test_reporting_for(pytester):
+    pytest.importorskip("xdist")
+    pytester.makepyfile("""
+        import pytest
+        from pytest_flux.plugin.session.pytest_private import reporting_for
+
+        def test_first():
+            pass
+
+        def test_second(request):
+            first = request.session.items[0]
+            report = pytest.TestReport(first.nodeid, first.location, {}, "failed", "late", "teardown")
+            with reporting_for(first):
+                first.ihook.pytest_runtest_logreport(report=report)
+    """)
+    pytester.runpytest_subprocess("-p", "xdist.plugin", "-n1").assert_outcomes(passed=2, errors=1)
