@@ -1,7 +1,7 @@
 """The names that users of the package may rely on, one a line, as a program would write them.
 
 ``python -m tests.surface > tests/releases/NAME.txt`` keeps those of a release; ``tests/test_earlier_names.py`` then
-sees to it that programs written for it keep running.
+sees to it that programs written for it keep running. ``tests/test_public_names.py`` compares them with the manual.
 """
 
 from __future__ import annotations
@@ -16,10 +16,19 @@ from types import FunctionType
 from typing import Any
 
 import pytest_flux
+from pytest_flux import bindings, faults
+from pytest_flux.findings.codes import CODES
 
 CONSTRUCTED = ("AsyncFlux", "AsyncFluxInstance", "Dump", "Flux", "FluxInstance", "Kvs", "Settings")
 """Classes that users make objects of. Those of the others come from methods."""
 
+MODULES = {
+    pytest_flux: pytest_flux.__all__,
+    faults: faults.__all__,
+    # A list in __all__ would take the other names away from programs that use `import *`.
+    bindings: ["NewerFluxPythonWarning", "check", "directory", "enable"],
+}
+"""The public modules, and their public names."""
 
 _STORES = {opmap["STORE_ATTR"]}
 
@@ -45,8 +54,9 @@ def classes() -> Iterator[type]:
 
 
 def surface() -> Iterator[str]:
-    """Functions, classes, their attributes, keywords, options, ini settings, fixtures and hooks."""
+    """Functions, classes, their attributes, keywords, options, ini settings, fixtures, hooks and finding codes."""
     yield from of_package()
+    yield from (f"finding {code}" for code in CODES)
     yield from of_classes(classes())
     from pytest_flux.instance.settings import MarkerKeywords
     from pytest_flux.instance.submission import SubmitKeywords
@@ -59,10 +69,12 @@ def surface() -> Iterator[str]:
 
 
 def of_package() -> Iterator[str]:
-    """What ``import pytest_flux`` brings."""
-    for name in pytest_flux.__all__:
-        thing = getattr(pytest_flux, name)
-        yield f"pytest_flux.{name}{_signature(thing) if inspect.isfunction(thing) else ''}"
+    """The names in the public modules."""
+    for module, names in MODULES.items():
+        for name in names:
+            thing = getattr(module, name)
+            is_called = inspect.isfunction(thing) or thing in faults.KINDS
+            yield f"{module.__name__}.{name}{_signature(thing) if is_called else ''}"
 
 
 def of_classes(kinds: Iterable[type]) -> Iterator[str]:
