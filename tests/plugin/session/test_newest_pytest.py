@@ -65,6 +65,7 @@ def test_fixture_definitions(request, outer):
 
 
 def test_watch_lookups(request, monkeypatch):
+    assert hasattr(pytest.FixtureRequest, "_get_active_fixturedef")
     names = []
     with monkeypatch.context() as patch:
         patch.setattr(request.config, "add_cleanup", request.addfinalizer)
