@@ -622,7 +622,11 @@ class FluxInstance(Hinting):
 
     @property
     def jobs(self) -> JobList:
-        """Every job submitted since the test started, by any program, in order. Purged jobs are included."""
+        """Every job submitted since the test started, by any program, in order. Purged jobs are included.
+
+        In a reused instance, this omits the jobs of class, module, package and session fixtures. To check those, read
+        the list inside the fixture.
+        """
         return JobList(self.lifecycle.history.jobs(self._own_job))
 
     @property
