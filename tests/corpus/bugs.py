@@ -171,6 +171,11 @@ KINDS = [
         Bug("fault_after_the_job", "checks.py", 'job=1, at="20m"', 'job=1, at="20h"',
             "test_node_failure", "missed-fault"),
     ]),
+    Kind("Test that checks less because a fixture has a wide scope", Row(NOTICE, NOTICE, NOTICE, NOTICE, NOTICE), [
+        Bug("job_of_fixture_fails", "commands.py", "--cc=1-2", "--cc=0-1", "test_sweep", "fixture-jobs-omitted"),
+        Bug("marker_misses_fixture", "checks.py", "fixture\ndef cluster", 'fixture(scope="module")\ndef cluster',
+            "test_count_nodes", "marker-ignored"),
+    ]),
     Kind("Test that forgets ``environ()``", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CAUGHT), [
         Bug("environ_forgotten", "checks.py", "    with flux_instance.environ():\n        commands.log",
             "    commands.log", "test_log", r"FileNotFoundError|CalledProcessError|environ\(\)"),

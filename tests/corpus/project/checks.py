@@ -70,6 +70,33 @@ def test_output_in_real_time(flux):
     assert api.read_output(flux.handle()) == "done\n"
 
 
+# Tests whose fixtures invite a wider scope.
+
+shared = pytest_flux.flux_instance(scope="module")
+
+
+@pytest.fixture(scope="module")
+def sweep(shared):
+    with shared.environ():
+        commands.sweep()
+
+
+def test_sweep(shared, sweep):
+    for job in shared.wait_all():
+        job.check()
+
+
+@pytest.fixture
+def cluster(flux_instance_factory):
+    return flux_instance_factory()
+
+
+@pytest.mark.flux(size=3)
+def test_count_nodes(cluster):
+    with cluster.environ():
+        assert commands.count_nodes() == cluster.size
+
+
 # Tests with fake nodes, for which `flux_embed_sites` chooses the broker.
 
 

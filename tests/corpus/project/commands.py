@@ -68,6 +68,15 @@ def mesh():
     return flux(*allocate, "run", "--nodes=2", "mesher")
 
 
+def sweep():
+    """Run two cases, and leave their results to the caller."""
+    subprocess.run(["flux", "submit", "--wait", "--cc=1-2", "test", "{cc}", "-gt", "0"])
+
+
+def count_nodes():
+    return int(flux("resource", "list", "--states=all", "-no", "{nnodes}"))
+
+
 def compress(name):
     return wait(flux("submit", "gzip", name))
 
