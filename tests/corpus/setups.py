@@ -101,4 +101,7 @@ def allowed_outcomes(bug, name):
         return {CAUGHT, MISSED}
     if outcome == CAUGHT and name in REAL_SITES:
         return {CAUGHT, NOTICE}
+    if bug.name == "step_as_long_as_job":
+        # If the batch job starts slowly, some virtual time passes, and every mode rejects the step.
+        return {outcome, CAUGHT}
     return {outcome}
