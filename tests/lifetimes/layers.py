@@ -16,8 +16,8 @@ from tests.lifetimes.projects import IMPORTS, SCOPES, Project
 from tests.warm import Template
 
 # The names of functions in layer_bodies.py.
-LAYERS = ("key", "key", "deep_key", "deep_key", "namespace", "held_job", "failed_job", "failed_job")
-ACTIONS = ("look", "leak", "reload", "purge", "release", "check_jobs")
+LAYERS = (*["key", "deep_key"] * 3, "namespace", "held_job", "failed_job", "failed_job")
+ACTIONS = ("look", "leak", "reload", "purge", "release", "check_jobs", "check_jobs")
 MARKERS = ("size=2", "fresh=True")
 
 CONFTEST = """\
@@ -65,14 +65,19 @@ class LayerGenerator:
     def project(self) -> Project:
         source, call = self.random.choice([("flux_instance", "")] * 2 + [("flux_instance_factory", "()")])
         fixtures = [INSTANCE.format(scope=self.scope, source=source, call=call)]
-        scopes = ["class", "class", "module", self.scope, self.random.choice(["function", self.scope])]
-        fixtures += [self.layer(f"layer{number}", scope) for number, scope in enumerate(reversed(scopes))]
+        scopes = [self.scope, "module", self.random.choice(["function", self.scope]), "class", "class"]
+        fixtures += [self.layer(f"layer{number}", scope) for number, scope in enumerate(scopes)]
+        # The first test has only the layers of its class. These then end before wider ones that were set up later.
+        every = list(self.layers)
+        others, of_class = every[:3], every[3:]
         files = {
             "pytest.ini": "[pytest]\nflux_timeout = 120\n",
             "bodies.py": Path(__file__).with_name("layer_bodies.py").read_text(),
             "conftest.py": "\n\n".join([IMPORTS, CONFTEST, *fixtures]),
-            "test_a.py": "\n".join([IMPORTS, *self.group("TestA", 3), *self.group("TestB", 2)]),
-            "test_b.py": "\n".join([IMPORTS, *self.group("TestC", 1)]),
+            "test_a.py": "\n".join(
+                [IMPORTS, *self.group("TestA", of_class, every, every), *self.group("TestB", others)]
+            ),
+            "test_b.py": "\n".join([IMPORTS, *self.group("TestC", every, every)]),
         }
         return Project(files, [f"--flux-scope={self.scope}"], [], set())
 
@@ -87,10 +92,11 @@ class LayerGenerator:
             f"    yield from bodies.{self.random.choice(LAYERS)}({'flux' if is_direct else None}, {name!r})\n"
         )
 
-    def group(self, name: str, count: int) -> Iterator[str]:
+    def group(self, name: str, *candidates: list[str]) -> Iterator[str]:
+        """A class with one test for each list of layers to choose from."""
         yield f"class {name}:"
-        for number in range(count):
-            chosen = self.random.sample(list(self.layers), 2)
+        for number, names in enumerate(candidates):
+            chosen = self.random.sample(names, min(len(names), 3))
             layers = ", ".join(dict.fromkeys(each for layer in chosen for each in self.closures[layer]))
             marker = self.random.choice(MARKERS) if self.random.random() < 0.1 else ""
             yield f"    @pytest.mark.flux({marker})"

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.lifetimes.judge import judge
+from tests.lifetimes.layers import LayerGenerator, judge_layers
 from tests.lifetimes.projects import Generator
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("pytester")]
@@ -11,6 +12,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("pytester")]
 @pytest.mark.parametrize("number", range(8))
 def test_on_embedded_brokers(template, number):
     wrong, output = judge(Generator(f"1/{number}").project(), template, "embedded")
+    assert not wrong, output
+
+
+@pytest.mark.since("0.88", "the projects were checked only with that release")
+@pytest.mark.parametrize("number", range(2))
+def test_layered_fixtures(template, engine, number):
+    wrong, output = judge_layers(LayerGenerator(f"1/{number}").project(), template, engine)
     assert not wrong, output
 
 

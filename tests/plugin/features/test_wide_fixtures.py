@@ -129,13 +129,15 @@ def test_a_marker_that_reaches_no_instance(notices, engine):
             def test_another(self, flux_instance, flux_instance_factory): flux_instance_factory()
 
         @pytest.mark.flux(size=[1, 2, 3])
-        def test_sizes(flux_instance): assert flux_instance.size == 1
+        def test_sizes(flux_instance): pass
 
         @pytest.mark.flux(fresh=True, clock=["auto", "manual"])
         def test_fresh(single): pass
     """
     found = notices(source, "--flux-findings=error", passed=8)
-    assert list(found) == [("test_sizes[size=2]", IGNORED), ("test_fresh", IGNORED)]
+    # pytest 7 gives a parametrized fixture the scope of the fixture that it overrides, so there the marker applies.
+    sizes = [("test_sizes[size=2]", IGNORED)] if pytest.version_tuple >= (8,) else []
+    assert list(found) == [*sizes, ("test_fresh", IGNORED)]
     assert "fresh=True, clock=['auto', 'manual'] does not" in found["test_fresh", IGNORED]
 
 
