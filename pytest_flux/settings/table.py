@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from typing import get_args
 
-from pytest_flux.launcher.spec import MAX_TEST_CORES, MAX_TEST_GPUS
 from pytest_flux.protocol import literals
 from pytest_flux.settings import kinds, path_kinds
 from pytest_flux.settings.kinds import Choice, Count, Flag, Seconds, Text
 from pytest_flux.settings.path_kinds import Path
-from pytest_flux.settings.presets import PRESETS
 from pytest_flux.settings.row import Setting
 
 GROUPS = {
@@ -25,6 +23,8 @@ GROUPS = {
 
 SCOPES = get_args(literals.Scope)
 WHICH_TESTS = Choice("no", "failed", "all", metavar="failed|all")
+# The limits of launcher/spec.py, which a run without Flux tests must not import.
+MAX_TEST_CORES, MAX_TEST_GPUS = 1024, 64
 
 # The fields of Settings, and keywords of markers, fixtures and start(). Read one as ``settings.NAME``.
 # Add new rows at the end, because Settings also accepts its fields by position.
@@ -292,7 +292,7 @@ OF_TEST = (
 OF_RUN = (
     Setting(
         "preset",
-        Choice(*PRESETS),
+        Choice("recommended", "none"),
         "none",
         "common",
         "start from the settings that catch the most bugs; any setting that you give overrides them",

@@ -116,7 +116,8 @@ def test_a_restart_needs_the_same_counts(engine, tmp_path):
     ("settings", "message"),
     [
         ({"cores": 0}, "cores=0: expected an integer >= 1"),
-        ({"cores": 1025}, "cores=1025: expected an integer <= 1024"),
+        ({"cores": MAX_TEST_CORES + 1}, "cores=1025: expected an integer <= 1024"),
+        ({"gpus": MAX_TEST_GPUS + 1}, "gpus=65: expected an integer <= 64"),
         ({"gpus": True}, "gpus=True: expected an integer >= 0"),
         ({"gpus": 0, "recovery": True}, "gpus=0: the resources already come from the state"),
         ({"cores": 2, "conf": {"resource": {"path": "R"}}}, "cores=2: .*resource.path"),
