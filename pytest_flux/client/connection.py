@@ -300,7 +300,7 @@ class Connection:
     ) -> None:
         """Send a request that needs no response, and wait until it is sent."""
         self._core.post(topic, encode_payload(payload), nodeid, self._rank_if_upstream(nodeid), flags)
-        self.flush()
+        self._flush(topic)
 
     def abandon(self, rpc: Rpc) -> None:
         """Discard all current and future responses to ``rpc``."""
@@ -328,7 +328,10 @@ class Connection:
 
     def flush(self) -> None:
         """Wait until everything is sent. Responses that arrive meanwhile are kept. Raises TimeoutError."""
-        waiting.before_request("")
+        self._flush("")
+
+    def _flush(self, topic: str) -> None:
+        waiting.before_request(topic)
         self._send()
         self.wait_for(lambda: not self._core.output, self.timeout, "the broker did not accept all pending data")
 

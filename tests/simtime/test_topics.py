@@ -83,5 +83,8 @@ def test_only_a_change_resets_a_stretched_loop(flux_instance):
             time.sleep(1)
         for topic in ("resource.sched-status", "job-manager.getinfo", "kvs.stats-get"):
             assert poll(topic) == 60, topic
+        # This starts a stream, and cancels it.
+        assert flux_instance.jobs == []
+        assert poll("attr.list") == 60
         assert flux_instance.rpc("state-machine.get")["duration"] > 1000
         assert poll("log.clear") == 1
