@@ -93,7 +93,7 @@ class Workload(NamedTuple):
     """The ids of the jobs that have yet to reach the state CLEANUP."""
     initial_program: Callable[[], int]
     """The process id of the initial program, or 0."""
-    waits_for_site: Callable[[], bool] = bool
+    waits_for_site: Callable[[], bool]
     """Whether a job of the test is waiting for resources, a prolog or an epilog."""
 
 
