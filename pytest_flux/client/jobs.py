@@ -24,7 +24,7 @@ from pytest_flux.client.job_follow import (
     reaching,
     watch_log,
 )
-from pytest_flux.client.releases import answers_of_job_list
+from pytest_flux.client.job_listing import list_jobs
 from pytest_flux.client.timeouts import optional_seconds
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
@@ -349,10 +349,7 @@ class Jobs(Hinting):
         If ``max_entries`` is 0, the number of jobs is not limited. Raises TimeoutError if there is no answer within
         ``timeout`` seconds.
         """
-        request: dict[str, Any] = {"max_entries": max_entries, "attrs": list(attrs), "since": since}
-        request["constraint"] = dict(constraint) if constraint is not None else {"and": []}
-        rpc = self.flux.rpc("job-list.list", request, streaming=True, timeout=timeout)
-        return [with_names(job) for answer in answers_of_job_list(rpc) for job in answer["jobs"]]
+        return list_jobs(self.flux, attrs, constraint, max_entries=max_entries, since=since, timeout=timeout)
 
     def last(self, slice_text: str = "[:1]") -> tuple[int, ...]:
         """Return the ids of your jobs, newest first. ``slice_text`` selects a range, in Python slice syntax."""

@@ -34,6 +34,9 @@ LONGEST_PAUSE = 0.02
 PAUSE_GROWTH = 0.02
 """In between, the pause grows by this share of the hold's duration."""
 
+PROGRAM_PAUSE = 0.006
+"""While a program of the test keeps running, the pause doubles up to this: a fraction of the start of Python."""
+
 LEASE_PAUSE = 0.004
 """The time between two looks while a member moves time by itself."""
 

@@ -25,8 +25,9 @@ from pytest_flux.simtime.following.current import current
 from pytest_flux.simtime.following.threads import ThreadWatch, hold_of
 from pytest_flux.simtime.following.wait import MICROSECONDS, FollowedThread, Step, Wait
 from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING, Hold
+from pytest_flux.simtime.inspection.programs import find_runnable
 from pytest_flux.simtime.patching.debuggers import is_in_debugger
-from pytest_flux.simtime.thresholds import EARLY_HOLD, LEASE_PAUSE, LONGEST_PAUSE, SHORTEST_PAUSE
+from pytest_flux.simtime.thresholds import EARLY_HOLD, LEASE_PAUSE, LONGEST_PAUSE, PROGRAM_PAUSE, SHORTEST_PAUSE
 from pytest_flux.system.process_table import is_runnable
 from pytest_flux.system.unpatched import _thread, os, time
 
@@ -45,7 +46,9 @@ class Mover:
         self._slow_time = SlowTime(driver, self.arbiter, timeout)
         self.crawl = self._slow_time.crawl
         self._watch = ThreadWatch()
-        self._was_runnable = self._is_stopping = False
+        self._is_stopping = False
+        # A process of the test's programs that was running in the last round, or 0.
+        self._runnable = 0
         self._last_look: tuple[int, int, object] = (driver.now, 0, None)
         self._looked_at = time.time_ns()
         self._cpu_at_request = time.process_time()
@@ -144,6 +147,11 @@ class Mover:
     def _move(self) -> float:
         """Look at everything, and move time as far as is allowed. Return the real seconds until the next look."""
         driver, arbiter = self.driver, self.arbiter
+        if self._runnable and self._is_early and is_runnable(self._runnable):
+            # One hold is enough, and a command such as `flux jobs` keeps running for many rounds.
+            arbiter.note([Hold(CHANGED)])
+            return max(arbiter.pause, min(arbiter.duration, PROGRAM_PAUSE))
+        was_runnable, self._runnable = bool(self._runnable), 0
         self._looked_at = time.time_ns()
         progress, running = driver.progress(), [thread for thread in driver.threads[:] if thread.open_wait is None]
         has_jumped, step = driver.now != self._last_look[0], self._step
@@ -162,7 +170,7 @@ class Mover:
         if self._members is not None and self._members.may_jump_locally and has_jumped:
             # A member may be moving time by itself.
             return LEASE_PAUSE
-        if self._is_early and self._has_active_program(progress):
+        if self._is_early and self._has_active_program(step, progress, was_runnable=was_runnable):
             arbiter.note([Hold(CHANGED)])
             return arbiter.pause
         with driver.link.lock:
@@ -240,15 +248,16 @@ class Mover:
         """Whether the holds have only just begun, so that no grace period is near its end."""
         return self.arbiter.duration < EARLY_HOLD and not self.arbiter.is_running
 
-    def _has_active_program(self, progress: object) -> bool:
+    def _has_active_program(self, step: Step, progress: object, *, was_runnable: bool) -> bool:
         """Whether a program of the test is running, or a thread is about to handle its output or its exit."""
         programs = self.driver.list_programs()
         has_news = bool(programs) and self._has_news(progress)
         if self._members is not None and self._members.is_last_woken_running():
             return True
-        was_runnable, self._was_runnable = self._was_runnable, any(map(is_runnable, programs))
+        # Under force, a busy descendant may have had its grace period, and must not delay each further step.
+        self._runnable = find_runnable(programs, with_descendants=step.force is over_none)
         # A program that has only just blocked is probably waiting for a response, which a look would delay.
-        return has_news or self._was_runnable or (was_runnable and bool(programs))
+        return has_news or bool(self._runnable) or (was_runnable and bool(programs))
 
     def _look_at_threads(self, running: list[FollowedThread], progress: object) -> list[Hold]:
         driver, has_members = self.driver, self._members is not None

@@ -49,7 +49,7 @@ class Outsiders:
 
         The broker has ``inferred`` that these processes are idle, for example because a child waits on the clock.
         """
-        self._resting = sorted(set(inferred).difference(members))
+        self._resting = sorted(pid for pid in inferred if pid not in members and not is_own_program(pid))
         holds = []
         for pid in sorted(self._of_earlier_blocks.union(self._resting)):
             states = {self._state_of(pid, thread) for thread in process_table.threads_of(pid)}

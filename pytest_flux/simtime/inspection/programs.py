@@ -10,6 +10,13 @@ from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
 
 
+def find_runnable(programs: list[int], *, with_descendants: bool) -> int:
+    """The id of a process that is using or waiting for a CPU; 0 if there is none, or without /proc."""
+    if with_descendants and process_table.has_proc():
+        programs = [each for pid in programs for each in (pid, *process_table.descendants(pid))]
+    return next(filter(process_table.is_runnable, programs), 0)
+
+
 class Programs:
     """The children that are started or waited for within ``follow()``, and earlier ones that use the instance.
 

@@ -21,7 +21,8 @@ from pytest_flux.simtime.following.wait import Step
 from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING, Hold
 from pytest_flux.simtime.inspection import real_sleep
 from pytest_flux.simtime.inspection.thread_states import BLOCKED, PASSIVE, RUNNING, UNKNOWN
-from pytest_flux.simtime.thresholds import LONGEST_PAUSE, SHORTEST_PAUSE
+from pytest_flux.simtime.thresholds import EARLY_HOLD, LONGEST_PAUSE, SHORTEST_PAUSE
+from pytest_flux.system import process_table
 from tests.simtime.logic.fakes import S, begin
 
 STEP = 1 / 32
@@ -189,11 +190,27 @@ def test_the_instance_is_left_alone_while_a_thread_or_a_new_program_works(
     driver.note_program()
     driver.children.add(7)
     begin(driver, 10, driver.leader)
-    monkeypatch.setattr(mover_module, "is_runnable", mock.Mock(side_effect=[True, False, False]))
+    monkeypatch.setattr(mover_module, "find_runnable", mock.Mock(side_effect=[7, 0, 0]))
+    monkeypatch.setattr(mover_module, "is_runnable", lambda _: False)
     move(mover, real, 2)
     assert (instance.looks, mover.arbiter.duration) == ([], STEP)
     move(mover, real, 1)
     assert instance.looks[0]["programs"] == [7]
+
+
+def test_the_running_command_of_a_script_saves_only_the_first_looks(driver, instance, mover, real, monkeypatch):
+    driver.note_program()
+    driver.children.add(7)
+    begin(driver, 10, driver.leader)
+    monkeypatch.setattr(process_table, "has_proc", lambda: True)
+    monkeypatch.setattr(process_table, "descendants", lambda _: [8])
+    for module in (process_table, mover_module):
+        monkeypatch.setattr(module, "is_runnable", lambda pid: pid == 8)
+    while mover.arbiter.duration < EARLY_HOLD:
+        move(mover, real, 1)
+        assert (instance.looks, driver.now) == ([], 0)
+    move(mover, real, 1)
+    assert instance.looks
 
 
 @pytest.mark.parametrize(("state", "now"), [(PASSIVE, 10), (BLOCKED, 0)])

@@ -6,6 +6,7 @@ import errno
 import os
 
 from pytest_flux.client.handle import instance_time, present_time
+from pytest_flux.client.job_listing import list_jobs
 from pytest_flux.client.job_record import JobRecord, attributes_for
 from pytest_flux.embedded.commands.argument_values import integer, queue_names
 from pytest_flux.embedded.commands.arguments import warn
@@ -184,9 +185,7 @@ def fetch(flux: Flux, query: Query, ids: list[int], names: Sequence[str] = ()) -
     """Return the jobs, and error messages for ids that no job has."""
     if not ids:
         entries = query.count + 1 if query.count > 0 else query.count
-        found = flux.jobs.list(
-            query.attributes, constraint=query.constraint(), max_entries=entries, since=query.since
-        )
+        found = list_jobs(flux, query.attributes, query.constraint(), max_entries=entries, since=query.since)
         now = instance_time(flux)
         return [JobRecord(values, now) for values in found], []
     calls = [flux.rpc("job-list.list-id", {"id": jobid, "attrs": query.attributes}) for jobid in ids]
