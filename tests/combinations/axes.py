@@ -31,6 +31,7 @@ SETTINGS = {
         "site": {"cluster": "site.toml"},
         "prolog": {"cluster": ("site.toml", "prolog.toml")},
     },
+    "counts": {"discovered": {}, "counted": {"cores": 3, "gpus": 1}},
     "scheduler": {"anysched": {}, "simple": {"scheduler": "simple"}, "fluxion": {"scheduler": "fluxion"}},
     "path": {
         "nopath": {},
@@ -74,7 +75,7 @@ RUNS = {
     "verify": ["--flux-verify"],
     # A slow broker changes no scenario's result.
     "bad_days": ["--flux-bad-days=1", "--flux-faults=slow"],
-    "preimport": ["--flux-bindings"],
+    "preimport": ["--flux-bindings", "--flux-preset=recommended"],
     "coverage": ["-p", "pytest_cov", "--cov=.", "--cov-report="],
     "timeout": ["-p", "timeout", "--timeout=100"],
 }
@@ -120,7 +121,9 @@ def is_meaningful(row):
         # An executor does not reconnect.
         return False
     # Only a site has enough cores to exceed the limit on tasks.
-    return not has(row, scenario="task_limit", nodes="local job system")
+    return not has(row, scenario="task_limit", nodes="local job system") and not has(
+        row, scenario="task_limit", counts="counted"
+    )
 
 
 UNSUPPORTED = {
@@ -128,6 +131,9 @@ UNSUPPORTED = {
     "each bad day needs a new instance": lambda row: has(row, environ="enclosed", run="bad_days"),
     "that personality needs its own rundir": lambda row: has(row, nodes="system", path="rundir"),
     "starts only rank 0": lambda row: has(row, nodes="system", scenario="recovery", size="two"),
+    "the resources already come from": lambda row: (
+        has(row, counts="counted") and (has(row, nodes="site prolog") or has(row, scenario="recovery"))
+    ),
     "the sandbox protects this path": lambda row: has(row, sandbox="sandbox copied", path="dump"),
 }
 """The rows in which no test may pass, by a part of the reason that the user must get."""
