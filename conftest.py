@@ -6,7 +6,7 @@ import os
 import signal
 import sys
 
-pytest_plugins = ["pytester", "tests.slow_callbacks", "tests.leaks", "tests.time_limit"]
+pytest_plugins = ["pytester", "tests.slow_callbacks", "tests.leaks", "tests.time_limit", "tests.skip_summary"]
 
 # Containers often set it. Tests start over a thousand Python processes; without compiled files each would compile
 # all it imports again, which takes longer than what is tested.

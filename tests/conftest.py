@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import gc
 import os
 import shutil
 import subprocess
@@ -19,9 +20,9 @@ from pytest_flux.protocol.release import parse_release
 from tests.capabilities import require
 from tests.warm import Template
 
-# How long an example takes says something about the machine; time is looked at in benchmarks/. Each run tries others.
+# How long an example takes says something about the machine; time is looked at in benchmarks/.
 hypothesis.settings.register_profile(
-    "quick", max_examples=50, deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+    "quick", max_examples=50, derandomize=True, deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
 )
 hypothesis.settings.load_profile("quick")
 
@@ -48,7 +49,7 @@ def find_system_flux() -> SystemFlux:
     package = os.path.dirname(os.path.abspath(pytest_flux.__file__))
     places = [place for place in search.split(os.pathsep) if not os.path.abspath(place).startswith(package)]
     path = shutil.which("flux", path=os.pathsep.join(places))
-    reason = f"no real Flux: {VARIABLE} is not set, and no `flux` is on PATH ({search})"
+    reason = f"no real Flux: {VARIABLE} is not set, and no `flux` is on PATH"
     return SystemFlux(path, "" if path else reason)
 
 
@@ -112,6 +113,29 @@ def pytest_configure() -> None:
     for name in list(os.environ):
         if name.startswith(("FLUX_", "PMI_", "PMIX_")):
             del os.environ[name]
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.get_closest_marker("forks"):
+        item.add_marker(pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"))
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Hide the collected tests from the garbage collector and from follow(), which both visit the whole heap."""
+    gc.disable()
+    yield
+    gc.collect()
+    gc.freeze()
+    gc.enable()
+
+
+@pytest.fixture
+def whole_heap() -> Iterator[None]:
+    """Let follow() find the objects that were created during collection, as it does in a user's session."""
+    gc.unfreeze()
+    yield
+    gc.freeze()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -11,6 +11,8 @@ import pytest
 from pytest_flux.simtime.patching.saved_clocks import find_holders, replace_saved
 from pytest_flux.system import unpatched
 
+pytestmark = pytest.mark.usefixtures("whole_heap")
+
 
 def savers(clock):
     """Functions that return a reference to ``clock`` which was saved in a different way."""
