@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import gc
+import math
 import os
 import shutil
 import subprocess
@@ -16,7 +17,9 @@ import hypothesis
 import pytest
 
 import pytest_flux.bindings
+from pytest_flux.embedded.broker.resource import cgroup
 from pytest_flux.protocol.release import parse_release
+from pytest_flux.system.optional_features import allowed_cpus
 from tests.capabilities import require
 from tests.warm import Template
 
@@ -28,6 +31,9 @@ hypothesis.settings.load_profile("quick")
 
 VARIABLE = "PYTEST_FLUX_SYSTEM"
 """Names the `flux` command of the real Flux to test with, where it is not on PATH."""
+
+MAX_WORKERS = 16
+"""For ``-n logical``. Each worker collects all tests, so more would mainly take memory."""
 
 
 class SystemFlux(NamedTuple):
@@ -113,6 +119,13 @@ def pytest_configure() -> None:
     for name in list(os.environ):
         if name.startswith(("FLUX_", "PMI_", "PMIX_")):
             del os.environ[name]
+
+
+@pytest.hookimpl(optionalhook=True, tryfirst=True)
+def pytest_xdist_auto_num_workers() -> int:
+    """pytest-xdist counts all CPUs of the machine, even if a container or a batch job may use only one."""
+    usable = min(len(allowed_cpus()), math.ceil(cgroup.processors() or MAX_WORKERS), MAX_WORKERS)
+    return int(os.environ.pop("PYTEST_XDIST_AUTO_NUM_WORKERS", usable))
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

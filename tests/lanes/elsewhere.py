@@ -49,6 +49,7 @@ mount -t tmpfs tmpfs /sys/class
 mkdir -p /sys/class/kfd/kfd/topology/nodes/1
 echo simd_count 4 >/sys/class/kfd/kfd/topology/nodes/1/properties
 
+ip link set lo up
 hostname gpu-node-007.cluster.example.org
 { cat /etc/hosts; echo "127.0.0.1 $(hostname) gpu-node-007"; } >hosts
 mount --bind hosts /etc/hosts
@@ -67,6 +68,7 @@ def elsewhere(directory: Path) -> list[str]:
         "SHELL": find("zsh"),
         "LOCPATH": _compile_locale(directory / "locales"),
         "HOME": home,
+        "PYTEST_XDIST_AUTO_NUM_WORKERS": 2 * len(os.sched_getaffinity(0)),
         "TMPDIR": _long_link(home),
     }
     python = _install(checkout, user)
@@ -109,17 +111,12 @@ def _long_link(home: Path) -> Path:
 
 
 def _node(directory: Path) -> list[str]:
-    """The prefix that gives a command bash as /bin/sh, 32 CPUs, a GPU and a long host name."""
-    unshare = [find("unshare"), "--mount", "--uts", "--propagation=private"]
+    """The prefix that gives a command bash as /bin/sh, 32 CPUs, a GPU, a long host name and no network."""
+    unshare = [find("unshare"), "--mount", "--uts", "--net", "--propagation=private"]
     if subprocess.run([*unshare, "true"], stderr=subprocess.DEVNULL).returncode:
         print("lane elsewhere: /bin/sh, the hardware and the host name are unchanged, because that needs root")
         return []
     return [*unshare, "sh", "-ec", NODE, "sh", str(directory)]
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_auto_num_workers() -> int:
-    return 2 * len(os.sched_getaffinity(0))
 
 
 @pytest.hookimpl(tryfirst=True)
