@@ -51,10 +51,13 @@ A relative path is resolved against the working directory, with these exceptions
   and then in the directory where pytest was started. A path in an ini file is relative to that file's directory.
 * {both}: the same places are tried if the path does not exist in the working directory.
 
-A marker applies to every instance that the test gets from a fixture. But only one instance at a time can use a
-directory ({exclusive}). An instance therefore does not inherit the marker's directory while another instance is
-running in it. Nor does it inherit a directory that conflicts with its own keywords: for example, an instance with
-``recovery=`` ignores the marker's ``statedir=``.
+A marker applies to every instance that the test gets from a fixture, with one exception. If a fixture of wider scope
+than ``function`` calls ``flux_instance_factory``, only the markers of that scope apply, such as the module's for a
+module fixture, and the test's ``sandbox`` and ``sandbox_copy``.
+
+Only one instance at a time can use a directory ({exclusive}). An instance therefore does not inherit
+the marker's directory while another instance is running in it. Nor does it inherit a directory that conflicts with
+its own keywords: for example, an instance with ``recovery=`` ignores the marker's ``statedir=``.
 """
 ENVIRONMENT = """\
 The environment of programs and jobs

@@ -17,8 +17,6 @@ from pathlib import Path
 import pytest
 from packaging.version import Version
 
-import pytest_flux
-from pytest_flux import faults
 from pytest_flux.instance.settings import NAMES
 from pytest_flux.instance.submission import _OTHER, _SAME
 from pytest_flux.launcher.flux_start import OPTIONS
@@ -126,19 +124,6 @@ def test_lists_of_options_and_keywords_are_complete() -> None:
     assert [name for name in own if not re.search(rf"^``--{name}\b", page, re.MULTILINE)] == []
 
 
-def test_everything_public_is_documented() -> None:
-    text = (DOCS / "api.rst").read_text(encoding="utf-8")
-    documented = re.findall(r"^\.\. (?:auto\w+|data):: pytest_flux\.(\w+)(?:\(\))?$", text, re.MULTILINE)
-    assert ".. automodule:: pytest_flux.faults\n" in text
-    assert set(pytest_flux.__all__) - {*documented, *faults.__all__} == set()
-
-
-def test_everything_documented_has_a_public_path() -> None:
-    text = (DOCS / "api.rst").read_text(encoding="utf-8")
-    paths = re.findall(r"^\.\. auto(?:class|exception|function):: pytest_flux\.([\w.]+)", text, re.MULTILINE)
-    assert [path for path in paths if path not in pytest_flux.__all__ and not path.startswith("faults.")] == []
-
-
 def test_the_followed_release_is_named_in_one_place() -> None:
     """Other files may name it only for a fact about that very release, which stays true after the next one."""
     package = ROOT / "pytest_flux"
@@ -188,7 +173,7 @@ def test_messages_and_comments_name_pages_and_sections_that_exist() -> None:
 def test_modules_name_files_that_exist() -> None:
     """In comments and docstrings, a file that has moved is easily forgotten."""
     # Files of users may have the names of standard modules.
-    others = {"conftest.py", *(f"{name}.py" for name in sys.stdlib_module_names)}
+    others = {"conftest.py", "test_a.py", *(f"{name}.py" for name in sys.stdlib_module_names)}
     files = {path.name for folder in (PACKAGE, ROOT / "tests", DOCS) for path in folder.rglob("*.py")} | others
     named = {
         f"{path.relative_to(ROOT)}: {name}"

@@ -13,6 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from pytest_flux.findings.codes import CODES, NOTICE
 from tests import leaks
 from tests.capabilities import lacks
 from tests.conftest import WITHOUT_RETRIES
@@ -23,7 +24,7 @@ SNIPPET = re.compile(r"^\.\. code-block:: python\n\n((?:    .*\n|\n)+)", re.MULT
 OTHER_FILE = re.compile(
     r"^\.\. code-block:: (?:ini|toml|sh)\n\n(    #!.*\n)?    # (\w+\.\w+)\n((?:    .*\n|\n)+)", re.MULTILINE
 )
-NOTICES = {"scopes": ["leaked-state"], "workers": ["leaked-state"]}
+NOTICES = {"clock": ["waits-stretched"], "scopes": ["leaked-state"], "workers": ["leaked-state"]}
 """The notices that the tests of a page cause on purpose."""
 
 
@@ -41,6 +42,12 @@ def write_snippets(page: Path, directory: Path) -> dict[str, str]:
     return files
 
 
+def _fail_on_notices(allowed: list[str]) -> str:
+    """An option that names each notice, because the bare filter ``error`` leaves out the newer ones."""
+    notices = [name for name, code in CODES.items() if code.kind == NOTICE and name not in allowed]
+    return "--flux-findings=" + ",".join(f"error:{name}" for name in notices)
+
+
 @pytest.fixture
 def project(pytester: pytest.Pytester) -> pytest.Pytester:
     shutil.copytree(ROOT / "examples" / "project", pytester.path, dirs_exist_ok=True)
@@ -49,7 +56,7 @@ def project(pytester: pytest.Pytester) -> pytest.Pytester:
 
 @pytest.mark.usefixtures("project")
 def test_project(run_pytest: Run) -> None:
-    result = run_pytest("--flux-broker=embedded")
+    result = run_pytest("--flux-broker=embedded", _fail_on_notices(allowed=["leaked-state"]))
     result.assert_outcomes(passed=14)
     result.stdout.fnmatch_lines(["test_module.py::test_leaves_a_key: two_brokers: KVS key left"])
 
@@ -97,6 +104,7 @@ def test_instance_for_several_ci_steps(pytester, engine, monkeypatch):
         return subprocess.run(["sh", f"{name}_flux.sh"], capture_output=True, text=True, timeout=120, check=False)
 
     earlier = set(psutil.pids())
+    assert step("stop").returncode == 0
     assert step("start").returncode == 0
     try:
         used = step("use")
@@ -105,6 +113,7 @@ def test_instance_for_several_ci_steps(pytester, engine, monkeypatch):
     assert (used.returncode, stopped.returncode) == (0, 0), used.stdout + used.stderr + stopped.stderr
     assert used.stdout.startswith("hello\nhello\n")
     assert not leaks.wait_for_end(leaks.find_our_processes(set(psutil.pids()) - earlier), 60.0)
+    assert step("stop").returncode == 0
 
 
 def _pages():
@@ -117,7 +126,7 @@ def _pages():
 
 @pytest.mark.parametrize("page", list(_pages()))
 @pytest.mark.slow
-def test_snippets(pytester, run_pytest, page, engine, monkeypatch, tmp_path_factory):
+def test_snippets(pytester, run_pytest, page, engine, monkeypatch):
     """The snippets of a page make up a project, whose tests pass on every engine or are skipped with a reason."""
     files = write_snippets(page, pytester.path)
     if any("sandbox=" in text for text in files.values()) and lacks("bubblewrap"):
@@ -134,8 +143,5 @@ def test_snippets(pytester, run_pytest, page, engine, monkeypatch, tmp_path_fact
         if "anyio" in page.read_text(encoding="utf-8"):
             monkeypatch.setenv("PYTEST_ADDOPTS", WITHOUT_RETRIES)
         # Any other notice would be a false one. Whether the clock jumps over work depends on the machine's load.
-        allowed = ["clock-jumped", "needs-embedded", *NOTICES.get(page.stem, ())]
-        filters = ",".join(["error", *(f"default:{code}" for code in allowed)])
-        # Below pytester's own directory, tmp_path could be too long for a run directory.
-        basetemp = f"--basetemp={tmp_path_factory.mktemp('t')}"
-        assert run_pytest(f"--flux-broker={engine}", f"--flux-findings={filters}", basetemp).ret == 0
+        filters = _fail_on_notices(allowed=["clock-jumped", "needs-embedded", *NOTICES.get(page.stem, ())])
+        assert run_pytest(f"--flux-broker={engine}", filters).ret == 0
