@@ -1,6 +1,5 @@
 """``cores=`` and ``gpus=``: each broker offers exactly that many, whatever the machine has."""
 
-
 import pytest
 
 import pytest_flux
