@@ -5,6 +5,7 @@ instance object, through ``FLUX_URI``. Its value is a function that tells whethe
 """
 
 import subprocess
+import uuid
 
 KEYS = set()
 """The KVS keys of the layers that are set up."""
@@ -53,6 +54,8 @@ def deep_key(flux, name):
 
 
 def namespace(flux, name):
+    # flux-core frees the name of a removed namespace only at its next heartbeat.
+    name += uuid.uuid4().hex
     sh(flux, f"flux kvs namespace create {name}")
     yield lambda flux: name in [each["namespace"] for each in flux.rpc("kvs.namespace-list")["namespaces"]]
     sh(flux, f"flux kvs namespace remove {name}")
