@@ -1,0 +1,45 @@
+"""The plugins that make a run of this suite end, and keep its summary short."""
+
+from pathlib import Path
+
+import pytest
+
+HANGING = """
+import signal, pytest, tests.time_limit
+
+@pytest.fixture
+def stuck_in_teardown():
+    yield
+    signal.pause()
+
+def test_fails(stuck_in_teardown):
+    tests.time_limit.QUICK_LIMIT = 2
+    assert False
+"""
+
+
+@pytest.fixture(autouse=True)
+def _importable(monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]))
+
+
+@pytest.mark.slow
+def test_a_hang_after_a_failure_ends_the_run(pytester):
+    pytester.makepyfile(HANGING)
+    result = pytester.runpytest_subprocess("-p", "tests.time_limit", timeout=120)
+    assert result.ret == 1
+    result.stderr.fnmatch_lines(["Timeout*", "* in stuck_in_teardown"])
+
+
+def test_skips_are_counted_by_reason(pytester, run_pytest):
+    pytester.makepyfile(
+        """
+        import pytest
+
+        @pytest.mark.parametrize("tool", "abcdefghhh")
+        def test(tool):
+            pytest.skip(f"no {tool}")
+        """
+    )
+    result = run_pytest("-p", "tests.skip_summary")
+    result.stdout.fnmatch_lines(["    3 no h", *["    1 no ?"] * 5, "    2 for other reasons"], consecutive=True)
