@@ -85,6 +85,16 @@ sys.exit(not become_subreaper())
 import subprocess
 subprocess.run(["unshare", "-Urm", "true"], check=True)
 """,
+    # Tasks can be bound only to real cores. Other tests set cores= instead.
+    "second core": """
+from pytest_flux.embedded.broker.resource.discovery import core_count
+sys.exit(core_count() < 2)
+""",
+    # Before 3.12.4, Python cannot start in this locale if an editable install has a non-ASCII path.
+    "Python for the C locale": """
+import os
+os.execve(sys.executable, [sys.executable, "-c", ""], {**os.environ, "LC_ALL": "C"})
+""",
     # Containers may have version 1, or none.
     "cgroup version 2": """
 sys.exit(" cgroup2 " not in open("/proc/mounts").read())

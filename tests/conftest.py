@@ -10,7 +10,9 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import NamedTuple
 
 import hypothesis
@@ -117,7 +119,7 @@ def pytest_configure() -> None:
     os.environ["PYTEST_ADDOPTS"] = f"{os.environ.get('PYTEST_ADDOPTS', '')} {WITHOUT_RETRIES}"
     # Whether the tests are started by a launcher or inside of an instance must not show in their results.
     for name in list(os.environ):
-        if name.startswith(("FLUX_", "PMI_", "PMIX_")):
+        if name.startswith(("FLUX_", "PMI_", "PMIX_", "SLURM_")):
             del os.environ[name]
 
 
@@ -148,6 +150,7 @@ def whole_heap() -> Iterator[None]:
     """Let follow() find the objects that were created during collection, as it does in a user's session."""
     gc.unfreeze()
     yield
+    gc.collect()
     gc.freeze()
 
 
@@ -193,6 +196,38 @@ def no_flux_on_path(tmp_path_factory, monkeypatch):
                 (copy / name).symlink_to(os.path.join(place, name))
             places[number] = str(copy)
     monkeypatch.setenv("PATH", os.pathsep.join(places))
+
+
+@pytest.fixture
+def short_path() -> Iterator[Path]:
+    """A directory for sockets. ``tmp_path`` may be too long for them."""
+    with tempfile.TemporaryDirectory(prefix="s-", dir="/tmp") as path:
+        yield Path(path)
+
+
+@pytest.fixture
+def english(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For tests that read the messages of shells and other programs."""
+    monkeypatch.setenv("LC_ALL", "C.UTF-8")
+    monkeypatch.delenv("LANGUAGE", raising=False)
+
+
+@pytest.fixture
+def local_zone() -> Iterator[Callable[[str], None]]:
+    """Set the time zone of this process, and of the programs that it starts: ``local_zone("UTC")``."""
+
+    def set_zone(name: str) -> None:
+        patch.setenv("TZ", name)
+        time.tzset()
+
+    with pytest.MonkeyPatch.context() as patch:
+        yield set_zone
+    time.tzset()
+
+
+@pytest.fixture
+def utc(local_zone: Callable[[str], None]) -> None:
+    local_zone("UTC")
 
 
 @pytest.fixture(scope="session")

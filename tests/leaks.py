@@ -239,7 +239,9 @@ def pytest_sessionfinish(session: pytest.Session) -> Iterator[None]:
 def private_tmpdir() -> Iterator[str]:
     """A TMPDIR of this session's own, short enough for sockets: what appears in it is known to be ours."""
     outer = tempfile.gettempdir()
-    path = os.path.realpath(tempfile.mkdtemp(prefix="pf-"))
+    # Instances would avoid a long one, where we could not find their leaks. tests/machines/ covers such paths.
+    parent = os.path.realpath(outer)
+    path = tempfile.mkdtemp(prefix="pf-", dir=parent if len(os.fsencode(parent)) <= 20 else "/tmp")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("TMPDIR", path)
         patch.setattr(tempfile, "tempdir", path)

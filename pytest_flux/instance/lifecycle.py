@@ -30,7 +30,6 @@ from pytest_flux.instance.recovery import check_restored, recovery_advice
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.detached import DetachedSession
 from pytest_flux.launcher.engine import find_engine
-from pytest_flux.launcher.rundir import is_short_link
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.ownership.rule import STARTED_BY
 from pytest_flux.protocol.errors import FluxError
@@ -174,7 +173,7 @@ class Lifecycle:
             made = self.long_rundir if self.settings.rundir is None else self.directory
             if made is not None and self._preparation is not None:
                 mark(made, self._session.pid, kept=self.keep)
-            if is_short_link(self.rundir) and self._preparation is not None:
+            if self._session.link_target and self._preparation is not None:
                 mark(os.path.dirname(self.rundir), self._session.pid, kept=False)
             self.client.rpc("state-machine.wait").get(max(deadline - time.monotonic(), 0))
             check_restored(self.settings, self.client)
@@ -446,8 +445,7 @@ class Lifecycle:
     @property
     def long_rundir(self) -> str:
         """The same directory, as the user knows it."""
-        rundir = self.rundir
-        return os.readlink(rundir) if is_short_link(rundir) else rundir
+        return (self._session and self._session.link_target) or link_target(self.rundir) or self.rundir
 
     @property
     def sandbox(self) -> Sandbox | None:

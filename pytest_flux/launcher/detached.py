@@ -10,6 +10,7 @@ import weakref
 from collections.abc import Callable, Mapping
 
 from pytest_flux.launcher import forkserver
+from pytest_flux.launcher.rundir import link_target
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.system.current_process import is_readable
 from pytest_flux.system.unpatched import os, signal, time
@@ -34,6 +35,8 @@ class DetachedSession:
         self, spec: LaunchSpec, environ: Mapping[str, str], output: int, *, lifeline: int | None = None
     ) -> None:
         self.rundir: str | None = None
+        # The link to a long rundir is removed with the session, but the user's directory may stay.
+        self.link_target: str | None = None
         self.exit_codes: dict[int, int] = {}
         self.exit_code: int | None = None
         self._booted: set[int] = set()
@@ -149,7 +152,7 @@ class DetachedSession:
 
     def _take(self, what: str, value: str) -> None:
         if what == "rundir":
-            self.rundir = value
+            self.rundir, self.link_target = value, link_target(value)
             forkserver.remember(value)
         elif what == "booted":
             self._booted.add(int(value))

@@ -110,9 +110,12 @@ def with_short_path(rundir: Rundir) -> Rundir:
     return rundir
 
 
-def is_short_link(path: str) -> bool:
-    """Whether the path of a run directory is a link that :func:`with_short_path` has created."""
-    return os.path.basename(path) == LINK and os.path.islink(path)
+def link_target(path: str) -> str | None:
+    """The user's path, if that of a run directory is an existing link from :func:`with_short_path`."""
+    try:
+        return os.readlink(path) if os.path.basename(path) == LINK else None
+    except OSError:
+        return None
 
 
 def _make_missing(path: str) -> bool:

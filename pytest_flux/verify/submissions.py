@@ -122,7 +122,7 @@ class Recorder:
 
     def watch(self, lifecycle: Lifecycle) -> None:
         """Record the submissions to an embedded instance from now on, until it stops."""
-        path = f"{lifecycle.rundir}/{SUBMISSIONS}"
+        path = f"{lifecycle.long_rundir}/{SUBMISSIONS}"
         if path in self._logs:
             with self._logs.pop(path)[1] as file:
                 self._read(file)

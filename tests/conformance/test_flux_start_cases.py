@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from _pytest.mark import ParameterSet
 
+from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from tests.conformance.differences import DIFFERENCES
 
 CASES: list[dict[str, Any]] = json.loads(Path(__file__).with_name("flux-start-cases.json").read_text())
@@ -31,6 +32,7 @@ _NORMAL = (
 
 
 def normalize(text: str) -> str:
+    text = text.replace(EMBEDDED_BROKER, "<BROKER>")
     for pattern, replacement in _NORMAL:
         text = pattern.sub(replacement, text)
     return text
@@ -88,6 +90,7 @@ def parameter(case: dict[str, Any]) -> ParameterSet:
 
 
 @pytest.mark.parametrize("case", [parameter(case) for case in CASES])
+@pytest.mark.usefixtures("english")
 def test_case_is_as_recorded(case: dict[str, Any], engine: str, tmp_path: Path) -> None:
     expected = {key: case[key] for key in ("rc", "stdout", "stderr", "files", "after")}
     if case["id"] in DIFFERENCES:

@@ -13,13 +13,13 @@ from pytest_flux.instance.attached import attached_instance
 
 
 @pytest.fixture(params=["embedded", pytest.param("system", marks=pytest.mark.system_flux)])
-def uri(request, tmp_path_factory):
+def uri(request, short_path):
     if request.param == "system":
         yield os.environ.get("PYTEST_FLUX_SYSTEM_INSTANCE") or pytest.skip("PYTEST_FLUX_SYSTEM_INSTANCE is not set")
         return
     with pytest_flux.start(2, broker="embedded", role="guest", conf={"access": {"private-mode": True}}) as flux:
         # A login node is not rank 0, and there is no owner's socket beside the link.
-        link = tmp_path_factory.mktemp("run") / "local"
+        link = short_path / "local"
         link.symlink_to(f"{flux.rundir}/local-1")
         yield f"local://{link}"
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -147,7 +148,7 @@ def test_conf_that_no_file_can_replace_needs_the_embedded_broker(install, versio
 def test_the_spooler_keeps_no_descriptor_of_rc1(tmp_path):
     """Older brokers leak pipes to rc1, and wait for their end, as `cat` does here."""
     script = Path(EMBEDDED_BROKER).parent / "archive/rc1.d/spool-jobs"
-    rc1 = f"PYTEST_FLUX_ARCHIVER={PYTHON} PYTEST_FLUX_SPOOL={tmp_path} {script} 7>&1 | cat"
+    rc1 = f"PYTEST_FLUX_ARCHIVER={PYTHON} PYTEST_FLUX_SPOOL={tmp_path} {shlex.quote(str(script))} 7>&1 | cat"
     with pytest_flux.start(broker="embedded") as flux:
         flux.run(["flux", "alloc", "-n1", "sh", "-c", rc1], check=True, timeout=30)
     assert len(list(tmp_path.iterdir())) == 1

@@ -15,6 +15,8 @@ from pytest_flux.launcher.flux_start import main
 from tests.launcher.sessions import DEADLINE
 from tests.launcher.test_terminal import FLUX_START, Terminal
 
+pytestmark = pytest.mark.forks
+
 FROM_PYTHON = [sys.executable, "-c", f"import sys, {main.__module__} as m; sys.exit(m.main(sys.argv[1:]))"]
 
 

@@ -198,6 +198,7 @@ def test_removal_by_another_process(here: Path) -> None:
     assert not os.path.exists(rundir.path)
 
 
+@pytest.mark.forks
 def test_removal_by_several_at_once(here: Path) -> None:
     """As when a supervisor and whoever watches it both clean up."""
     rundir = prepare_rundir(LaunchSpec(size=1))

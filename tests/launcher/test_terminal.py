@@ -6,6 +6,7 @@ import os
 import pty
 import re
 import select
+import shlex
 import signal
 import sys
 import termios
@@ -19,6 +20,8 @@ import pytest
 from tests.launcher.sessions import DEADLINE, PROMPT
 from tests.leaks import wait_for_end
 from tests.shell import PYTHON_SHEBANG
+
+pytestmark = [pytest.mark.forks, pytest.mark.usefixtures("english")]
 
 FLUX_START = [sys.executable, "-m", "pytest_flux.launcher.flux_start"]
 
@@ -167,7 +170,7 @@ def test_terminal_is_taken_back(on_terminal: OpenTerminals, tmp_path: Path, vict
     terminal.expect("done 2")
     before = terminal.settings()
     # The shell waits for its job, so it must not be told by us that the job has ended.
-    terminal.type(f"{' '.join(FLUX_START)} -s1; echo code $?\n")
+    terminal.type(f"{shlex.join(FLUX_START)} -s1; echo code $?\n")
     terminal.expect("taken")
     assert terminal.settings() != before
     front = only_child(terminal.pid)
@@ -193,7 +196,7 @@ def test_terminal_is_taken_back(on_terminal: OpenTerminals, tmp_path: Path, vict
 def test_session_stops_and_continues_with_its_group(on_terminal: OpenTerminals, tmp_path: Path) -> None:
     broker = "#!/bin/sh\necho ready; read x; echo got $x\n"
     terminal = on_terminal(tmp_path, broker, shell=True)
-    terminal.type(f"{' '.join(FLUX_START)} -s1; echo code $?\n")
+    terminal.type(f"{shlex.join(FLUX_START)} -s1; echo code $?\n")
     terminal.expect("ready")
     terminal.type("\x1a")
     terminal.expect("Stopped|suspended")
@@ -214,7 +217,7 @@ def test_shell_hears_that_the_initial_program_has_stopped(
     # It has a process group of its own, which the shell does not know.
     terminal = on_terminal(tmp_path, "", shell=True)
     program = "sh -c 'echo ready; read x; echo got $x; read x; echo got $x'"
-    terminal.type(f"{' '.join(FLUX_START)} -s1 --broker=embedded {program}{'' if key else ' &'}\n")
+    terminal.type(f"{shlex.join(FLUX_START)} -s1 --broker=embedded {program}{'' if key else ' &'}\n")
     terminal.expect("ready\r")
     if key:
         # Once it has read something, it has the terminal.
@@ -256,7 +259,7 @@ def test_stop_key_does_nothing_without_a_shell(on_terminal: OpenTerminals, tmp_p
 def test_terminal_of_somebody_else_is_left_alone(on_terminal: OpenTerminals, tmp_path: Path) -> None:
     broker = "#!/bin/sh\nmkfifo fifo; echo ready; read x < fifo\n"
     terminal = on_terminal(tmp_path, broker, shell=True)
-    terminal.type(f"{' '.join(FLUX_START)} -s1 &\n")
+    terminal.type(f"{shlex.join(FLUX_START)} -s1 &\n")
     terminal.expect("ready")
     terminal.type("stty -echo; echo now $((1+1))\n")
     terminal.expect("now 2")

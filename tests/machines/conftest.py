@@ -1,15 +1,8 @@
 """Directories whose paths have a given length, whatever the TMPDIR of this run."""
 
-import tempfile
 from pathlib import Path
 
 import pytest
-
-
-@pytest.fixture
-def short_path():
-    with tempfile.TemporaryDirectory(prefix="m-", dir="/tmp") as path:
-        yield Path(path)
 
 
 @pytest.fixture

@@ -15,12 +15,8 @@ SPRING, AUTUMN = 1901149200, 1919293200
 
 
 @pytest.fixture
-def berlin():
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
-        time.tzset()
-        yield
-    time.tzset()
+def berlin(local_zone):
+    local_zone("CET-1CEST,M3.5.0,M10.5.0/3")
 
 
 @pytest.mark.parametrize(

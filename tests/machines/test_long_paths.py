@@ -47,6 +47,18 @@ def test_a_long_rundir_contains_the_sockets(engine, rundir):
     assert os.listdir(rundir) == ["results"]
 
 
+def test_a_long_rundir_is_cleaned_after_its_link_has_gone(rundir):
+    with pytest_flux.start(broker="embedded", rundir=rundir) as flux:
+        flux.program("solver")
+        private = link_parent(flux.uri)
+        flux.run("flux shutdown")
+        flux.lifecycle.await_stop()
+        assert not private.exists()
+        assert flux.rundir == str(rundir)
+        flux.kill()
+    assert os.listdir(rundir) == ["results"]
+
+
 @pytest.mark.parametrize("excess", [0, 1])
 def test_only_a_path_that_is_too_long_gets_a_link(directory_of_length, excess):
     path = directory_of_length(MAX_RUNDIR + excess)

@@ -127,9 +127,9 @@ def test_bad_attributes(engine: Engine, setting: str, complaint: str) -> None:
     assert outcome.log[0] == complaint
 
 
-def test_local_uri_in_a_read_only_directory(engine: Engine, tmp_path_factory: pytest.TempPathFactory) -> None:
-    directory = tmp_path_factory.mktemp("ro")
-    directory.chmod(0o500)
+def test_local_uri_in_a_read_only_directory(engine: Engine, short_path: Path) -> None:
+    directory = short_path / "ro"
+    directory.mkdir(0o500)
     outcome = engine.run("-s1", f"-Slocal-uri=local://{directory}/x", "true")
     assert outcome.code == 1
     assert outcome.log[0] == f"broker.crit[0]: local-uri directory {directory} does not have owner=rwx permissions"

@@ -257,12 +257,12 @@ def test_broker_that_is_stopped(engine: Engine) -> None:
 
 
 @pytest.fixture
-def configured(engine: Engine, tmp_path: Path) -> list[str]:
+def configured(engine: Engine, tmp_path: Path, short_path: Path) -> list[str]:
     """Options for three brokers that are configured, and so do not have to wait for each other."""
     cert = tmp_path / "cert"
     if not engine.is_embedded:
         os.system(f"env PATH='{engine.environ()['PATH']}' flux keygen --name=test {cert}")
-    endpoint = f"ipc://{tmp_path}/tbon"
+    endpoint = f"ipc://{short_path}/tbon"
     (tmp_path / "system.toml").write_text(
         f'[bootstrap]\ncurve_cert = "{cert}"\n'
         f'hosts = [{{host="fake0", bind="{endpoint}", connect="{endpoint}"}}, {{host="fake[1-2]"}}]\n'

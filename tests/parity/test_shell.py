@@ -14,6 +14,8 @@ from tests.launcher.test_terminal import Terminal
 from tests.parity.instances import Engine
 
 pytestmark = [
+    pytest.mark.forks,
+    pytest.mark.usefixtures("english"),
     pytest.mark.skipif(shutil.which("bash") is None, reason="there is no bash"),
     pytest.mark.needs("signals of terminals"),
 ]

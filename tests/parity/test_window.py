@@ -24,7 +24,7 @@ REASON = {"reason_pending": "insufficient resources"}
 def instance(engine: Engine) -> Iterator[pytest_flux.FluxInstance]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", engine.environ()["PATH"])
-        with pytest_flux.start(size=1, broker=engine.name, scheduler="simple") as started:
+        with pytest_flux.start(size=1, cores=2, broker=engine.name, scheduler="simple") as started:
             started.rpc("module.remove", {"name": "sched-simple"})
             started.rpc("module.load", {"path": "sched-simple", "args": ["mode=limited=2", "log-level=debug"]})
             yield started

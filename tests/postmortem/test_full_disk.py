@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import subprocess
 from pathlib import Path
@@ -38,10 +39,10 @@ def disk(tmp_path: Path) -> Path:
 
 def on_small_disk(disk: Path, script: str, megabytes: int = 2) -> subprocess.CompletedProcess[str]:
     """Run a script where ``disk`` is so small, and $START starts an instance."""
-    start = " ".join(EMBEDDED.command("-s1"))
+    script = script.replace("$START", shlex.join(EMBEDDED.command("-s1")))
     return subprocess.run(
         [*MOUNT, f"mount -t tmpfs -o size={megabytes}m none {disk} && mkdir -m 700 {disk}/state && {script}"],
-        env={**EMBEDDED.environ(), "PYTHONPATH": os.getcwd(), "START": start},
+        env={**EMBEDDED.environ(), "PYTHONPATH": os.getcwd()},
         cwd=disk.parent,
         stdin=subprocess.DEVNULL,
         capture_output=True,

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import syslog
-import time
-from collections.abc import Iterator
 
 import pytest
 from hypothesis import given, settings
@@ -58,12 +56,8 @@ entries = st.builds(
 
 
 @pytest.fixture
-def time_zone(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Iterator[None]:
-    monkeypatch.setenv("TZ", request.param)
-    time.tzset()
-    yield
-    monkeypatch.undo()
-    time.tzset()
+def time_zone(request, local_zone):
+    local_zone(request.param)
 
 
 def test_a_line_of_a_real_broker() -> None:

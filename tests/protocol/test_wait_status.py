@@ -38,6 +38,7 @@ def test_a_process_that_was_stopped_or_continued_has_not_ended(status: int) -> N
 
 
 @pytest.mark.parametrize(("ends_with", "code"), [(0, 0), (7, 7), (255, 255), (signal.SIGKILL, 137)])
+@pytest.mark.forks
 def test_real_processes(ends_with: int, code: int) -> None:
     pid = os.fork()
     if pid == 0:

@@ -195,8 +195,8 @@ def test_what_is_no_socket_is_left_alone(tmp_path: Path, make: Callable[[str], N
     assert os.path.lexists(path)
 
 
-def test_socket_that_cannot_be_is_named(tmp_path: Path) -> None:
-    path = str(tmp_path / "no" / "such" / "place")
+def test_socket_that_cannot_be_is_named(short_path: Path) -> None:
+    path = str(short_path / "no" / "such" / "place")
     with pytest.raises(OSError, match="No such file or directory") as caught:
         UsockServer(Reactor(), path, lambda *_: None, lambda _: None)
     assert caught.value.filename == path

@@ -6,6 +6,11 @@ FIRST = "test_a_wide_fixture_looks_up_its_instance"
 started = set()
 
 
+@pytest.fixture(autouse=True)
+def _in_english(english):
+    """These tests read the messages of shells."""
+
+
 def pytest_runtest_setup(item):
     """TestOverride needs the module fixture that the test before it sets up, but pytest-xdist may separate them."""
     started.add(item.name)

@@ -112,10 +112,10 @@ class Rig:
 
 
 @pytest.fixture
-def rig(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Iterator[Rig]:
+def rig(short_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Rig]:
     # This process has not imported the parts of a broker yet. That happens in callbacks.
     monkeypatch.delenv("PYTEST_FLUX_WATCH", raising=False)
-    rig = Rig(tmp_path_factory.mktemp("r"))
+    rig = Rig(short_path)
     rig.broker.start()
     rig.run_until(lambda: rig.broker.state_machine.state == "run")
     yield rig

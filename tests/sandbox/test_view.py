@@ -1,6 +1,7 @@
 """What jobs and programs see in a sandbox, and how the test reaches their files."""
 
 import os
+import shlex
 import shutil
 import signal
 import socket
@@ -163,7 +164,8 @@ def test_interpreter_stays_visible_below_a_named_directory(pytestconfig):
     if parent in ("/", "/usr"):
         pytest.skip("this Python is part of the system")
     with pytest_flux.start(broker="embedded", sandbox=parent) as site:
-        assert in_run(site, f"test -w {parent} && ! test -w {sys.prefix} && flux getattr size") == "1\n"
+        command = f"test -w {shlex.quote(parent)} && ! test -w {shlex.quote(sys.prefix)} && flux getattr size"
+        assert in_run(site, command) == "1\n"
 
 
 def test_protected_output_of_brokers_is_rejected(machine):

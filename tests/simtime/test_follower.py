@@ -323,6 +323,7 @@ def test_waits_for_input_end_later_than_their_deadline(instance: FluxInstance) -
         assert monotonic() - begin == pytest.approx(sum(range(1, 50)))
 
 
+@pytest.mark.forks
 def test_a_forked_process_lives_in_real_time(instance: FluxInstance) -> None:
     def work() -> None:
         with ThreadPoolExecutor() as pool:

@@ -156,7 +156,7 @@ def test_grace_periods_do_not_count_against_the_timeout(flux, told, script):
 
 def test_a_link_to_our_date_works(flux, tmp_path):
     with flux.clock.follow(processes=True):
-        assert flux.run("ln -s $(command -v date) now; ./now -u +%Y", cwd=tmp_path).stdout == "2000\n"
+        assert flux.run('ln -s "$(command -v date)" now; ./now -u +%Y', cwd=tmp_path).stdout == "2000\n"
 
 
 def test_the_table_is_visible(flux):

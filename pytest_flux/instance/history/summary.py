@@ -74,7 +74,9 @@ def _lines(text: str) -> list[str]:
 
 def summarize(jobs: Sequence[JobDetails], base_directory: str | None, *, full: bool) -> Summary:
     """Return the summary of jobs. ``base_directory`` is the parent of ``tmp_path``, if pytest has ``--basetemp``."""
-    lines = _describe_all(jobs, "#", _current_directory(), _labels_in_instance(jobs) if full else {}, full=full)
+    lines = _describe_all(
+        jobs, "#", _current_directory(), _labels_in_instance(jobs) if full else {}, full=full, base=base_directory
+    )
     text = "".join(f"{(_show_trailing_space(line) if full else line).rstrip()}\n" for line in lines)
     if full:
         # The remaining ids are those of other instances and other tests.
@@ -96,7 +98,13 @@ def _show_trailing_space(line: str) -> str:
 
 
 def _describe_all(
-    jobs: Sequence[JobDetails], prefix: str, cwd: str | None, outer: MutableMapping[str, str], *, full: bool
+    jobs: Sequence[JobDetails],
+    prefix: str,
+    cwd: str | None,
+    outer: MutableMapping[str, str],
+    *,
+    full: bool,
+    base: str | None,
 ) -> Iterator[str]:
     labels = [f"{prefix}{number}" for number in range(1, len(jobs) + 1)]
     own = {text: label for job, label in zip(jobs, labels, strict=True) for text in _spellings(job.id)}
@@ -104,7 +112,7 @@ def _describe_all(
     ids = ChainMap(own, outer)
     for job, label in zip(jobs, labels, strict=True):
         yield f"{label} {_one_line(_mask_ids(job.name, ids))}: {_outcome(job, full=full)}"
-        for line in chain(_describe(job, cwd, ids, full=full), describe_options(job) if full else ()):
+        for line in chain(_describe(job, cwd, ids, full=full, base=base), describe_options(job) if full else ()):
             yield f"    {_mask_ids(line, ids)}"
         try:
             inner = job.jobs
@@ -113,7 +121,7 @@ def _describe_all(
                 raise
             yield "    inner jobs: not archived"
             continue
-        for line in _describe_all(inner, f"{label}.", job.cwd, ids, full=full):
+        for line in _describe_all(inner, f"{label}.", job.cwd, ids, full=full, base=base):
             yield f"    {line}"
 
 
@@ -131,16 +139,28 @@ def _outcome(job: JobDetails, *, full: bool) -> str:
     return ", ".join(parts)
 
 
-def _describe(job: JobDetails, cwd: str | None, ids: Mapping[str, str], *, full: bool) -> Iterator[str]:
+def _join(words: Sequence[str], base: str | None) -> str:
+    """Like shlex.join(), but a space in a path that will be masked causes no quotes."""
+
+    def quote(word: str) -> str:
+        masked = re.sub("<tmp>|<cwd>", "/", _mask_paths(word, base))
+        return word if shlex.quote(masked) == masked else shlex.quote(word)
+
+    return " ".join(map(quote, words))
+
+
+def _describe(
+    job: JobDetails, cwd: str | None, ids: Mapping[str, str], *, full: bool, base: str | None
+) -> Iterator[str]:
     command, script = job.command, job.script
     if script is None:
-        yield from _block("command", shlex.join(command))
+        yield from _block("command", _join(command, base))
     else:
         yield from _block("script", script)
         if arguments := script_arguments(job):
-            yield from _block("arguments", shlex.join(arguments))
+            yield from _block("arguments", _join(arguments, base))
         if full and (arguments := command[2 : command.index(_SCRIPT)]):
-            yield from _block("broker options", shlex.join(arguments))
+            yield from _block("broker options", _join(arguments, base))
     yield _one_line(f"request: {describe_request(job)}")
     if job.cwd is not None and job.cwd != cwd:
         yield _one_line(f"cwd: {job.cwd}")

@@ -132,6 +132,8 @@ class Program(Hinting):
             # The rundir is removed even if pytest is killed. It has room for socket names of ten characters.
             self._directory = tempfile.mkdtemp(prefix=prefix, dir=lifecycle.rundir)
             address = f"{lifecycle.rundir}/p{self._directory[-8:]}"
+        # The link to a long rundir may be gone by the time that we clean up.
+        self._location = os.path.realpath(self._directory)
         self.path = os.path.join(self._directory, "bin", file_name(self.name))
         try:
             sandbox = lifecycle.sandbox
@@ -176,7 +178,7 @@ class Program(Hinting):
                 server.close()
             while self._inputs:
                 self._inputs.pop().abandon()
-            shutil.rmtree(self._directory, ignore_errors=True)
+            shutil.rmtree(self._location, ignore_errors=True)
 
     def check(self) -> None:
         """Internal: raise the first exception of the test's functions, which ran in another thread."""

@@ -42,7 +42,7 @@ class Server:
         self, path: str, answer: Callable[[Request], tuple[Any, ...]], report: Callable[[Finding], None]
     ) -> None:
         self._report = report
-        self._path = path
+        self._path = os.path.realpath(path)
         self._answer = answer
         self._listener = socket(AF_UNIX, SOCK_STREAM)
         try:

@@ -41,7 +41,7 @@ def test_the_directory_is_enough(flux_python: str, tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-S", "-c", script], env=environ, cwd=tmp_path, capture_output=True, text=True, check=True
     )
-    assert done.stdout.split() == [os.path.abspath(pytest_flux.__file__), f"b'{FOLLOWED}'"]
+    assert done.stdout.rsplit(maxsplit=1) == [os.path.abspath(pytest_flux.__file__), f"b'{FOLLOWED}'"]
 
 
 @pytest.mark.parametrize("version", ["0.75.0", "0.9", None])

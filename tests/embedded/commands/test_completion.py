@@ -17,6 +17,8 @@ import pytest
 from pytest_flux.embedded.commands import completion
 from pytest_flux.embedded.commands.manual import Topic, flux_start_topic, flux_topic
 
+pytestmark = pytest.mark.forks
+
 PATIENCE = 60.0
 _CONTROL = re.compile(r"\x1b(?:\[[0-9;?>=]*[A-Za-z]|\][^\x07\x1b]*(?:\x07|\x1b\\)|[()][A-Z0-9]|[=>])|\r|\x07|\x0f")
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -320,7 +321,7 @@ def test_the_flux_that_runs_is_the_flux_that_is_found(tmp_path: Path) -> None:
 
 
 def test_closed_descriptors_are_not_taken_for_the_connection(bed: ScriptedBroker) -> None:
-    command = " ".join(FLUX)
+    command = shlex.join(FLUX)
     result = subprocess.run(
         ["sh", "-c", f"{command} getattr size <&-; {command} getattr size >&-; {command} getattr nosuch 2>&-"],
         capture_output=True,

@@ -57,8 +57,8 @@ def test_check(engine, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("shell", ["sh", "bash"])
-def test_lines_that_never_reach_flux(site, shell, monkeypatch):
-    monkeypatch.setenv("LC_ALL", "C")
+@pytest.mark.usefixtures("english")
+def test_lines_that_never_reach_flux(site, shell):
     site.program("./app")
     text = "modul load app; ./app; cd /absent; flux run ./app < input; flux run ./app > /absent/out; flux rnu ./app"
     problems_of(run_script(site, text, "-N1 --label-io --error=errors", shell)).fnmatch_lines(
@@ -73,8 +73,8 @@ def test_lines_that_never_reach_flux(site, shell, monkeypatch):
     )
 
 
-def test_no_stand_in_is_advised_for_a_sourced_file_or_one_beside_the_script(site, monkeypatch):
-    monkeypatch.setenv("LC_ALL", "C")
+@pytest.mark.usefixtures("english")
+def test_no_stand_in_is_advised_for_a_sourced_file_or_one_beside_the_script(site):
     lines = ['"$(dirname "$0")/helper"', "source ./env.sh || true", ". /usr/bin/absent.sh", "source /absent/a/env.sh"]
     problems = find_problems(run_script(site, "\n".join([*lines, "/absent/a/app"]), shell="bash"))
     assert [each.remedy.rpartition("flux_instance.")[2] for each in problems] == [

@@ -9,15 +9,18 @@ from pytest_flux.client.timeouts import suggest_duration
 SOURCE = """
 import subprocess, pytest
 
-@pytest.mark.flux(clock={clock!r})
+@pytest.mark.flux(cores=2, clock={clock!r})
 def test(flux_instance, monkeypatch):
     flux = flux_instance
     {body}
 """
 NO_PATH = "monkeypatch.setenv('PATH', '/nowhere'); "
+NOT_FOUND = "subprocess.check_call('echo {} >&2; exit 127', shell=True)"
 MISTAKES = {
     "no environ()": (None, NO_PATH + "subprocess.run(['flux', 'jobs'])", "with flux_instance.environ():"),
     "no environ() for a shell": (None, NO_PATH + "subprocess.check_call('flux jobs', shell=True)", ".environ():"),
+    "no environ() for zsh": (None, NOT_FOUND.format("zsh:1: command not found: flux"), ".environ():"),
+    "no environ() in German": (None, NOT_FOUND.format("sh: Zeile 1: flux: Kommando nicht gefunden."), ".environ():"),
     "no clock": (None, "flux.submit_mock('2h').wait('RUN'); flux.wait_all(0.1)", "clock='manual'"),
     "too few nodes": (None, "flux.submit(['true'], nodes=4).check()", "size= or cluster="),
     "held job": ("manual", "flux.submit(['true'], urgency=0); flux.wait_all()", "flux job urgency"),

@@ -205,7 +205,7 @@ def test_what_is_kept_alive_is_put_right_at_hand_over(run: Run, pytester: pytest
             [
                 "*flux: kept alive for the next run*",
                 f"{uri}  (broker='embedded')",
-                f"  attach: *flux-start --attach {uri}",
+                f"  attach: *flux-start* --attach {uri}",
                 "  stop all: pytest --flux-sweep",
             ]
         )
@@ -330,7 +330,7 @@ def test_debugger_stops_in_the_test_and_shows_how_to_attach(pytester: pytest.Pyt
     command = [sys.executable, "-m", "pytest", "--flux-broker=embedded", "--pdb", "-p", "no:cacheprovider"]
     done = subprocess.run(command, cwd=pytester.path, input="q\n", capture_output=True, text=True)
     assert "flux: flux_instance: " in done.stdout
-    assert "flux-start --attach local://" in done.stdout
+    assert re.search("flux-start'? --attach local://", done.stdout)
     assert f"> {pytester.path}/test_it.py(2)test()" in done.stdout
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -136,7 +137,7 @@ def test_dumps_have_what_came_after_a_subtest(run: Run) -> None:
 
 def test_the_program_is_the_one_of_this_python(run: Run) -> None:
     result = run("def test(flux_instance): assert 0", "--flux-dump=failed")
-    program = re.findall(r"^(\S*flux-start) --test-size", result.stdout.str(), re.MULTILINE)[0]
+    [program] = shlex.split(re.findall(r"^(.*flux-start'?) --test-size", result.stdout.str(), re.MULTILINE)[0])
     found = shutil.which(program)
     assert found is not None
     assert Path(found).samefile(Path(sys.executable).parent / "flux-start")

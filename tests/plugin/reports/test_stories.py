@@ -51,7 +51,7 @@ DRAINED = """
 TOO_LARGE = """
     import pytest
 
-    @pytest.mark.flux(personality="job")
+    @pytest.mark.flux(personality="job", cores=2)
     def test(flux_instance):
         first = flux_instance.submit(["sleep", "1000"], num_tasks=2)
         first.wait_event("start")

@@ -247,7 +247,7 @@ def test_type_checkers_see_the_names_that_are_imported_on_first_use():
         for line in imports
         for alias in line.names
     }
-    assert declared == {name: getattr(pytest_flux, name) for name in dir(pytest_flux)}
+    assert declared == {name: getattr(pytest_flux, name) for name in [*dir(pytest_flux), "bindings", "faults"]}
     assert ast.literal_eval(listed.value) == pytest_flux.__all__
 
 

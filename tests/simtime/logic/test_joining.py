@@ -129,7 +129,7 @@ def test_which_programs_join(monkeypatch, tmp_path, argv, directory, function):
     script, calls = Path(joining.__file__).parents[1] / "startup" / "sitecustomize.py", mock.Mock()
     (tmp_path / "sitecustomize.py").write_text("is_users = True")
     monkeypatch.setattr(sys, "path", [str(script.parent), str(tmp_path)])
-    monkeypatch.setattr(sys, "orig_argv", ["python", *argv.split(" ", 1)] if argv else ["python"])
+    monkeypatch.setattr(sys, "orig_argv", ["python", *filter(None, argv.split(" ", argv.startswith("-")))])
     monkeypatch.setattr(joining, "join", calls.join)
     monkeypatch.setattr(following, "report_off_clock", calls.report_off_clock)
     os.environ.update({following.VARIABLE: directory, "FLUX_JOB_ID": "f2"})

@@ -38,9 +38,10 @@ _OF_MESSAGES = {
     # Our guard in environment/login_node.py makes libflux fail in this way.
     r"Unable to connect to Flux: Invalid argument": _BLOCKED_BINDINGS,
     r"in _execute_child\n( .*\n)*FileNotFoundError: .*: 'flux'$|^KeyError: 'FLUX_URI'$": _OUTSIDE,
-    r": flux: (command )?not found$": _OUTSIDE,
+    r": flux: (command )?not found$|: command not found: flux$": _OUTSIDE,
     r"^(ModuleNotFoundError: No module named 'flux'|ImportError: libflux-core\.so)": _NO_BINDINGS,
 }
+_NOT_FOUND = 127
 _LONGEST = 300
 _MOST_LINES = 1000
 _BUGS = (ArithmeticError, AssertionError, AttributeError, LookupError, NameError, TypeError, ValueError)
@@ -110,6 +111,9 @@ def of_program(command: object, code: int, stderr: str | bytes, *, in_full: bool
     yield failure
     if known := _recognize(text):
         yield known
+    elif code == _NOT_FOUND and re.search(r"\d\s?: flux\s?: [^:]*$", text):
+        # The shell has translated its message.
+        yield _OUTSIDE
 
 
 def _recognize(text: str) -> Finding | None:

@@ -202,6 +202,7 @@ class TestCleanup:
         assert cleanup.remove()
         assert cleanup.remove()
 
+    @pytest.mark.forks
     def test_not_by_a_child(self, tmp_path: Path) -> None:
         cleanup = Cleanup.of(str(tmp_path))
         child = os.fork()

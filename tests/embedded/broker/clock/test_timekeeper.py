@@ -32,7 +32,7 @@ single = flux_instance(broker="embedded", clock="manual", conf=FOUR_NODES, scope
 four = flux_instance(
     size=4, broker="embedded", clock="manual", attrs={"tbon.topo": "kary:1"}, scope="module", name="four"
 )
-jumping = flux_instance(size=2, broker="embedded", clock="auto", scope="module", name="jumping")
+jumping = flux_instance(size=2, cores=2, broker="embedded", clock="auto", scope="module", name="jumping")
 
 
 @pytest.fixture(params=[0, 1], ids=["single", "four"])

@@ -8,7 +8,6 @@ import os
 import re
 import syslog
 import tempfile
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, ClassVar
@@ -32,13 +31,7 @@ from pytest_flux.protocol.stdlog import (
 STAMP = r"[A-Z][a-z]{2} [0-9]{2} [0-9:]{8}\.[0-9]{6} UTC [0-9]{4}"
 
 
-@pytest.fixture(autouse=True)
-def utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setenv("TZ", "UTC")
-    time.tzset()
-    yield
-    monkeypatch.undo()
-    time.tzset()
+pytestmark = pytest.mark.usefixtures("utc")
 
 
 @pytest.fixture(autouse=True)

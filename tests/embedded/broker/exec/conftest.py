@@ -76,7 +76,7 @@ class Ended:
         return [event["context"]["message"] for event in self.output if event["name"] == "log"]
 
 
-instance = flux_instance(size=2, broker="embedded", scope="module")
+instance = flux_instance(size=2, cores=2, broker="embedded", scope="module")
 """Two brokers."""
 
 

@@ -14,6 +14,7 @@ import psutil
 import pytest
 
 from pytest_flux.client.jobspec import from_command
+from pytest_flux.embedded.broker.resource.discovery import cores
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.standalone import start
 from pytest_flux.protocol.fluid import f58, f58plain
@@ -361,21 +362,27 @@ def test_short_lines_become_events_in_portions(runner: Runner) -> None:
     assert max(portions.values()) <= 2048
 
 
+@pytest.fixture
+def binding(flux_instance_factory) -> Runner:
+    """Runs jobs on the machine's own cores, to which tasks are bound."""
+    return Runner(flux_instance_factory(size=2, broker="embedded"))
+
+
 SHOW_CPUS = (sys.executable, "-c", "import os; print(os.sched_getaffinity(0))")
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="there is one processor only")
-def test_tasks_are_bound_before_they_run(runner: Runner) -> None:
+@pytest.mark.needs("second core")
+def test_tasks_are_bound_before_they_run(binding: Runner) -> None:
     # It counts those that it may use, and asks for them at once.
-    ids = [runner.submit("nproc") for _ in range(20)]
-    assert {runner.ended(jobid).text() for jobid in ids} == {"1\n"}
+    ids = [binding.submit("env", "-u", "OMP_NUM_THREADS", "nproc") for _ in range(20)]
+    assert {binding.ended(jobid).text() for jobid in ids} <= {f"{len(threads)}\n" for threads in cores()}
 
 
 @pytest.mark.skipif(not hasattr(os, "sched_getaffinity"), reason="processes cannot be bound here")
-def test_processors_that_are_not_there_are_no_error(runner: Runner) -> None:
-    usual = runner.run(*SHOW_CPUS)
-    ended = runner.run(*SHOW_CPUS, options={"cpu-affinity": "map:0-9999"})
+def test_processors_that_are_not_there_are_no_error(binding: Runner) -> None:
+    usual = binding.run(*SHOW_CPUS)
+    ended = binding.run(*SHOW_CPUS, options={"cpu-affinity": "map:0-9999"})
     assert (ended.text(), ended.status) == (usual.text(), 0)
 
 
@@ -516,10 +523,9 @@ def test_an_instance_is_a_job(runner: Runner) -> None:
     assert memo["uri"].startswith(f"ssh://{runner.instance.getattr('hostname')}/")
 
 
-def test_what_belongs_to_slots_without_task_is_not_used(runner: Runner) -> None:
-    if os.cpu_count() == 1:
-        pytest.skip("there are no cores to share")
-    ended = runner.run(*SHOW_CPUS, options={"cpu-affinity": "on"}, tasks=3, nodes=2)
+@pytest.mark.needs("second core")
+def test_what_belongs_to_slots_without_task_is_not_used(binding: Runner) -> None:
+    ended = binding.run(*SHOW_CPUS, options={"cpu-affinity": "on"}, tasks=3, nodes=2)
     assert len(set(ended.text().split("\n")) - {""}) == 2
     assert [text.partition(": ")[2] for text in ended.messages] == ["adjusted cores from 0-1 to 0"]
 
@@ -537,17 +543,18 @@ def test_an_exit_that_is_no_failure_but_too_early(runner: Runner) -> None:
 
 
 @pytest.mark.parametrize("words", ["verbose", "dry-run", "verbose,per-task", "dry-run,verbose,per-task"])
-def test_affinity_that_is_told(runner: Runner, words: str) -> None:
-    ended = runner.run("true", options={"cpu-affinity": words}, tasks=2, nodes=1)
+@pytest.mark.needs("second core")
+def test_affinity_that_is_told(binding: Runner, words: str) -> None:
+    ended = binding.run("true", options={"cpu-affinity": words}, tasks=2, nodes=1)
     assert ended.messages[0].startswith("cpus: ")
     tasks = [text.partition(":")[0] for text in ended.messages[1:]]
     assert tasks == (["task 0", "task 1"] if "per-task" in words else [])
 
 
-def test_the_file_for_standard_error_has_what_the_shell_says_about_affinity(runner: Runner, tmp_path: Path) -> None:
+def test_the_file_for_standard_error_has_what_the_shell_says_about_affinity(binding: Runner, tmp_path: Path) -> None:
     log = tmp_path / "log"
     options = {"cpu-affinity": "verbose", "output": {"stderr": {"type": "file", "path": str(log)}}}
-    ended = runner.run("true", options=options)
+    ended = binding.run("true", options=options)
     assert log.read_text().startswith("flux-shell[0]: cpu-affinity: cpus: ")
     assert ended.messages == []
 

@@ -17,6 +17,8 @@ from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.reactor.program import STDOUT, Program
 from pytest_flux.reactor.reactor import Reactor
 
+pytestmark = pytest.mark.forks
+
 
 class Bench:
     """A reactor with processes on it, which gives up after ten seconds."""

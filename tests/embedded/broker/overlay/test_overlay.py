@@ -127,8 +127,8 @@ class Pair:
 
 
 @pytest.fixture
-def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
-    pair = Pair(tmp_path_factory.mktemp("o"))
+def pair(short_path: Path) -> Iterator[Pair]:
+    pair = Pair(short_path)
     yield pair
     pair.close()
 
@@ -143,8 +143,8 @@ def test_a_child_is_admitted(pair: Pair) -> None:
     assert "hello parent 0 uuid-0" in pair.child.texts()
 
 
-def test_a_status_travels_up(tmp_path_factory: pytest.TempPathFactory) -> None:
-    pair = Pair(tmp_path_factory.mktemp("o"), size=3)
+def test_a_status_travels_up(short_path: Path) -> None:
+    pair = Pair(short_path, size=3)
     try:
         assert pair.child.overlay.status == PARTIAL
         pair.link()
@@ -218,8 +218,8 @@ def test_who_comes_too_late_is_sent_away(pair: Pair) -> None:
     assert pair.parent.changes == []
 
 
-def test_another_version_is_refused(tmp_path_factory: pytest.TempPathFactory) -> None:
-    pair = Pair(tmp_path_factory.mktemp("o"), settings={"version": "0.1.0"})
+def test_another_version_is_refused(short_path: Path) -> None:
+    pair = Pair(short_path, settings={"version": "0.1.0"})
     try:
         pair.child.connect(pair.uri)
         pair.until(lambda: pair.child.has_lost_parent)
@@ -238,8 +238,8 @@ def test_a_parent_that_is_not_there_yet(pair: Pair) -> None:
     pair.until(lambda: pair.child.is_connected)
 
 
-def test_a_parent_that_never_comes(tmp_path_factory: pytest.TempPathFactory) -> None:
-    pair = Pair(tmp_path_factory.mktemp("o"), settings={"tbon.connect_timeout": "0.1s"})
+def test_a_parent_that_never_comes(short_path: Path) -> None:
+    pair = Pair(short_path, settings={"tbon.connect_timeout": "0.1s"})
     try:
         pair.child.connect(f"{pair.uri}-missing")
         pair.until(lambda: pair.child.has_lost_parent)
@@ -376,8 +376,8 @@ def test_a_rank_is_who_the_launcher_started(pair: Pair, stranger: Stranger) -> N
     pair.until(lambda: answers == [errno.ENOSYS])
 
 
-def test_without_pmi_the_secret_is_in_a_file(tmp_path_factory: pytest.TempPathFactory) -> None:
-    path = tmp_path_factory.mktemp("o")
+def test_without_pmi_the_secret_is_in_a_file(short_path: Path) -> None:
+    path = short_path
     pair = Pair(path)
     pair.parent.overlay.close()
     try:

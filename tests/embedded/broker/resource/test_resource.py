@@ -19,6 +19,7 @@ from pytest_flux.embedded.broker.resource.inventory import Drains
 from pytest_flux.instance.flux_instance import FluxInstance, Starter
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog, encode_event, make_event
+from pytest_flux.protocol.hwloc import encode_topology
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from tests.protocol.test_hwloc import TOPOLOGY
 
@@ -176,6 +177,15 @@ def test_resources_from_a_file(start: Starter, tmp_path: Path) -> None:
         instance.rpc("resource.drain", {"targets": "1"})
 
 
+@pytest.fixture
+def two_cores(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The hardware that brokers find. cores= cannot be combined with configured resources."""
+    (tmp_path / "node.xml").write_text(encode_topology(2, 0))
+    monkeypatch.setenv("FLUX_HWLOC_XMLFILE", str(tmp_path / "node.xml"))
+    monkeypatch.setenv("FLUX_HWLOC_XMLFILE_NOT_THISSYSTEM", "1")
+
+
+@pytest.mark.usefixtures("two_cores")
 def test_what_is_configured_is_verified(start: Starter, tmp_path: Path) -> None:
     host = os.uname().nodename
     wanted = ResourceSet({0: Node(host, (1 << 64) - 1, 0), 1: Node("other", (1 << 64) - 1, 0)})
@@ -187,6 +197,7 @@ def test_what_is_configured_is_verified(start: Starter, tmp_path: Path) -> None:
     assert f"rank 1 got hostname '{host}', expected 'other'" in reasons
 
 
+@pytest.mark.usefixtures("two_cores")
 def test_how_strictly_resources_are_verified(start: Starter, tmp_path: Path) -> None:
     host = os.uname().nodename
     wanted = ResourceSet({0: Node(host, 0b1, 0), 1: Node("other", (1 << 64) - 1, 0)})

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import errno
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
@@ -23,19 +22,6 @@ LATE = {"mday": "29-31", "month": "oct"}
 
 instance = flux_instance(broker="embedded", clock="manual", scope="module")
 jumping = flux_instance(broker="embedded", clock="auto")
-
-
-@pytest.fixture
-def local_zone(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str], None]]:
-    """Sets the time zone of this process, and of the brokers that it starts."""
-
-    def set_zone(name: str) -> None:
-        monkeypatch.setenv("TZ", name)
-        time.tzset()
-
-    yield set_zone
-    monkeypatch.undo()
-    time.tzset()
 
 
 def create(instance: FluxInstance, kind: str, arguments: dict[str, Any], command: str = "true") -> dict[str, Any]:

@@ -6,8 +6,6 @@ import errno
 import io
 import re
 import sys
-import time
-from collections.abc import Iterator
 
 import pytest
 
@@ -34,13 +32,9 @@ def bed(bed: ScriptedBroker) -> ScriptedBroker:
 
 
 @pytest.fixture
-def zone(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def zone(request, local_zone):
     """The time zone that the test is parametrized with."""
-    with monkeypatch.context() as patch:
-        patch.setenv("TZ", request.param)
-        time.tzset()
-        yield
-    time.tzset()
+    local_zone(request.param)
 
 
 in_utc = pytest.mark.parametrize("zone", ["UTC"], indirect=True)

@@ -13,6 +13,8 @@ from pytest_flux.protocol.message import Message
 from pytest_flux.reactor.usock import Connection
 from tests.client.scripted_broker import ScriptedBroker
 
+pytestmark = pytest.mark.usefixtures("utc")
+
 Capture = pytest.CaptureFixture[str]
 
 SENT = {"type": 1, "topic": "kvs.lookup", "payload_size": 47, "payload": {"key": "a"}, "prefix": "rx", "rank": -1}

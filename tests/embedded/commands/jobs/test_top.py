@@ -13,6 +13,8 @@ from tests.capabilities import read_terminal
 from tests.embedded.commands.jobs.commands import WAIT, Commands
 from tests.embedded.commands.jobs.conftest import flux, instance  # noqa: F401, fixtures
 
+pytestmark = pytest.mark.forks
+
 
 def _run_on_terminal(flux: Commands, words: list[str], shown: bytes, *keys: bytes) -> int:  # noqa: F811
     """Run a command on a terminal; each time that it shows some text, press the next keys. Return the exit code."""

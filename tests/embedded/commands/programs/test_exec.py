@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -199,7 +200,7 @@ def test_stdin_is_empty_with_noinput(processes: Processes) -> None:
 
 def test_stdin_that_is_closed(processes: Processes) -> None:
     processes.status = None
-    command = f"{' '.join(FLUX)} exec -r0 cat <&-"
+    command = f"{shlex.join(FLUX)} exec -r0 cat <&-"
     result = subprocess.run(["sh", "-c", command], capture_output=True, timeout=WAIT, check=False)
     assert (result.stdout, result.stderr, result.returncode) == (b"", b"", 0)
 

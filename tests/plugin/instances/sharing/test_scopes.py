@@ -81,7 +81,13 @@ def test_leaks_are_put_right_and_named(run: Run, leak: str, told: str, same: boo
 
 def test_jobs_that_end_while_they_are_cancelled(run: Run) -> None:
     result = run(
-        "def test(flux_instance): flux_instance.run('flux submit --cc=1-50 sleep 0.1', check=True)\n",
+        """
+        def test(flux_instance):
+            flux_instance.run("flux submit --cc=1-50 sleep 0.1", check=True)
+            # On a busy machine, all of those may have finished by now.
+            flux_instance.submit(["true"], urgency=0)
+        """,
+        "--flux-cores=2",
         "--flux-scope=module",
     )
     result.assert_outcomes(passed=1)
@@ -427,6 +433,7 @@ def test_what_a_wide_fixture_has_prepared_is_there_for_all_its_tests(run: Run) -
             assert not flux_instance.kvs.exists("base") and flux_instance.client.jobs.list() == []
         """,
         "--flux-scope=session",
+        "--flux-cores=2",
     )
     result.assert_outcomes(passed=4)
     result.stdout.fnmatch_lines(["test_it.py::test_first: flux_instance: KVS key other"])
@@ -509,6 +516,7 @@ def test_wide_fixtures_with_parameters_end_in_any_order(run: Run, pytester: pyte
         """,
         "--flux-scope=session",
         "--flux-strict",
+        "--flux-cores=2",
     )
     result.assert_outcomes(passed=9)
 
