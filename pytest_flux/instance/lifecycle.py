@@ -30,6 +30,7 @@ from pytest_flux.instance.recovery import check_restored, recovery_advice
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.detached import DetachedSession
 from pytest_flux.launcher.engine import find_engine
+from pytest_flux.launcher.rundir import link_target
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.ownership.rule import STARTED_BY
 from pytest_flux.protocol.errors import FluxError
