@@ -93,7 +93,9 @@ class FindingLog:
         if self in _open_logs:
             return
         self.unreported.clear()
-        self._path, self._is_exclusive = path_of({}, uri), exclusive
+        # The link to a long rundir may disappear before we close.
+        directory = os.path.realpath(os.path.dirname(path_of({}, uri)))
+        self._path, self._is_exclusive = f"{directory}/{_FILE}", exclusive
         # Tests that break the instance or fill its disk must still be able to run.
         with suppress(OSError), open(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600), "ab") as file:
             self._position = 0 if exclusive else file.tell()

@@ -43,7 +43,7 @@ class History(JobSource):
         # A job is new if it was submitted later than the first value, or has a higher id than the second.
         self._start: tuple[float, float] | None = None
         self._environ: Mapping[str, str] = os.environ
-        self._owns_spools = False
+        self._own_spools = ""
         self._listed: tuple[Flux | None, dict[int, Job]] = (None, {})
         # Lets the plugin explain an empty list of jobs.
         self.on_empty: Callable[[], None] = lambda: None
@@ -66,14 +66,16 @@ class History(JobSource):
             else:
                 self._purged = PurgedRoots(uri, self.timeout)
             os.makedirs(f"{rundir}/{job_spool.DIRECTORY}", mode=0o700, exist_ok=True)
-            self.spools, self._owns_spools = f"{rundir}/{job_spool.DIRECTORY}", exclusive
+            self.spools = f"{rundir}/{job_spool.DIRECTORY}"
+            # The link to a long rundir may disappear before we close.
+            self._own_spools = f"{os.path.realpath(rundir)}/{job_spool.DIRECTORY}" if exclusive else ""
             self._earlier_rejections = len(rejection_log.read(self.spools))
 
     def close(self) -> None:
         """See JobSource."""
         super().close()
-        if self._owns_spools and self.spools is not None:
-            shutil.rmtree(self.spools, ignore_errors=True)
+        if self._own_spools and self.spools is not None:
+            shutil.rmtree(self._own_spools, ignore_errors=True)
         self.spools, self._listed = None, (None, {})
 
     def rejections(self) -> list[rejection_log.Rejection] | None:

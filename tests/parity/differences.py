@@ -89,6 +89,11 @@ DIFFERENCES = {
         "A broker notices a dead child only when it next sends it a message. It never notices a dead parent "
         "that was connected over ipc://.",
     ),
+    "namespaces are removed immediately": Difference(
+        UNDETECTED,
+        "The name of a KVS namespace can be used again as soon as the namespace has been removed.",
+        "Creating the namespace again fails until the next heartbeat.",
+    ),
     "nested instances archive their jobs": Difference(
         COSMETIC, "A nested instance stores its jobs in the key `guest.pytest-flux-jobs` of its job, for `Job.jobs`."
     ),

@@ -38,7 +38,8 @@ class PurgedFile(PurgedJobs):
     """An embedded broker appends purged jobs to a file, as long as that file exists."""
 
     def __init__(self, rundir: str) -> None:
-        self._path = f"{rundir}/{PURGED_FILE}"
+        # The link to a long rundir may disappear before we close.
+        self._path = f"{os.path.realpath(rundir)}/{PURGED_FILE}"
         self._is_ours = False
         self._position = 0
         self._records: dict[int, Record] = {}

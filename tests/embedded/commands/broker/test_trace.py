@@ -33,11 +33,6 @@ def stream(bed: ScriptedBroker, topic: str, *messages: dict[str, Any]) -> None:
     bed.on(topic, answer)
 
 
-@pytest.fixture(autouse=True)
-def utc(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("TZ", "UTC")
-
-
 def test_modules(bed: ScriptedBroker, capsys: Capture) -> None:
     stream(bed, "module.trace", SENT, FAILED, ANSWERED)
     assert main(["module", "trace", "-T", "kvs.*", "-t", "request,response", "-f", "kvs", "job-list"]) == 1
