@@ -96,6 +96,7 @@ def test_names_that_have_moved_inside_the_plugin(earlier, now, names):
     assert not hasattr(old, "unknown")
 
 
+@pytest.mark.slow
 def test_no_attribute_of_a_package_hides_a_moved_module():
     """``from package import module`` prefers an attribute. Use a new process, because importing an alias sets it."""
     program = """

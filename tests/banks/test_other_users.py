@@ -85,6 +85,7 @@ def test_purged_jobs_stay_out_too(start):
     assert site.jobs == []
 
 
+@pytest.mark.slow
 def test_fill_leaves_no_core_free(start):
     site = start()
     site.submit_mock("20m").wait("RUN")

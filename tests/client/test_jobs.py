@@ -37,6 +37,7 @@ def test_run(uri: str) -> None:
         assert failure.value.result.exit_code == 3
 
 
+@pytest.mark.slow
 def test_the_limit_of_the_handle_holds_for_jobs(uri: str) -> None:
     with Flux(uri) as flux:
         job = flux.jobs.submit(from_command(["sleep", "60"]), urgency=0)

@@ -327,6 +327,7 @@ def test_what_was_synchronized_survives_a_kill(embedded: Engine, tmp_path: Path)
             assert kvs.get(f"key{number}") == b"%d" % number
 
 
+@pytest.mark.slow
 def test_a_state_that_cannot_be_read_ends_the_start(embedded: Engine, tmp_path: Path) -> None:
     (tmp_path / "content.sqlite").write_bytes(b"not a database" * 100)
     outcome = embedded.run("-s1", f"-Sstatedir={tmp_path}", "true")

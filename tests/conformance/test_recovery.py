@@ -123,6 +123,7 @@ def recorded(name: str) -> list[tuple[str, str]]:
     return [(key, text) for key, _, text in (line.partition(" ") for line in (DATA / name).read_text().splitlines())]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("key", "text"), recorded("kvs-values.txt"))
 def test_values(opened: Opened, key: str, text: str) -> None:
     with opened.connect() as flux:

@@ -145,6 +145,7 @@ def test_anyone_may_run_it_whatever_the_umask(tree: Tree, rundir: Path) -> None:
     assert (rundir / "bin" / "flux").stat().st_mode & 0o777 == 0o755
 
 
+@pytest.mark.slow
 def test_many_brokers_write_it_at_once_while_it_runs(tree: Tree, rundir: Path, trap: Path) -> None:
     tree.write_script(rundir)
     writers = [tree.writer(rundir, times=50) for _ in range(4)]

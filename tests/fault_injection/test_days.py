@@ -88,6 +88,7 @@ def test_a_day_on_which_clients_lose_their_connection() -> None:
         assert flux.clock.now() == datetime(2000, 1, 1, 3, tzinfo=timezone.utc)
 
 
+@pytest.mark.slow
 def test_a_day_with_slow_answers() -> None:
     with bad_day(slow(by="30s", at="1h", lasts="10m")).instance() as flux, pytest_flux.Flux(flux.uri) as tested:
         begin = time.time()
@@ -137,6 +138,7 @@ def test_a_day_that_ends_early(notices) -> None:
     assert notices == ['drain(rank=1, at="2h") never happened: the instance had expired']
 
 
+@pytest.mark.slow
 def test_faults_that_overlap() -> None:
     """The damage remains until the last of them ends."""
     day = bad_day(

@@ -40,6 +40,7 @@ def test_faults_hit_jobs_while_time_stands_still():
         assert flux.clock.now() == start
 
 
+@pytest.mark.slow
 def test_faults_hit_real_jobs_on_a_bad_day():
     with bad_day(*ENDINGS, size=1).instance() as flux:
         assert run_three_jobs(flux) == ["FAILED", "FAILED", "TIMEOUT"]
@@ -123,6 +124,7 @@ def none_failed(flux):
     return all(job.get("result") != "FAILED" for job in flux.client.jobs.list(["result"]))
 
 
+@pytest.mark.slow
 def test_conditions_are_checked_after_the_last_event():
     with pytest.raises(Broken, match="none_failed"), bad_day(size=1).instance(always=none_failed) as flux:
         flux.submit_mock("1h", status=1).wait()
@@ -183,6 +185,7 @@ def test_conditions_are_checked_without_a_clock(engine):
         run()
 
 
+@pytest.mark.slow
 def test_faults_that_never_happen_are_reported(notices):
     day = bad_day(
         kill(job=9),
@@ -213,6 +216,7 @@ def test_outside_pytest_they_are_warnings(monkeypatch):
         pass
 
 
+@pytest.mark.slow
 def test_faults_at_the_same_instant():
     """Each job starts, or is submitted, because the previous one was killed."""
     with bad_day(*(kill(job=number) for number in range(1, 5)), size=1).instance() as flux:

@@ -88,6 +88,7 @@ def test_a_job_that_is_held(engine: str) -> None:
         assert held.info()["urgency"] == 20
 
 
+@pytest.mark.slow
 @pytest.mark.since("0.70", "flux job wait-event keeps its lines until it ends")
 def test_clients_that_lose_their_connection(engine: str) -> None:
     with pytest_flux.start(2, broker=engine) as flux, pytest_flux.Flux(flux.uri) as tested:
@@ -179,6 +180,7 @@ def test_faults_of_nodes_and_queues(engine: str) -> None:
         assert any(line.startswith('exception type="exec" severity=0 ') for line in events(flux, both))
 
 
+@pytest.mark.slow
 def test_a_fault_that_was_undone_happens_again(engine: str) -> None:
     """Although the first one still lasts."""
     with pytest_flux.start(2, broker=engine) as flux:

@@ -140,6 +140,7 @@ def test_brokers_by_host():
         assert [broker.is_running for broker in flux.brokers] == [True, True, False]
 
 
+@pytest.mark.slow
 def test_a_job_on_the_broker_of_rank_0():
     with (
         pytest.raises(ValueError, match=r"lose\(job=1\): this selects rank 0"),

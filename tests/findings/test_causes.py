@@ -73,6 +73,7 @@ def test_a_link_to_the_working_directory_is_not_another_directory(tmp_path, monk
         assert not names_the_directory_of_the_test(flux)
 
 
+@pytest.mark.slow
 @pytest.mark.needs("bubblewrap")
 def test_the_working_directory_in_a_sandbox_is_not_another_directory(monkeypatch):
     with pytest_flux.start(broker="embedded", sandbox="/p/scratch") as flux, monkeypatch.context() as patch:

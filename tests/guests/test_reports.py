@@ -112,6 +112,7 @@ def test_jobs_of_other_users(guest, owner, use):
     assert f"{NEEDS_OWNER}reading or changing another user's job" in owner.log[before:]
 
 
+@pytest.mark.slow
 def test_what_private_mode_hides_is_reported(tmp_path):
     site = write_site(tmp_path, SITE.replace("[access]", "[access]\nprivate-mode = true"))
     with pytest_flux.start(broker="embedded", cluster=site) as flux:
@@ -136,6 +137,7 @@ def test_receiving_private_events_is_reported(owner):
     assert f"{NEEDS_OWNER}receiving the instance's private events, such as job-exception" in owner.log[before:]
 
 
+@pytest.mark.slow
 def test_private_events_of_the_owner_are_hidden(guest):
     with guest.events("tool.") as events:
         guest.owner.run("flux event pub -s --private tool.secret && flux event pub -s tool.public", check=True)

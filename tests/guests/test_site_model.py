@@ -58,6 +58,7 @@ def free(site):
     return int(site.run("flux resource list -s free -no {nnodes}", check=True).stdout)
 
 
+@pytest.mark.slow
 def test_scripts_post_events_and_hold_the_nodes(start):
     site = start(SLOW, clock="manual")
     job = site.submit_mock("10s", nodes=2, exclusive=True)
@@ -100,6 +101,7 @@ def test_prolog_times_out(start):
     assert "prolog timed out" in events(site, job)["exception"]["context"]["note"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clock", [None, "manual"])
 def test_next_test_does_not_wait_for_scripts(pytester, clock):
     pytester.makefile(".toml", site=NODES + SCRIPTS + '[pytest-flux]\nprolog = 0\nepilog = "1h"\nhousekeeping = "1h"')
@@ -130,6 +132,7 @@ def test_a_duration_applies_in_the_default_mode(start):
     assert "dropped (epilog, housekeeping)" in site.log
 
 
+@pytest.mark.slow
 def test_fill_takes_the_nodes_in_housekeeping(start):
     site = start(SCRIPTS, clock="manual")
     site.submit_mock("1m", nodes=2, exclusive=True)
@@ -159,6 +162,7 @@ def test_guest_sees_the_configuration_as_written(start, pedantic):
     assert site.owner.rpc("config.get") == {**working, "mine": {}}
 
 
+@pytest.mark.slow
 def test_version_reaches_jobs_and_nested_instances(start):
     site = start('[pytest-flux]\nflux-version = "0.75.1"', pedantic=False, size=2)
     show = "sh -c 'flux version | head -n1; flux getattr version'"
@@ -185,6 +189,7 @@ print(name)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("prefix", "hosts"),
     [("", "1"), ("flux run -N2", "23"), ("flux run --env=-PYT*", "2"), ("flux alloc -N2 flux exec -r1", "3")],
@@ -236,6 +241,7 @@ def test_stand_in_with_a_filtered_environment(start):
     site.run("flux run --env='-*' --env=PATH --env='FLUX_*' solver", check=True)
 
 
+@pytest.mark.slow
 def test_zmq_connects_to_a_fake_name(start):
     pytest.importorskip("zmq")
     program = """if True:

@@ -92,6 +92,7 @@ def test_gpus_alone_keep_the_cores_and_other_instances_get_neither(engine):
             assert outer.rundir not in output(flux, "flux run sh -c 'echo $FLUX_HWLOC_XMLFILE'")
 
 
+@pytest.mark.slow
 def test_they_replace_an_inherited_topology_and_leave_no_file(engine, tmp_path, monkeypatch):
     (tmp_path / "node.xml").write_text(encode_topology(9, 4))
     monkeypatch.setenv("FLUX_HWLOC_XMLFILE", str(tmp_path / "node.xml"))
@@ -128,6 +129,7 @@ def test_invalid_settings(settings, message):
         pytest_flux.start(**settings)
 
 
+@pytest.mark.slow
 def test_flux_start(engine):
     done = run([*FLUX_START, f"--broker={engine}", "-s2", "--test-cores=5", "--test-gpus=1", "sh", "-c", FREE])
     assert (done.stdout, done.stderr) == ("2 10 2\n", "")

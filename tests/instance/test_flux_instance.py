@@ -226,6 +226,7 @@ def test_exception_of_a_signal_handler_harms_only_the_connection(
     assert outside.kvs.get("key") == b"value"
 
 
+@pytest.mark.slow
 def test_limit_of_a_wait_is_for_all_events_together(outside: pytest_flux.FluxInstance) -> None:
     job, end = outside.submit("sleep 100"), time.monotonic() + 9
 

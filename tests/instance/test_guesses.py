@@ -120,6 +120,7 @@ def test_results_as_numbers_and_output_as_a_pair(flux: Flux) -> None:
     assert flux.job(jobs[0].id) == jobs[0] != jobs[1]
 
 
+@pytest.mark.slow
 def test_kill_one_broker_and_start_again() -> None:
     with pytest_flux.start(2, broker="embedded") as flux:
         flux.kill(rank=1)
@@ -168,6 +169,7 @@ WRONG: dict[str, tuple[Callable[[Any], object], str]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", WRONG)
 def test_errors_say_what_to_type(flux: Flux, case: str) -> None:
     call, hint = WRONG[case]

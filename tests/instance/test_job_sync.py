@@ -16,6 +16,7 @@ def flux(engine):
         yield instance
 
 
+@pytest.mark.slow
 def test_signal_after_run_reaches_the_tasks(flux):
     for send in (lambda job: job.kill("TERM"), lambda job: flux.client.jobs.kill(job, "TERM")):
         for _ in range(ROUNDS):

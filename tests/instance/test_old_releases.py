@@ -112,6 +112,7 @@ def test_the_warning_precedes_the_recovery(install, tmp_path):
     assert [each.code for each in found] == ["recovery-runs-scripts"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("option", "count"), [("--capture=fd", 1), ("-s", 1), ("--flux-findings=ignore:recovery-runs-scripts", 0)]
 )
@@ -145,6 +146,7 @@ def test_conf_that_no_file_can_replace_needs_the_embedded_broker(install, versio
     assert with_capable_broker(pytest_flux.Settings(conf={"queues": {"a": {}}}, **settings)).broker == broker
 
 
+@pytest.mark.slow
 def test_the_spooler_keeps_no_descriptor_of_rc1(tmp_path):
     """Older brokers leak pipes to rc1, and wait for their end, as `cat` does here."""
     script = Path(EMBEDDED_BROKER).parent / "archive/rc1.d/spool-jobs"

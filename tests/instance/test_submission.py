@@ -77,6 +77,7 @@ def test_each_node_has_a_task(flux: pytest_flux.FluxInstance) -> None:
     assert sorted(flux.submit("flux getattr rank", nodes=2).output().stdout.split()) == [b"0", b"1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("how", "told"),
     [

@@ -132,6 +132,7 @@ def test_errors_in_and_after_a_graph_name_their_line(read):
             read(broken)
 
 
+@pytest.mark.slow
 def test_the_graph_is_bounded(read, tmp_path):
     with pytest.raises(LaunchError, match="commas and brackets"):
         read('{"scheduling": {"graph": [' + "[]," * 600_000 + "[]]}}")

@@ -66,6 +66,7 @@ def test_script_must_be_installed(is_kept, line):
     assert not is_kept(line, "absent")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [

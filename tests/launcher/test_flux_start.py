@@ -102,6 +102,7 @@ def test_enough_recordings_are_replayed() -> None:
     assert sum(map(needs_no_broker, CASES)) >= 40
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "args",
     [

@@ -34,6 +34,7 @@ def on_terminal(tmp_path):
         yield lambda *command: stack.enter_context(contextlib.closing(Terminal(tmp_path, list(command))))
 
 
+@pytest.mark.slow
 @pytest.mark.needs("signals of terminals")
 @pytest.mark.parametrize(
     ("launcher", "sender", "code"),

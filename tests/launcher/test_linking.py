@@ -64,6 +64,7 @@ def instance() -> Iterator[pytest_flux.FluxInstance]:
         yield flux
 
 
+@pytest.mark.slow
 def test_start_as_in_continuous_integration(machine: Machine) -> None:
     done = machine.flux_start(f"--link={machine.bin}")
     assert (done.returncode, done.stdout, done.stderr) == (0, f"{machine.bin}/flux: it is on PATH\n", "")
@@ -71,6 +72,7 @@ def test_start_as_in_continuous_integration(machine: Machine) -> None:
     assert (done.stdout, done.stderr) == ("2\n2\n", "")
 
 
+@pytest.mark.slow
 def test_start_does_not_ask_the_link_what_it_is(machine: Machine) -> None:
     machine.flux_start(f"--link={machine.bin}")
     done = machine.run("flux", "start", "-v", "--noexec", "true")
@@ -87,6 +89,7 @@ def test_other_commands_go_where_flux_uri_says(machine: Machine, instance: pytes
     assert "flux_open" in lost.stderr
 
 
+@pytest.mark.slow
 def test_attach_is_the_instance_without_flux_uri(machine: Machine, instance: pytest_flux.FluxInstance) -> None:
     machine.flux_start(f"--link={machine.bin}", f"--attach={instance.uri}")
     assert machine.run("flux", "getattr", "size").stdout == "2\n"

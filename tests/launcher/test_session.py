@@ -207,6 +207,7 @@ def test_run_directory_of_the_users_is_left_empty(start: Start, private_tmpdir: 
     rundir.rmdir()
 
 
+@pytest.mark.slow
 def test_run_directory_is_for_one_instance_at_a_time(start: Start, private_tmpdir: str) -> None:
     rundir = Path(private_tmpdir) / "r"
     rundir.mkdir()

@@ -81,6 +81,7 @@ def test_nodes_are_cleaned_before_others_get_them(instance: pytest_flux.FluxInst
     wide.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("arguments", "left"), [((), "1"), (("test-hello-nopartial",), "")])
 def test_scheduler_that_is_loaded_again(
     instance: pytest_flux.FluxInstance, arguments: tuple[str, ...], left: str

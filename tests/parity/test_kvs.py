@@ -60,6 +60,7 @@ def test_watcher_that_comes_before_the_job_runs(engine: Engine, monkeypatch: pyt
         assert b"init" in decode_treeobj(events.get()["val"]).value()
 
 
+@pytest.mark.slow
 def test_each_event_reaches_its_watcher(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     """The job goes on while the watcher is added."""
     monkeypatch.setenv("PATH", engine.environ()["PATH"])
@@ -71,6 +72,7 @@ def test_each_event_reaches_its_watcher(engine: Engine, monkeypatch: pytest.Monk
             flux.jobs.wait_event(jobid, "clean", timeout=WAIT)
 
 
+@pytest.mark.slow
 def test_many_keys_in_one_transaction(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
     """As many as flux-core's own stress test puts."""
     monkeypatch.setenv("PATH", engine.environ()["PATH"])

@@ -212,6 +212,7 @@ def test_times_of_the_overlay_are_durations(engine: Engine) -> None:
 # -- configuration
 
 
+@pytest.mark.slow
 def test_configuration_follows_the_leader(engine: Engine, tmp_path: Path) -> None:
     (tmp_path / "a.toml").write_text("[test]\nvalue = 1\n")
     with engine.running(

@@ -142,6 +142,7 @@ def provoke(engine: Engine, flux: Flux, rank: int, answer: Rpc) -> None:
         flux.dispatch(0.1)
 
 
+@pytest.mark.slow
 def test_loss_of_a_leaf(engine: Engine, row: Running) -> None:
     flux = row.client()
     online, monitor = members(flux), row.client(2).rpc("overlay.monitor", streaming=True, timeout=WAIT)
@@ -171,6 +172,7 @@ def test_loss_of_a_leaf(engine: Engine, row: Running) -> None:
         pass
 
 
+@pytest.mark.slow
 def test_loss_of_an_internal_rank(engine: Engine, row: Running) -> None:
     flux = row.client()
     online = members(flux)
@@ -220,6 +222,7 @@ def test_loss_of_rank_0(engine: Engine, row: Running) -> None:
         assert "<6>broker.info[1]: parent-fail: run->cleanup <TIME>" in outcome.log
 
 
+@pytest.mark.slow
 def test_disconnect_by_request(engine: Engine, row: Running) -> None:
     flux = row.client()
     assert flux.rpc("overlay.disconnect-subtree", {"rank": 3}, nodeid=2).get(WAIT) == {}

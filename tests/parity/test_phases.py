@@ -192,6 +192,7 @@ def test_rc1_that_fails(engine: Engine) -> None:
     assert "broker.err[0]: rc1.0: echo out; echo err >&2; exit 5 Exited (rc=5) <TIME>" in outcome.log
 
 
+@pytest.mark.slow
 def test_rc1_that_fails_on_another_rank(engine: Engine) -> None:
     outcome = engine.run(
         "-s2", "-Sbroker.rc1_path=test $(flux getattr rank) = 0", "--test-exit-timeout=0.2s", "echo never"

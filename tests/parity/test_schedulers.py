@@ -155,6 +155,7 @@ def test_jobs_of_ones_own_scheduler(instance: FluxInstance) -> None:
     _expect(instance, UP, *asked)
 
 
+@pytest.mark.slow
 def test_changes_of_waiting_jobs(instance: FluxInstance) -> None:
     running, job = _submit(instance, "sleep", "1000"), _submit(instance)
     begin: list[Any] = [UP, ["alloc", running.id, 16], ["alloc", job.id, 16]]
@@ -174,6 +175,7 @@ def test_changes_of_waiting_jobs(instance: FluxInstance) -> None:
     _expect(instance, *begin, ["cancel", job.id])
 
 
+@pytest.mark.slow
 def test_resources_that_come_and_go(instance: FluxInstance) -> None:
     instance.rpc("resource.drain", {"targets": "0", "reason": "x"})
     job = _submit(instance)
@@ -217,6 +219,7 @@ def test_limited_number_of_requests(instance: FluxInstance, path: str) -> None:
     assert [job.result().exit_code for job in (urgent, *jobs)] == [0, 0, 0]
 
 
+@pytest.mark.slow
 def test_what_the_scheduler_refuses(instance: FluxInstance) -> None:
     with pytest.raises(pytest_flux.FluxError) as caught:
         instance.rpc("feasibility.check", {"jobspec": from_command(["true"], nodes=99, tasks=99)})

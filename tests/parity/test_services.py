@@ -28,6 +28,7 @@ def ask(flux: Flux, topic: str, payload: dict[str, Any] | None = None, rank: int
         return error.errnum, error.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rank", "expected"),
     [

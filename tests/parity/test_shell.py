@@ -94,6 +94,7 @@ def test_end_of_input_is_the_end(terminal: Terminal) -> None:
     assert terminal.wait() == 0
 
 
+@pytest.mark.slow
 def test_terminal_is_restored_when_flux_start_is_terminated(terminal: Terminal) -> None:
     terminal.type("stty raw -echo; echo changed; cat\n")
     terminal.expect("changed\r?\n")

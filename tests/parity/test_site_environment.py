@@ -125,6 +125,7 @@ def test_topology_of_this_machine(engine: Engine, tmp_path: Path, monkeypatch: p
         assert flux(instance, "resource list -s all -no {ncores}") == "1\n"
 
 
+@pytest.mark.slow
 def test_status_lists_hosts_by_rank_unless_lines_are_merged(engine: Engine) -> None:
     conf = {"resource": {"noverify": True, "config": [{"hosts": "mgr,c[1-2]", "cores": "0"}]}}
     with pytest_flux.start(hosts="mgr,c[1-2]", broker=engine.name, conf=conf) as instance:

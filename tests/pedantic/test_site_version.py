@@ -102,6 +102,7 @@ def test_directives_and_steps(tmp_path):
     assert "flux-core 0.80.0 may reject the argument --task" in report
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("flux_python")
 def test_abbreviations_with_submission_plugins(tmp_path, monkeypatch):
     (tmp_path / "plugin.py").touch()

@@ -55,6 +55,7 @@ def members(path: Path) -> dict[str, tuple[bytes, bytes | str]]:
         return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     ["d.tgz", *(pytest.param(f"d.tar{suffix}", marks=pytest.mark.slow) for suffix in ("", ".gz", ".bz2", ".xz"))],

@@ -140,6 +140,7 @@ def test_two_hundred_kills(tmp_path: Path) -> None:
     kill_again_and_again(tmp_path, 20, 10)
 
 
+@pytest.mark.slow
 def test_a_log_of_sqlite_that_ends_amid_a_page(state: Path) -> None:
     kept = crash(state, 4)
     log = state / "content.sqlite-wal"

@@ -41,6 +41,7 @@ def files_of(state):
     return {path.name: path.read_bytes() for path in state.iterdir()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_old", [False, True], ids=["current schema", "old schema"])
 def test_reading_writes_nothing(state, is_old):
     if is_old:
@@ -60,6 +61,7 @@ def test_a_repair_without_the_configuration_keeps_the_states_of_queues(state):
     assert "early" not in done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "options"),
     [
@@ -74,6 +76,7 @@ def test_a_change_is_kept(state, script, options):
         assert (dump.kvs.get("new"), len(dump.jobs()), dump.problems) == (b"1", 1, [])
 
 
+@pytest.mark.slow
 def test_a_rollback_must_be_requested(state):
     with closing(sqlite3.connect(state / "content.sqlite")) as database, database:
         (newest,) = database.execute("SELECT value FROM checkpt_v2 ORDER BY id DESC LIMIT 1").fetchone()

@@ -95,6 +95,7 @@ def leader_socket(tmp_path):
         yield listener
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["head", "node1", "laptop"])
 def test_recovery_contacts_no_host_and_runs_no_script(tmp_path, leader_socket, host):
     (tmp_path / "conf.d/systemd.toml").write_text(SERVICES.format(directory=tmp_path))
@@ -118,6 +119,7 @@ def test_the_saved_resources_replace_a_missing_file(tmp_path):
     assert "ignoring resource.path: using the saved resources" in done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("leader_socket")
 def test_only_one_broker_starts(tmp_path):
     done = shell("-s2", "-cconf.d", f"--recovery={RECORDED}", script="true", cwd=tmp_path)

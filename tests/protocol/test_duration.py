@@ -56,6 +56,7 @@ def test_parse(text: str, seconds: float) -> None:
     assert isclose(parse_duration(text), seconds)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [

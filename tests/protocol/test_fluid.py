@@ -98,6 +98,7 @@ def test_round_trip(fluid: int, form: str) -> None:
     assert parse_fluid(encode_fluid(fluid, form)) == fluid
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text",
     [

@@ -173,6 +173,7 @@ REFUSED = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("text", "message"), REFUSED)
 def test_refusals_say_what_flux_says(text: str, message: str) -> None:
     with pytest.raises(ProtocolError) as caught:

@@ -183,6 +183,7 @@ def test_too_many_names(client: Client, topic: str | None, field: str) -> None:
 # -- turns
 
 
+@pytest.mark.slow
 def test_a_client_with_much_work_waits_for_others(flux: FluxInstance, client: Client) -> None:
     """Hundreds of questions come in one read; together they took seconds, in which nobody else was answered."""
     count = 1000
@@ -337,6 +338,7 @@ def test_a_job_that_puts_for_ever() -> None:
         assert memory(flux) < PEAK
 
 
+@pytest.mark.slow
 def test_a_value_that_is_put_again_counts_once() -> None:
     server = PmiServer(1)
     line = b"cmd=put kvsname=- key=a value=" + b"x" * 1000 + b"\n"

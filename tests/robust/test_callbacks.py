@@ -394,6 +394,7 @@ def test_a_slow_callback_is_reported(rig: Rig) -> None:
     reactor.close()
 
 
+@pytest.mark.slow
 def test_the_local_socket_serves_after_faults(rig: Rig) -> None:
     for kind in (soon, any_event, stream_data):
         kind(rig)

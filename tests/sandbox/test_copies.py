@@ -78,6 +78,7 @@ def test_jobs_change_the_copy_and_read_the_large_parts(site, project):
     assert not site.path("src").exists()
 
 
+@pytest.mark.slow
 @needs_bubblewrap
 def test_nobody_writes_through_a_link(site):
     for link in ("absolute", "relative", "climbing"):
@@ -91,6 +92,7 @@ def test_nobody_writes_through_a_link(site):
     assert not (site.path("env/bin") / "python").exists()
 
 
+@pytest.mark.slow
 @needs_bubblewrap
 def test_the_test_replaces_files_in_large_parts(site, project):
     assert site.path("data/deep/small").read_text() == "precious\n"
@@ -125,6 +127,7 @@ with pytest_flux.start(broker="embedded", sandbox_copy=".", clock="manual") as s
     subprocess.run([project / "env/bin/python", "-c", program], cwd=project, env=environ, check=True)
 
 
+@pytest.mark.slow
 @needs_bubblewrap
 def test_nested_directories_and_a_hidden_link(project):
     with tempfile.TemporaryDirectory(dir="/tmp") as name:
@@ -173,6 +176,7 @@ def test_impossible_directory(directory, message):
         pytest_flux.start(broker="embedded", sandbox_copy=directory)
 
 
+@pytest.mark.slow
 @needs_bubblewrap
 def test_read_only_directory_refuses_only_jobs(tmp_path):
     reference = tmp_path / "reference"
@@ -207,6 +211,7 @@ def test_read_only_directory_refuses_only_jobs(tmp_path):
     assert sorted(os.listdir(reference)) == ["env", "log", "movable", "old"]
 
 
+@pytest.mark.slow
 @needs_bubblewrap
 def test_directories_can_be_added_to_a_read_only_one(tmp_path):
     (tmp_path / "reference/nested").mkdir(parents=True)

@@ -283,6 +283,7 @@ def test_real_names_still_work(site, monkeypatch):
         assert os.listdir(name) == ["new"]
 
 
+@pytest.mark.slow
 def test_links_to_and_from_a_writable_directory(real, tmp_path):
     settings = {"sandbox": "/p/scratch", "sandbox_copy": real / "project", "statedir": tmp_path}
     with (
@@ -299,6 +300,7 @@ def test_links_to_and_from_a_writable_directory(real, tmp_path):
                 site.path(tmp_path / "log").parent.joinpath(name).write_text("lost")
 
 
+@pytest.mark.slow
 def test_own_link_to_an_original_is_writable(tmp_path):
     (tmp_path / "work").mkdir()
     (tmp_path / "project").mkdir()
@@ -310,6 +312,7 @@ def test_own_link_to_an_original_is_writable(tmp_path):
         assert (os.listdir(tmp_path / "project"), os.listdir(copy)) == (["report"], [])
 
 
+@pytest.mark.slow
 def test_removed_sandboxes_are_forgotten(tmp_path):
     with pytest_flux.start(broker="embedded", sandbox=True) as site:
         site.path("/tmp")
@@ -327,6 +330,7 @@ def reachable(top, depth):
             yield top / name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 11))])
 def test_random_links(real, seed):
     chance = random.Random(seed)

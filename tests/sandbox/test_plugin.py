@@ -38,6 +38,7 @@ def test_each_test_gets_empty_directories(pytester, run_pytest, options):
     run_pytest(*options.split()).assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_sandbox_from_the_hook(pytester, run_pytest):
     pytester.makeconftest(
         """
@@ -51,6 +52,7 @@ def test_sandbox_from_the_hook(pytester, run_pytest):
     run_pytest("--flux-scope=session").assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_marker_reaches_the_factory_in_a_wide_fixture(pytester, run_pytest):
     source = """
 @pytest.fixture(scope="module")

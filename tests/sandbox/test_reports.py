@@ -32,6 +32,7 @@ def test_only_a_missing_directory_must_be_created(engine, tmp_path):
     assert of_file[1] == ""
 
 
+@pytest.mark.slow
 @produces("output-protected")
 @avoids("output-protected")
 @pytest.mark.needs("bubblewrap")
@@ -43,6 +44,7 @@ def test_output_in_a_protected_directory():
     assert "output to /p, which" in found[0].fact
 
 
+@pytest.mark.slow
 @produces("write-refused")
 @avoids("write-refused")
 @pytest.mark.needs("bubblewrap")

@@ -44,6 +44,7 @@ def test_system_programs_can_be_added_and_replaced():
         assert not os.path.lexists(TOOL)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("python", ["python", "no shebang"])
 def test_shells_run_and_source_a_stand_in(site, python, tmp_path, monkeypatch):
     path = "/p/it's 100% \\N \u00e9.sh"
@@ -58,11 +59,13 @@ def test_shells_run_and_source_a_stand_in(site, python, tmp_path, monkeypatch):
         assert [call.argv for call in script.calls].count([path, f"from {shell}"]) == 3
 
 
+@pytest.mark.slow
 def test_a_directory_gets_no_stand_in(site):
     with pytest.raises(ValueError, match="this is a directory in the sandbox"):
         site.program("/p")
 
 
+@pytest.mark.slow
 def test_only_paths_outside_need_another_directory(site):
     with pytest.raises(JobFailed) as caught:
         run_script(
@@ -76,12 +79,14 @@ def test_only_paths_outside_need_another_directory(site):
     assert tool.endswith("if sandbox= names '/bin'")
 
 
+@pytest.mark.slow
 def test_missing_command_in_a_sourced_file(site):
     site.path("/p/env.sh").write_text("absent load")
     with pytest.raises(JobFailed, match=r"call flux_instance.program\('absent'\)"):
         run_script(site, ". /p/env.sh", "sh").check()
 
 
+@pytest.mark.slow
 def test_script_that_empties_the_run_directory(site):
     job = run_script(site, f"flux run --wrong true; rm -rf '{site.rundir}'; true")
     for look in (job.check, lambda: job.jobs, lambda: site.rejections):

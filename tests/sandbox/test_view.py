@@ -58,6 +58,7 @@ def in_exec(site, script):
     return site.run(["flux", "exec", "-r1", "sh", "-c", script]).stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", [in_job, in_run, in_exec])
 def test_only_private_and_temporary_directories_are_writable(site, machine, tmp_path, shell):
     name = f"made-{os.urandom(6).hex()}"
@@ -89,6 +90,7 @@ def test_path_never_leads_to_a_protected_file(site, machine):
         site.path(f"{SCRATCH}/loop")
 
 
+@pytest.mark.slow
 def test_output_files_of_steps_are_read_from_the_sandbox(site, machine):
     script = f"#!/bin/sh\nln -s {machine}/site logs\nflux run --output=logs/file sh -c 'expr 40 + 2; false'\npwd\n"
     job = site.job(site.run("flux batch -n1", input=script, cwd=site.path(TEAM), check=True).stdout.strip())
@@ -117,6 +119,7 @@ def test_dump_is_the_tests_own_file(site, machine):
     assert (machine / "dump.tar").stat().st_size
 
 
+@pytest.mark.slow
 def test_stand_ins_are_real_files(machine, monkeypatch):
     shells = list(filter(shutil.which, ["sh", "bash", "zsh", "tcsh"]))
     with pytest_flux.start(broker="embedded", sandbox=SCRATCH) as site, monkeypatch.context() as patch:
@@ -133,6 +136,7 @@ def test_stand_ins_are_real_files(machine, monkeypatch):
     assert (machine / "home/file").read_text() == "precious"
 
 
+@pytest.mark.slow
 def test_brokers_get_signals_and_restart_in_the_same_sandbox():
     with pytest_flux.start(size=2, broker="embedded", personality="system", sandbox=SCRATCH) as site:
         site.path(f"{SCRATCH}/file").write_text("kept")
@@ -144,6 +148,7 @@ def test_brokers_get_signals_and_restart_in_the_same_sandbox():
         assert in_exec(site, f"cat {SCRATCH}/file") == "kept"
 
 
+@pytest.mark.slow
 def test_own_rundir_and_statedir(machine):
     for name in ("run", "state"):
         (machine / name).mkdir(0o700)
@@ -156,6 +161,7 @@ def test_own_rundir_and_statedir(machine):
         assert site.kvs.get_json("key") == 42
 
 
+@pytest.mark.slow
 def test_interpreter_stays_visible_below_a_named_directory(pytestconfig):
     parent = os.path.dirname(sys.prefix)
     # The project itself cannot be named, and it often contains the environment.
@@ -173,6 +179,7 @@ def test_protected_output_of_brokers_is_rejected(machine):
         pytest_flux.start(broker="embedded", sandbox=True, attrs={"content.dump": machine / "late.tar"})
 
 
+@pytest.mark.slow
 def test_tmpdir_is_private(machine, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(machine / "target"))
     with pytest_flux.start(broker="embedded", sandbox=True) as site:
@@ -199,6 +206,7 @@ def test_hundreds_of_files_beside_a_new_directory_stay_files(machine):
         assert in_job(site, f"find {root} -type f | wc -l").strip() == "600"
 
 
+@pytest.mark.slow
 def test_new_directory_among_thousands(machine, monkeypatch):
     root = machine / "crowded"
     for number in range(3200):
@@ -227,6 +235,7 @@ def test_files_of_other_users_can_be_unpacked_and_copied(site, tmp_path, shell):
     assert shell(site, f"{script}; chown 4321 copy || chgrp 4321 copy || echo ' refused'") == "meshmesh refused\n"
 
 
+@pytest.mark.slow
 def test_stand_ins_do_not_replace_our_helpers():
     with pytest_flux.start(broker="embedded") as first:
         fakes = [first.program("unshare"), first.program("bwrap")]

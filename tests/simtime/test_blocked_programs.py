@@ -51,10 +51,12 @@ with subprocess.Popen(["sh", "-c", 'sleep 10h; echo done >"$0"', sys.argv[1]]), 
 """
 
 
+@pytest.mark.slow
 def test_time_jumps_while_a_program_opens_a_fifo(flux, tmp_path):
     assert output_of(FIFO, tmp_path / "fifo") == ["done"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("consumer", ["cat", "sh -c 'cat | cat'"])
 def test_time_jumps_while_a_task_waits_for_its_input(flux, consumer):
     begin = time.time()
@@ -62,10 +64,12 @@ def test_time_jumps_while_a_task_waits_for_its_input(flux, consumer):
     assert time.time() - begin == pytest.approx(3600, abs=60)
 
 
+@pytest.mark.slow
 def test_a_task_that_waits_for_input_reaches_its_time_limit(flux):
     assert flux.submit(["cat"], time_limit="1h").wait().status == "TIMEOUT"
 
 
+@pytest.mark.slow
 def test_a_pipeline_into_a_job_inside_a_batch_job(instance, tmp_path):
     script = "#!/bin/sh\n(sleep 1h; echo late) | flux run cat"
     instance.run("flux batch -n1 --output=out", input=script, cwd=tmp_path, check=True)
@@ -73,6 +77,7 @@ def test_a_pipeline_into_a_job_inside_a_batch_job(instance, tmp_path):
     assert (tmp_path / "out").read_text() == "late\n"
 
 
+@pytest.mark.slow
 def test_find_counts_days_from_midnight(flux, tmp_path):
     # The file is written at 18:00, and is 60 hours old at 06:00 on the third day after that.
     script = """
@@ -97,6 +102,7 @@ with zmq.Context() as context, context.socket(zmq.PULL) as pull, context.socket(
 """
 
 
+@pytest.mark.slow
 def test_a_zmq_socket_that_connects_before_its_peer_binds(flux, tmp_path):
     pytest.importorskip("zmq")
     assert output_of(CONNECT_FIRST, tmp_path) == ["1"]
@@ -118,10 +124,12 @@ print(round((time.time() - start) / 3600), sum(os.fstat(file).st_size for file i
 """
 
 
+@pytest.mark.slow
 def test_a_program_that_closes_all_descriptors_stays_on_the_clock(flux, tmp_path):
     assert output_of(CLOSING, cwd=tmp_path) == ["5", "0"]
 
 
+@pytest.mark.slow
 def test_time_jumps_while_a_job_is_suspended(flux):
     job = flux.submit(["sleep", "1h"])
     time.sleep(600)
@@ -144,6 +152,7 @@ if child:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("function", ["flock", "lockf"])
 def test_time_jumps_while_a_process_waits_for_the_lock_of_a_file(flux, tmp_path, function):
     assert output_of(LOCKING, function, cwd=tmp_path) == ["2"]
@@ -158,6 +167,7 @@ print(round((time.time() - start) / 60))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(find_spec("joblib") is None, reason="joblib is not installed")
 def test_the_idle_workers_of_joblib(flux):
     assert output_of(JOBLIB) == ["10"]

@@ -19,6 +19,7 @@ from pytest_flux.system import process_table
 instance = flux_instance(broker="embedded", clock="manual", conf={"exec": {"kill-timeout": "1h"}})
 
 
+@pytest.mark.slow
 def test_time_does_not_move_on_after_a_timeout(instance: FluxInstance, tmp_path: Path, monkeypatch) -> None:
     """A job that ignores signals holds time. When it ends at last, nobody waits for `advance` any more."""
     ready = tmp_path / "ready"
@@ -58,6 +59,7 @@ def test_the_sleep_command_ends_on_the_clock(instance: FluxInstance) -> None:
     assert job.wait(timeout=30) == 0
 
 
+@pytest.mark.slow
 def test_run_until_jumps_over_a_real_sleep_only_if_it_lasts_longer(instance: FluxInstance) -> None:
     if not process_table.read_file("self", "syscall"):
         pytest.skip("cannot see how long other processes sleep")
@@ -128,6 +130,7 @@ def test_a_job_that_waits_for_time_says_so(instance: FluxInstance) -> None:
         instance.submit_mock("1h").result(timeout=0.1)
 
 
+@pytest.mark.slow
 def test_a_dump_has_the_time_of_the_instance(instance: FluxInstance, tmp_path: Path) -> None:
     """So an instance that begins with it goes on from there."""
     job = instance.submit_mock("10h", time_limit="20h")

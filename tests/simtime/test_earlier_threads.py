@@ -66,6 +66,7 @@ def test_flux_executor_follows_each_block(instance, told, threads, processes):
     assert told == []
 
 
+@pytest.mark.slow
 def test_flux_executor_with_an_earlier_job_shuts_down_in_the_block(instance):
     with flux_executor(instance) as (submit, shutdown):
         future = submit()
@@ -76,6 +77,7 @@ def test_flux_executor_with_an_earlier_job_shuts_down_in_the_block(instance):
             time.sleep(86400)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("context", [nullcontext(), waiting.real_time], ids=["in the test", "in our code"])
 def test_an_idle_flux_executor_shuts_down_without_the_clock(instance, context):
     """The garbage collector may shut down the executor of an earlier test anywhere."""
@@ -86,6 +88,7 @@ def test_an_idle_flux_executor_shuts_down_without_the_clock(instance, context):
         assert time.time() == begin
 
 
+@pytest.mark.slow
 def test_an_idle_flux_executor_has_no_deadlines(instance):
     with flux_executor(instance), instance.clock.follow():
         begin = time.time()
@@ -118,6 +121,7 @@ def test_a_jump_over_a_real_timeout_is_reported(instance, told, jump, count):
     assert ["thread 'earlier' runs in real time" in text for text in told] == [True] * count
 
 
+@pytest.mark.slow
 def test_a_jump_over_a_thread_of_an_earlier_block_is_reported(instance, told):
     timer = threading.Timer(600, int)
     for start in (timer.start, int):

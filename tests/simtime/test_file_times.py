@@ -29,6 +29,7 @@ def flux(instance):
         yield instance
 
 
+@pytest.mark.slow
 def test_file_times(instance, tmp_path):
     old, first, second = (tmp_path / name for name in ("old", "first", "second"))
     old.touch()
@@ -63,6 +64,7 @@ def test_stamps_that_a_program_sets_keep_their_order_on_disk(instance, tmp_path)
     assert stamps[0] < stamps[1] < stamps[2] == stamps[3] < stamps[4]
 
 
+@pytest.mark.slow
 def test_files_keep_their_age_from_block_to_block(instance, tmp_path):
     with instance.clock.follow(processes=True):
         (tmp_path / "file").touch()
@@ -71,6 +73,7 @@ def test_files_keep_their_age_from_block_to_block(instance, tmp_path):
         assert time.time() - (tmp_path / "file").stat().st_mtime == HOUR
 
 
+@pytest.mark.slow
 def test_files_age_between_blocks(instance, tmp_path):
     with instance.clock.follow(processes=True):
         time.sleep(60)
@@ -83,6 +86,7 @@ def test_files_age_between_blocks(instance, tmp_path):
     assert ages == pytest.approx([36000, 0], abs=1)
 
 
+@pytest.mark.slow
 @gnu
 def test_the_age_of_a_file_in_a_script(flux, tmp_path):
     script = """touch old; sleep 1h; touch new; now=$(date +%s)
@@ -121,6 +125,7 @@ def test_a_stamp_in_the_future_becomes_past_on_disk(flux, tmp_path):
     assert first.stat().st_mtime == pytest.approx(moment, abs=0.001)
 
 
+@pytest.mark.slow
 @gnu
 def test_dates_in_the_arguments_and_the_output_of_commands(tmp_path):
     script = """set -e; touch first; sleep 5h; touch -d '2 hours ago' past; touch -d '+1 hour' future; touch now
@@ -142,6 +147,7 @@ def test_dates_in_the_arguments_and_the_output_of_commands(tmp_path):
     ]
 
 
+@pytest.mark.slow
 @gnu
 def test_a_new_file_from_an_archive_is_not_old(instance, tmp_path):
     # Whether the clock has jumped in the second of the stamp, and so whether there is a warning, is chance.
@@ -175,6 +181,7 @@ def test_a_real_stamp_that_is_copied_does_not_change_the_original(flux, tmp_path
     assert [time.time() - os.path.getmtime(path) for path in paths] == [HOUR, HOUR]
 
 
+@pytest.mark.slow
 @gnu
 def test_the_birth_of_a_file(flux, tmp_path):
     birth, change = map(int, flux.run("sleep 1h; touch a; stat -c '%W %Y' a", cwd=tmp_path).stdout.split())
@@ -182,12 +189,14 @@ def test_the_birth_of_a_file(flux, tmp_path):
     assert birth in (0, pytest.approx(change, abs=30))
 
 
+@pytest.mark.slow
 @gnu
 def test_ages_at_their_limits(flux, tmp_path):
     script = "touch -d '+2 years' future; touch new; sleep 2d; find new -mtime +1; find future -newer new"
     assert flux.run(script, cwd=tmp_path).stdout.split() == ["new", "future"]
 
 
+@pytest.mark.slow
 @gnu
 def test_find_knows_a_virtual_time_from_an_archive(flux, tmp_path):
     # tar sets the stamp that tarfile has recorded in the same way.

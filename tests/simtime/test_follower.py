@@ -33,6 +33,7 @@ def now() -> datetime:
     return datetime.now(timezone.utc)
 
 
+@pytest.mark.slow
 def test_clocks(instance: FluxInstance) -> None:
     """Also those that were imported by name, as here."""
     real, clocks = time.time(), (time.sleep, threading.Thread.start)
@@ -49,6 +50,7 @@ def test_clocks(instance: FluxInstance) -> None:
     assert clocks == (time.sleep, threading.Thread.start)
 
 
+@pytest.mark.slow
 def test_monotonic_clocks_never_go_back(instance: FluxInstance) -> None:
     with instance.clock.follow():
         sleep(7200)
@@ -61,6 +63,7 @@ def test_monotonic_clocks_never_go_back(instance: FluxInstance) -> None:
         assert 0 <= monotonic() - inside[0] < 60
 
 
+@pytest.mark.slow
 def test_a_clock_that_the_block_has_not_read_measures_real_time(instance: FluxInstance) -> None:
     begin = monotonic(), time.perf_counter()
     with instance.clock.follow(), suppress(queue.Empty):
@@ -72,6 +75,7 @@ def test_a_clock_that_the_block_has_not_read_measures_real_time(instance: FluxIn
     assert time.perf_counter() - begin[1] < 600
 
 
+@pytest.mark.slow
 def test_another_instance_keeps_its_time_to_itself(instance: FluxInstance) -> None:
     with (
         start(broker="embedded", clock="manual", attrs={"clock.start": "2030-01-01"}) as other,
@@ -82,6 +86,7 @@ def test_another_instance_keeps_its_time_to_itself(instance: FluxInstance) -> No
         assert now() == begin
 
 
+@pytest.mark.slow
 def test_time_does_not_jump_over_a_wait_for_another_instance(instance: FluxInstance) -> None:
     with start(broker="embedded") as other, instance.clock.follow():
         instance.submit_mock("1h")
@@ -91,6 +96,7 @@ def test_time_does_not_jump_over_a_wait_for_another_instance(instance: FluxInsta
         instance.cancel_all()
 
 
+@pytest.mark.slow
 def test_a_poll_that_cannot_have_a_new_answer_sends_no_request(instance: FluxInstance, monkeypatch) -> None:
     asked, progress = [], job_sync.progress
     monkeypatch.setattr(job_sync, "progress", lambda *arguments: asked.append(1) or progress(*arguments))
@@ -162,6 +168,7 @@ def test_a_tool_that_polls_sees_each_minute(instance: FluxInstance) -> None:
         assert now().timestamp() == job.info()["t_inactive"] + 3600
 
 
+@pytest.mark.slow
 def test_threads_that_poll_look_less_often_if_nothing_happens(instance: FluxInstance) -> None:
     """Also if another one looks every few seconds."""
     with instance.clock.follow(stretch=True):
@@ -211,6 +218,7 @@ def test_threads(instance: FluxInstance) -> None:
         assert (now() - begin).total_seconds() == 14 * 3600
 
 
+@pytest.mark.slow
 def test_a_thread_outlives_the_statement(instance: FluxInstance) -> None:
     """Its deadlines are hours away on the real clock."""
     stop, nothing = threading.Event(), queue.Queue[None]()
@@ -323,6 +331,7 @@ def test_waits_for_input_end_later_than_their_deadline(instance: FluxInstance) -
         assert monotonic() - begin == pytest.approx(sum(range(1, 50)))
 
 
+@pytest.mark.slow
 @pytest.mark.forks
 def test_a_forked_process_lives_in_real_time(instance: FluxInstance) -> None:
     def work() -> None:
@@ -338,6 +347,7 @@ def test_a_forked_process_lives_in_real_time(instance: FluxInstance) -> None:
         assert process.exitcode == 0
 
 
+@pytest.mark.slow
 def test_a_wait_without_end_fails(instance: FluxInstance) -> None:
     with instance.clock.follow(), pytest.raises(NothingDue, match="nothing more is due"):
         threading.Event().wait()
@@ -353,6 +363,7 @@ def test_idle_threads_of_an_older_pool_wait(instance: FluxInstance) -> None:
         assert pool.submit(now).result().year > 2000
 
 
+@pytest.mark.slow
 def test_one_instance_at_a_time(instance: FluxInstance) -> None:
     with start(broker="embedded", clock="manual") as other, instance.clock.follow():
         with instance.clock.follow():
@@ -364,6 +375,7 @@ def test_one_instance_at_a_time(instance: FluxInstance) -> None:
             other.clock.follow().__enter__()
 
 
+@pytest.mark.slow
 def test_each_wait_fails_after_the_end_of_the_instance() -> None:
     """Otherwise, a tool that tries again after each error would never end."""
     with start(broker="embedded", clock="manual") as flux, flux.clock.follow():

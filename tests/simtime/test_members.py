@@ -41,6 +41,7 @@ def output_of(script, *arguments, **options):
     return subprocess.check_output(python(script, *arguments), text=True, **options).split()
 
 
+@pytest.mark.slow
 def test_a_child_sees_the_clocks_of_the_test(flux):
     script = """
         import datetime, time
@@ -56,6 +57,7 @@ def test_a_child_sees_the_clocks_of_the_test(flux):
     assert (today, formatted, module) == (time.strftime("%F"), time.strftime("%F"), "datetime")
 
 
+@pytest.mark.slow
 def test_the_waits_of_a_child_are_virtual(flux):
     script = """
         import asyncio, multiprocessing, select, subprocess, threading, time
@@ -75,6 +77,7 @@ def test_the_waits_of_a_child_are_virtual(flux):
     assert [float(word) for word in output_of(script)] == [HOUR] * 6
 
 
+@pytest.mark.slow
 def test_polling_does_not_involve_the_instance(flux, monkeypatch):
     """A child moves time by itself, and the instance has caught up when the child acts."""
     from pytest_flux.simtime.driving.members import Members
@@ -94,6 +97,7 @@ def test_polling_does_not_involve_the_instance(flux, monkeypatch):
     assert 0 < len(wakes) < 100
 
 
+@pytest.mark.slow
 def test_a_child_that_polls_does_not_outrun_the_process_that_it_wakes(flux):
     script = """
         import os, time
@@ -114,6 +118,7 @@ def test_a_child_that_polls_does_not_outrun_the_process_that_it_wakes(flux):
     assert float(output_of(script)[0]) < 1
 
 
+@pytest.mark.slow
 def test_idle_workers_do_not_slow_the_clock(flux):
     script = """
         import socket, sys, threading
@@ -126,6 +131,7 @@ def test_idle_workers_do_not_slow_the_clock(flux):
         assert worker.poll() is None
 
 
+@pytest.mark.slow
 def test_a_detached_daemon_misses_no_poll(flux, tmp_path):
     script = """
         import sys, time
@@ -142,12 +148,14 @@ def test_a_detached_daemon_misses_no_poll(flux, tmp_path):
     assert time.time() - begin == pytest.approx(3600, abs=0.001)
 
 
+@pytest.mark.slow
 def test_a_task_joins_whatever_its_environment(flux):
     job = flux.submit(python("import time; time.sleep(3600)"), env={}, time_limit="2h")
     assert flux.wait_all()[-1].status == "COMPLETED"
     assert job.runtime.total_seconds() == HOUR
 
 
+@pytest.mark.slow
 def test_run_until_sees_what_a_child_does(flux, tmp_path):
     begin, path = time.time(), tmp_path / "done"
     script = "import sys, time; time.sleep(3600); open(sys.argv[1], 'w').write('x'); time.sleep(3600)"
@@ -158,18 +166,21 @@ def test_run_until_sees_what_a_child_does(flux, tmp_path):
         assert time.time() - begin == HOUR
 
 
+@pytest.mark.slow
 def test_the_users_sitecustomize_runs(flux, tmp_path):
     (tmp_path / "sitecustomize.py").write_text("mark = 'own'")
     script = "import sitecustomize, time; print(sitecustomize.mark, time.gmtime().tm_year)"
     assert output_of(script, env={"PYTHONPATH": str(tmp_path)}) == ["own", "2000"]
 
 
+@pytest.mark.slow
 def test_our_commands_do_not_join(flux):
     imports = flux.run("flux getattr size", env={**flux.env, "PYTHONPROFILEIMPORTTIME": "1"}).stderr
     assert "sitecustomize" in imports
     assert "simtime" not in imports
 
 
+@pytest.mark.slow
 def test_a_survivor_returns_to_real_time(instance):
     script = """
         import time
@@ -186,6 +197,7 @@ def test_a_survivor_returns_to_real_time(instance):
     assert int(year) > 2020
 
 
+@pytest.mark.slow
 def test_a_child_can_use_time_machine(flux):
     script = """
         import sys, time
@@ -220,6 +232,7 @@ def test_multiprocessing(pytester, method):
     assert pytester.runpython(pytester.makepyfile(script)).ret == 0
 
 
+@pytest.mark.slow
 def test_flux_start():
     script = "import sys, time; time.sleep(86400); print(time.gmtime().tm_yday); sys.exit(3)"
     launcher = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--broker=embedded", "--clock=follow"]
@@ -227,6 +240,7 @@ def test_flux_start():
     assert (done.returncode, done.stdout) == (3, "2\n")
 
 
+@pytest.mark.slow
 def test_children_of_a_killed_test_return_to_real_time(tmp_path):
     script = """
         import os, subprocess, sys, time, pytest_flux
@@ -238,6 +252,7 @@ def test_children_of_a_killed_test_return_to_real_time(tmp_path):
     assert subprocess.run(python(script), stdout=subprocess.PIPE, text=True).stdout == "woken\n"
 
 
+@pytest.mark.slow
 def test_the_option_applies_to_an_inner_block(instance):
     """A bad day follows the clock around the whole test."""
     with instance.clock.follow():
@@ -250,6 +265,7 @@ def test_the_option_applies_to_an_inner_block(instance):
         assert time.monotonic() - begin == HOUR
 
 
+@pytest.mark.slow
 def test_the_alarms_of_a_child_are_virtual(flux):
     script = """
         import signal, time
@@ -265,6 +281,7 @@ def test_the_alarms_of_a_child_are_virtual(flux):
     assert [float(word) for word in output_of(script)] == [pytest.approx(60, abs=2), HOUR, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not process_table.has_proc(), reason="needs /proc")
 def test_a_process_that_holds_the_clock_is_named():
     with start(broker="embedded", clock="manual") as flux:
@@ -277,12 +294,14 @@ def test_a_process_that_holds_the_clock_is_named():
         assert unpatched.time.monotonic() - begin >= 1
 
 
+@pytest.mark.slow
 def test_a_program_with_a_preexec_fn_is_no_member(flux):
     job, begin = flux.submit_mock("1h"), time.time()
     subprocess.run(["flux", "job", "wait-event", "--quiet", str(job), "clean"], preexec_fn=os.setsid, check=True)
     assert time.time() - begin == HOUR
 
 
+@pytest.mark.slow
 def test_a_task_can_sleep_while_it_is_being_killed(flux):
     script = """
         import signal, sys, time
@@ -298,6 +317,7 @@ def test_a_task_can_sleep_while_it_is_being_killed(flux):
     assert job.output().stdout == b"saved True\n"
 
 
+@pytest.mark.slow
 def test_polls_that_make_time_crawl_fail_the_test(instance):
     script = "import time\nwhile True: time.sleep(0.001); print(flush=True)"
     job, clock = instance.submit_mock("1d"), type(instance.clock)(lambda: instance.client, 1.0)
@@ -313,6 +333,7 @@ def test_pytest_can_be_a_member(flux, tmp_path):
     assert subprocess.run(command, cwd=tmp_path).returncode == 0
 
 
+@pytest.mark.slow
 def test_clock_gettime(flux):
     script = "import os, time; time.sleep(3600); print(time.clock_gettime(time.CLOCK_MONOTONIC), os.times().elapsed)"
     begin, elapsed = time.clock_gettime(time.CLOCK_MONOTONIC), os.times().elapsed
@@ -321,6 +342,7 @@ def test_clock_gettime(flux):
     assert time.clock_gettime_ns(time.CLOCK_MONOTONIC) / 1e9 - begin == HOUR
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="the numbers are those of Linux")
 @pytest.mark.parametrize("read", ["clock_gettime({})", "clock_gettime_ns({}) / 1e9"])
 def test_the_raw_and_coarse_clocks(flux, read):
@@ -335,6 +357,7 @@ def test_an_auto_clock_jumps_to_a_fault_beside_an_endless_job():
         assert flux.submit(["sleep", "inf"]).wait(timeout=30).returncode != 0
 
 
+@pytest.mark.slow
 def test_stretched_polls_for_input_are_few_although_the_process_is_active(instance):
     script = """
         import os, select, threading, time
@@ -353,6 +376,7 @@ def test_stretched_polls_for_input_are_few_although_the_process_is_active(instan
         assert int(output_of(script)[0]) < 200
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "script",
     [
@@ -370,6 +394,7 @@ def test_an_alarm_outlives_exec(flux, script):
     assert time.time() - begin == HOUR
 
 
+@pytest.mark.slow
 def test_run_until_sees_a_file_that_a_polling_child_creates(flux, tmp_path):
     begin, path = time.time(), tmp_path / "done"
     script = "import sys, time\nfor n in range(20): time.sleep(360); n == 9 and open(sys.argv[1], 'w').close()"
@@ -378,6 +403,7 @@ def test_run_until_sees_a_file_that_a_polling_child_creates(flux, tmp_path):
         assert time.time() - begin == HOUR
 
 
+@pytest.mark.slow
 def test_flux_executor_shuts_down_with_its_last_job(flux):
     pytest.importorskip("flux.job")
     script = """
@@ -392,6 +418,7 @@ def test_flux_executor_shuts_down_with_its_last_job(flux):
     assert time.time() - begin == HOUR
 
 
+@pytest.mark.slow
 def test_the_command_that_advances_the_clock_skips_no_deadline(flux):
     job = flux.submit(python("import time\nfor _ in range(3): time.sleep(600)"), time_limit="1h")
     begin = time.time()
@@ -399,6 +426,7 @@ def test_the_command_that_advances_the_clock_skips_no_deadline(flux):
     assert (job.status, time.time() - begin) == ("COMPLETED", pytest.approx(7200, abs=30))
 
 
+@pytest.mark.slow
 def test_a_module_that_changes_an_hour_later_is_compiled_again(flux, tmp_path):
     script = """
         import sys, time
@@ -412,6 +440,7 @@ def test_a_module_that_changes_an_hour_later_is_compiled_again(flux, tmp_path):
     assert output_of(script, cwd=tmp_path) == list("01234")
 
 
+@pytest.mark.slow
 def test_a_timeout_says_that_it_was_virtual(flux):
     with pytest.raises(subprocess.TimeoutExpired, match="seconds of virtual time"):
         flux.run(["sleep", "1h"], timeout=25)
@@ -434,6 +463,7 @@ def test_days_count_from_the_virtual_date(text, day):
     assert subprocess.check_output(["date", *arguments], text=True).strip() == day
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("timeout", path=os.defpath), reason="needs timeout(1)")
 def test_only_a_few_bare_seconds_around_python_guard_against_a_hang(flux):
     hour = python("import time; time.sleep(3600)")
@@ -442,6 +472,7 @@ def test_only_a_few_bare_seconds_around_python_guard_against_a_hang(flux):
     assert subprocess.run(["timeout", "61", *hour]).returncode == 124
 
 
+@pytest.mark.slow
 def test_a_wait_that_begins_as_the_process_leaves_the_clock_does_not_expire(flux):
     """The thread of an alarm did that during exec(), so the alarm rang an hour early."""
     script = """
@@ -470,6 +501,7 @@ def sees_timeouts():
     return os.uname().machine in real_sleep._WAITS and bool(process_table.read_file("self", "syscall"))
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not (sees_timeouts() and shutil.which("perl")), reason="needs perl, and /proc/PID/syscall")
 def test_time_does_not_jump_over_the_timeout_of_a_program_that_cannot_join(flux):
     script = """$pid = open(P, "-|", "sleep", "1h"); vec($in, fileno(P), 1) = 1;
@@ -485,6 +517,7 @@ def test_a_child_can_wait_for_its_alarm(flux):
     assert time.time() - begin == HOUR
 
 
+@pytest.mark.slow
 def test_time_does_not_jump_over_an_orphan_of_a_job(flux, tmp_path):
     job = flux.submit("( (/bin/sleep 0.5; touch done) & ); sleep 1h; test -e done", cwd=tmp_path)
     assert job.wait() == 0

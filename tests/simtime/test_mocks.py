@@ -56,6 +56,7 @@ with pytest_flux.start(broker="embedded", clock="manual") as flux:
 """
 
 
+@pytest.mark.slow
 def test_time_machine_can_be_imported_under_mocks():
     output = subprocess.check_output([sys.executable, "-c", FIRST_IMPORT], timeout=60)
     assert output == b"1000.0 now True\n3600.0 1 1\n"

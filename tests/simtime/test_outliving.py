@@ -33,6 +33,7 @@ def test_the_clock_does_not_move_while_a_python_task_runs_in_real_time(instance)
     assert (clock.advance(1) - before).total_seconds() == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrapper", ["", "flux alloc -n1"], ids=["script", "script in a script"])
 def test_the_clock_does_not_move_while_python_in_a_batch_script_runs_in_real_time(instance, tmp_path, wrapper):
     with instance.clock.follow(processes=True):
@@ -43,6 +44,7 @@ def test_the_clock_does_not_move_while_python_in_a_batch_script_runs_in_real_tim
     instance.cancel_all()
 
 
+@pytest.mark.slow
 def test_a_script_with_a_stand_in_stays_on_the_clock(instance):
     instance.program("solver", takes="1h")
     with instance.clock.follow(processes=True):
@@ -53,6 +55,7 @@ def test_a_script_with_a_stand_in_stays_on_the_clock(instance):
     assert [int(word) - begin - 3600 for word in job.output().stdout.split()] == [pytest.approx(0, abs=30), HOUR]
 
 
+@pytest.mark.slow
 def test_date_in_a_batch_script_stays_on_the_clock(instance, tmp_path):
     with instance.clock.follow(processes=True):
         instance.run("flux batch -n1 --output=out", input="#!/bin/sh\nsleep 1h; date +%Y", cwd=tmp_path, check=True)
@@ -61,6 +64,7 @@ def test_date_in_a_batch_script_stays_on_the_clock(instance, tmp_path):
     assert (tmp_path / "out").read_text() == "2000\n"
 
 
+@pytest.mark.slow
 def test_a_task_finishes_in_real_time_if_the_clock_stands_still(instance, tmp_path):
     script = """
         import os, time
@@ -76,6 +80,7 @@ def test_a_task_finishes_in_real_time_if_the_clock_stands_still(instance, tmp_pa
     assert [float(word) for word in job.output().stdout.split()] == [2000, pytest.approx(3640, abs=60)]
 
 
+@pytest.mark.slow
 def test_a_job_that_starts_python_after_a_jump_fails_the_test(pytester):
     pytester.makepyfile(f"""
         import pytest
@@ -91,6 +96,7 @@ def test_a_job_that_starts_python_after_a_jump_fails_the_test(pytester):
     result.stdout.fnmatch_lines(["*a limit of pytest-flux*ended job *: it has outlived its follow(processes=True)*"])
 
 
+@pytest.mark.slow
 def test_a_batch_script_that_starts_python_after_a_jump_fails_the_test(pytester):
     script = f"#!/bin/sh\nsleep 1h\n{shlex.join(SLEEPER)}"
     pytester.makepyfile(f"""

@@ -37,6 +37,7 @@ async def list_jobs_with_asyncio():
     return (await process.communicate())[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("stretch", "interval", "list_jobs"),
     [
@@ -77,6 +78,7 @@ def test_a_shell_loop_needs_few_polls_and_sees_the_end_in_time(flux):
         assert {each.code for each in found} == {"waits-stretched"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("writer", ["stand-in", "shell", "test"])
 def test_another_process_needs_few_polls_and_sees_the_end_in_time(flux, writer):
     script = "import os, time\nn = 0\nwhile not os.path.exists('done'): time.sleep(1); n += 1\nprint(n)"
@@ -124,6 +126,7 @@ def test_an_invalid_value_is_rejected(flux, stretch):
         pass
 
 
+@pytest.mark.slow
 def test_the_command_takes_a_duration(flux):
     script = "import time\nfor _ in range(150): start = time.time(); time.sleep(2)\nprint(round(time.time() - start))"
     assert flux.run(["flux", "clock", "follow", "--stretch=2s", sys.executable, "-c", script]).stdout == "60\n"
@@ -203,6 +206,7 @@ def count_to(number):
     return f"import time\nfor _ in range({number}): time.sleep(1)"
 
 
+@pytest.mark.slow
 @produces("waits-stretched")
 @avoids("waits-stretched")
 @pytest.mark.parametrize("kind", ["thread", "member"])
@@ -250,6 +254,7 @@ def test_a_loop_that_moves_time_by_itself_is_named(flux, stretch, interval, is_a
     assert re.search(f'the loop at tool.py:{line} has polled 4. times.*stretch="{interval}s".*can hide', str(finding))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["thread", "shell", "member"])
 def test_the_notice_names_the_loop_and_the_option(flux, monkeypatch, capsys, kind):
     monkeypatch.setattr(thresholds, "NOTICE", 0)
@@ -274,6 +279,7 @@ def test_the_notice_names_the_loop_and_the_option(flux, monkeypatch, capsys, kin
     assert re.search(f'because {name[kind]} has polled 3 times.*stretch="10s"', capsys.readouterr().err)
 
 
+@pytest.mark.slow
 def test_outside_pytest_the_notice_needs_a_terminal(flux, monkeypatch, capfd):
     monkeypatch.setattr(thresholds, "NOTICE", 0)
     monkeypatch.setattr(thresholds, "CRAWLING_JUMPS", 3)

@@ -39,6 +39,7 @@ def test_tasks_start_on_time_and_queue_for_a_free_thread(instance, pool, process
             assert sorted(round(task.result(0) - begin) for task in tasks) == [10, 10, 20, 20, 30]
 
 
+@pytest.mark.slow
 def test_time_waits_for_a_thread_that_is_slow_to_take_its_task(instance):
     inside = threading.Event()
     with ThreadPoolExecutor(1, initializer=lambda: inside.wait() and time.sleep(0.2)) as pool:
@@ -51,6 +52,7 @@ def test_time_waits_for_a_thread_that_is_slow_to_take_its_task(instance):
             assert task.result() == begin
 
 
+@pytest.mark.slow
 def test_time_does_not_move_while_a_pool_shuts_down(instance, pool):
     with instance.clock.follow():
         begin, timer = time.time(), threading.Timer(3600, int)
@@ -62,6 +64,7 @@ def test_time_does_not_move_while_a_pool_shuts_down(instance, pool):
         timer.join()
 
 
+@pytest.mark.slow
 def test_an_earlier_task_keeps_its_real_timeout(instance, pool):
     stop, started = threading.Event(), threading.Event()
 

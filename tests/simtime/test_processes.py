@@ -26,6 +26,7 @@ def flux(instance):
         yield instance
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [["sleep", "0.3"], ["/bin/sleep", "0.3"], [sys.executable, "-c", "sum(range(5_000_000))"]],
@@ -45,6 +46,7 @@ def test_a_job_from_before_the_block(instance):
     assert job.wait() == 0
 
 
+@pytest.mark.slow
 def test_a_program_from_before_the_block(instance):
     with subprocess.Popen(["/bin/sleep", "0.3"]) as child, instance.clock.follow():
         assert child.wait(timeout=3600) == 0
@@ -64,10 +66,12 @@ def test_an_unrelated_server_does_not_slow_the_clock(instance):
         server.kill()
 
 
+@pytest.mark.slow
 def test_a_background_process_that_keeps_the_output_open(flux):
     assert subprocess.check_output("(/bin/sleep 0.3; echo late) &", shell=True, timeout=3600) == b"late\n"
 
 
+@pytest.mark.slow
 def test_the_timeouts_of_flux_commands_are_virtual(flux):
     job, begin = flux.submit_mock("1h"), time.time()
     flux.run("flux kvs eventlog append log first", check=True)
@@ -77,6 +81,7 @@ def test_the_timeouts_of_flux_commands_are_virtual(flux):
     assert flux.run(f"flux job wait-event -t1h {job} clean").returncode == 0
 
 
+@pytest.mark.slow
 def test_an_allocation_through_a_proxy(flux):
     begin = time.time()
     jobid = flux.run("flux alloc --bg -n1 -t2h", check=True).stdout.strip()
@@ -85,6 +90,7 @@ def test_an_allocation_through_a_proxy(flux):
     assert flux.job(jobid).wait() == "TIMEOUT"
 
 
+@pytest.mark.slow
 def test_a_real_sleep_beside_a_virtual_one(flux):
     begin = time.time()
     output = subprocess.check_output("(sleep 1h; echo virtual) & /bin/sleep 0.3; echo real; wait", shell=True)
@@ -121,11 +127,13 @@ def test_the_timeout_of_a_program_in_real_time_expires(flux):
         subprocess.run(["/bin/sleep", "1000"], timeout=0.1, check=False)
 
 
+@pytest.mark.slow
 def test_a_task_that_never_stops_computing_times_out(flux, monkeypatch):
     monkeypatch.setattr(thresholds, "WORK_GRACE", 0.1)
     assert flux.submit("while :; do :; done", time_limit=0.1).wait().status == "TIMEOUT"
 
 
+@pytest.mark.slow
 @pytest.mark.needs("exact processor time")
 def test_a_polling_shell_script(flux):
     script = """id=$(flux submit --mock=150m true)
@@ -135,6 +143,7 @@ def test_a_polling_shell_script(flux):
     assert time.time() - begin == pytest.approx(3 * 3600, abs=0.001)
 
 
+@pytest.mark.slow
 def test_the_test_wakes_before_a_task_that_sleeps_as_long(flux):
     """As on a cluster, where the task starts later."""
     job = flux.submit(["sleep", "60"])
@@ -145,11 +154,13 @@ def test_the_test_wakes_before_a_task_that_sleeps_as_long(flux):
     assert job.state == "INACTIVE"
 
 
+@pytest.mark.slow
 def test_waiting_for_ever_beside_a_sleeping_program_fails(flux):
     with pytest.raises(NothingDue):
         subprocess.run(["sleep", "inf"], check=False)
 
 
+@pytest.mark.slow
 def test_a_batch_job(flux):
     begin = time.time()
     jobid = subprocess.check_output("flux batch -N2 -t3h --output=/dev/null --wrap flux run -N2 sleep 2h", shell=True)
@@ -157,6 +168,7 @@ def test_a_batch_job(flux):
     assert time.time() - begin == pytest.approx(7200, abs=0.001)
 
 
+@pytest.mark.slow
 def test_a_batch_job_cancels_the_jobs_that_its_script_leaves(flux):
     begin = time.time()
     script = "flux submit -N1 --wait-event=start sleep inf; flux submit -N1 sleep inf; sleep 1h"
@@ -181,6 +193,7 @@ def test_a_shell_driver_gives_the_same_event_logs():
     assert len(logs) == 1
 
 
+@pytest.mark.slow
 def test_another_instance_does_not_slow_the_clock(pytester):
     """In a process of its own, so that the fork server is started within follow()."""
     script = """

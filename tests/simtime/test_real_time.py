@@ -47,6 +47,7 @@ def bound_sleep(sleep=time.sleep):
     sleep(SECONDS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "wait",
     [

@@ -132,6 +132,7 @@ def test_a_function_that_waits_for_the_test_is_no_deadlock(flux, told):
     assert (job.wait().status, len(told())) == ("COMPLETED", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 def test_a_function_can_run_a_command_that_waits_on_the_clock(flux, told, mode):
     flux.program("wrapper", lambda _: flux.run("solver; true").returncode)
@@ -154,6 +155,7 @@ def test_grace_periods_do_not_count_against_the_timeout(flux, told, script):
     assert (job.status, len(told())) == ("TIMEOUT", 1)
 
 
+@pytest.mark.slow
 def test_a_link_to_our_date_works(flux, tmp_path):
     with flux.clock.follow(processes=True):
         assert flux.run('ln -s "$(command -v date)" now; ./now -u +%Y', cwd=tmp_path).stdout == "2000\n"
@@ -171,6 +173,7 @@ def test_the_table_is_visible(flux):
     assert flux.run("flux clock holds").stdout == f"{hold}\n"
 
 
+@pytest.mark.slow
 def test_the_table_has_the_threads_of_the_test(flux):
     with flux.clock.follow(), (lock := threading.Lock()):
         (thread := threading.Thread(target=lock.acquire, args=[True, 50], name="idler")).start()
@@ -189,6 +192,7 @@ def test_a_story_does_not_blame_the_thread_that_asks_for_it(flux):
     assert "the test is computing" not in job.story()
 
 
+@pytest.mark.slow
 def test_python_joins_before_the_users_sitecustomize(flux, tmp_path):
     (tmp_path / "sitecustomize.py").write_text("import time; print(time.gmtime().tm_year)")
     with flux.clock.follow(processes=True):

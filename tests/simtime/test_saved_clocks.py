@@ -63,6 +63,7 @@ def test_saved_clocks_follow_and_a_local_variable_does_not(flux_instance):
     assert read_all() == pytest.approx([time.perf_counter()] * 7, abs=600)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 100])
 def test_the_originals_are_restored(count):
     clock, other = time.thread_time, object()
@@ -74,6 +75,7 @@ def test_the_originals_are_restored(count):
     assert (during, {get() for get in saved}) == ({other}, {clock})
 
 
+@pytest.mark.slow
 @pytest.mark.flux(broker="embedded", clock="manual")
 @pytest.mark.parametrize("name", ["monotonic", "perf_counter"])
 def test_a_clock_does_not_jump_to_the_lead_of_the_other(flux_instance, name):

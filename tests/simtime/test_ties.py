@@ -26,6 +26,7 @@ def flux(instance):
     instance.wait_all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("takes", [0, 3600])
 @pytest.mark.parametrize("processes", [False, True])
 def test_the_test_polls_before_stand_ins_finish(flux, takes, processes):
@@ -46,6 +47,7 @@ def test_a_script_polls_after_jobs_finish(flux):
         assert flux.run(script).stdout == "COMPLETED\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["advance", "wait_all", "follow"])
 def test_jobs_wake_in_the_order_of_submission(flux, tmp_path, mode):
     with flux.clock.follow() if mode == "follow" else nullcontext():
@@ -56,6 +58,7 @@ def test_jobs_wake_in_the_order_of_submission(flux, tmp_path, mode):
     assert (tmp_path / "log").read_text().split() == ["first", "second"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("job", "codes"), [("solver", "124 0"), ("--mock=50s true", "0 2")])
 def test_a_timeout_loses_no_result(flux, job, codes):
     flux.program("solver", takes="50s")

@@ -36,6 +36,7 @@ def clock(instance):
         yield instance.clock
 
 
+@pytest.mark.slow
 def test_short_sleeps_are_exact(clock):
     begin = clock.now()
     for _ in range(600):
@@ -86,6 +87,7 @@ def test_a_sleep_that_was_bound_earlier_ends(clock):
     assert ran[0] - begin >= 0.049
 
 
+@pytest.mark.slow
 def test_a_loop_that_spins_until_a_deadline_ends(clock, monkeypatch):
     monkeypatch.setattr(thresholds, "WORK_GRACE", 0.05)
     deadline = time.time() + 0.05
@@ -104,6 +106,7 @@ def test_time_does_not_jump_over_an_unknown_wait_of_another_thread(clock):
     thread.join()
 
 
+@pytest.mark.slow
 @pytest.mark.needs("exact processor time")
 def test_time_jumps_while_a_thread_waits_for_the_lock_of_a_sleeping_one(clock):
     lock, begin = threading.Lock(), time.time()
@@ -144,6 +147,7 @@ def test_polling_a_pipe_takes_no_time(clock):
     assert clock.now() == begin
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "linux" and not hasattr(select, "epoll"), reason="trio needs epoll")
 def test_trio(clock):
     trio = pytest.importorskip("trio")
@@ -152,6 +156,7 @@ def test_trio(clock):
     assert time.perf_counter() - begin >= 0.05
 
 
+@pytest.mark.slow
 def test_replacements_are_like_builtins(clock):
     class Poller:
         now, pause = time.monotonic, time.sleep
@@ -184,6 +189,7 @@ def test_immediate_errors_of_zmq(instance):
         assert (unreachable.value.errno, wrong_state.value.errno) == (zmq.EHOSTUNREACH, zmq.EFSM)
 
 
+@pytest.mark.slow
 def test_zmq_may_be_imported_inside_the_block(pytester):
     pytest.importorskip("zmq")
     script = """
@@ -233,6 +239,7 @@ def test_the_timer_of_pytest_timeout_stays_real(clock):
     assert not fired
 
 
+@pytest.mark.slow
 def test_an_auto_clock_waits_for_the_test():
     with start(broker="embedded", clock="auto") as flux:
         with flux.clock.follow():
@@ -242,6 +249,7 @@ def test_an_auto_clock_waits_for_the_test():
         assert job.wait() == 0
 
 
+@pytest.mark.slow
 def test_flux_executor_does_not_race_with_the_test():
     with start(broker="embedded", clock="manual", conf={"exec": {"mock": "1h"}}) as flux, flux.environ():
         job, handled = pytest.importorskip("flux.job"), []

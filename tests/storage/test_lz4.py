@@ -29,6 +29,7 @@ def decode(data: bytes, step: int = 1 << 20) -> tuple[bytes, bytes]:
     raise AssertionError("the frame does not end")
 
 
+@pytest.mark.slow
 @given(TEXTS)
 def test_blocks_and_frames(text: bytes) -> None:
     assert decompress_block(compress_block(text), len(text)) == text

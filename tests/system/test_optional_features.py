@@ -33,6 +33,7 @@ def run(lacking: str, code: str) -> str:
     return done.stdout
 
 
+@pytest.mark.slow
 def test_only_one_place_asks_what_a_system_has() -> None:
     """``hasattr(os, "fork")`` and the like stand in ``system/``, where each has its fallback."""
     question = re.compile(r"\b(hasattr|getattr)\((os|select|signal|_?socket|resource|fcntl|time), \"")
@@ -129,6 +130,7 @@ def test_processors(lacking: str) -> None:
     assert run(lacking, code) == f"{os.cpu_count()} False\n"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="psutil stands in for /proc")
 def test_processes_are_found_without_proc() -> None:
     """As on macOS, by psutil, which reads /proc here."""

@@ -53,6 +53,7 @@ def test_where_functions_run(monkeypatch: pytest.MonkeyPatch) -> None:
     assert parallel.call_each(where, [1, 2]) == here
 
 
+@pytest.mark.slow
 def test_errors() -> None:
     with pytest.raises(TimeoutError, match="timeout=0 seconds"):
         pytest_flux.replay(JOBS, 4, policies=POLICIES, timeout=0)

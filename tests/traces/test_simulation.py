@@ -52,6 +52,7 @@ def test_three_ways_to_the_same_schedule(policy: str) -> None:
             assert replay_on(instance.client, jobs).jobs == alone.jobs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", POLICIES)
 def test_what_the_definitions_leave_open(policy: str) -> None:
     """Jobs without limits, or beyond them, that end at odd moments, have whole nodes, or can never start."""

@@ -160,6 +160,7 @@ MISTAKES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "text", "message"), MISTAKES, ids=lambda value: repr(value)[:20])
 def test_what_would_be_misread(kind: str, text: str, message: str, tmp_path: Path, capsys: Capture) -> None:
     path = tmp_path / "file"

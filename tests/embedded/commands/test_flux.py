@@ -65,6 +65,7 @@ def test_table_lists_every_command() -> None:
     assert {".".join(path.relative_to(folder).with_suffix("").parts) for path in with_commands} == modules
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [entry.name for entry in TABLE])
 def test_every_command_has_help(name: str, capfd: pytest.CaptureFixture[str]) -> None:
     # flux-core's own `flux job --help` exits with 1.
@@ -83,6 +84,7 @@ def commands() -> Iterator[Command]:
         yield from command.subcommands
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", list(commands()), ids=lambda command: command.program)
 def test_commands_are_well_formed(command: Command) -> None:
     names = [option.name for option in command.options]

@@ -92,6 +92,7 @@ def test_printing(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out == "abc+\n"
 
 
+@pytest.mark.slow
 @given(st.lists(st.one_of(st.none(), st.text(), st.integers(), st.floats(allow_nan=False), st.just("-"))))
 def test_any_values_can_be_sorted(values: list[object]) -> None:
     assert len(sorted(values, key=sort_value)) == len(values)

@@ -88,6 +88,7 @@ def test_startlog(tmp_path: Path) -> None:
     assert lines[-1][4] == "running"
 
 
+@pytest.mark.slow
 def test_cron_fires_once_if_the_interval_is_0(tmp_path: Path) -> None:
     script = """
         flux cron sync -d; flux cron interval --after=0.01 0 true

@@ -20,6 +20,7 @@ QUEUES = {
 FAKE = {"fake-resources": {"nnodes": 4, "cores-per-node": 8, "gpus-per-node": 2}}
 
 
+@pytest.mark.slow
 def test_jobs_by_any_route_in_order(engine, tmp_path):
     with pytest_flux.start(2, broker=engine, conf=QUEUES) as flux:
         assert flux.jobs == []
@@ -51,6 +52,7 @@ def test_jobs_by_any_route_in_order(engine, tmp_path):
         assert held.time_limit == timedelta(hours=1)
 
 
+@pytest.mark.slow
 def test_purged_jobs_stay(engine):
     with pytest_flux.start(broker=engine) as flux:
         flux.run("flux submit --wait --env=A=1 sh -c 'echo out; exit 3'; flux job purge -f --num-limit=0", check=True)
@@ -168,6 +170,7 @@ def test_finished_and_purged_jobs_are_not_requested_again(monkeypatch):
         assert [call.args[1] for call in rpc.call_args_list].count("job-info.lookup") == 2
 
 
+@pytest.mark.slow
 def test_a_listing_of_purged_jobs_only_holds_for_its_connection():
     with (
         pytest_flux.start(broker="embedded", clock="manual") as old,
@@ -183,6 +186,7 @@ def test_a_listing_of_purged_jobs_only_holds_for_its_connection():
             assert old.job(live.id).name == "false"
 
 
+@pytest.mark.slow
 def test_order_while_the_clock_stands_still():
     with pytest_flux.start(2, broker="embedded", clock="manual") as flux:
         flux.run("for r in 1 0 1; do flux exec -r$r flux submit --urgency=0 --job-name=$((i=i+1)) true; done")

@@ -94,6 +94,7 @@ def test_a_wrapper_and_a_large_step_get_a_remedy(site):
         site.stop()
 
 
+@pytest.mark.slow
 def test_hidden_rejections_belong_to_their_submitter(site):
     text = "flux --parent batch -N1 -q a --wrap next; flux alloc -N1 sh -c 'flux run --env=-* -q b deep; true'"
     job = run_script(site, text, "-N1 --output=/dev/null")
@@ -102,6 +103,7 @@ def test_hidden_rejections_belong_to_their_submitter(site):
     assert problems_of(job).lines == list(map(str, site.rejections))
 
 
+@pytest.mark.slow
 def test_each_rejection_is_recorded_once(site):
     site.run("flux run --help; flux run --dry-run --wrong; flux jobs --wrong; flux run false")
     assert site.rejections == []
@@ -128,6 +130,7 @@ def codes_of(job):
     return [finding.code for finding in find_problems(job)]
 
 
+@pytest.mark.slow
 @produces("shell-error", "missing-program", "step-failed", "job-failed")
 @avoids("shell-error", "missing-program", "step-failed", "job-failed")
 def test_problems_are_findings(site):
@@ -141,6 +144,7 @@ def test_problems_are_findings(site):
     assert (codes_of(failed), running.status, codes_of(running)) == (["job-failed"], "RUN", ["shell-error"])
 
 
+@pytest.mark.slow
 @avoids("stderr-unchecked")
 def test_the_evidence_outlives_the_output_file(site):
     for number, action in enumerate(["rm $0", "mv $0 moved$0", ": >$0"]):
@@ -160,6 +164,7 @@ def test_the_evidence_outlives_the_output_file(site):
     assert codes_of(long) == ["shell-error"]
 
 
+@pytest.mark.slow
 @produces("stderr-unchecked")
 def test_missing_evidence_is_reported(engine, tmp_path):
     # The job shell of flux-core 0.63 blocks forever if this much output is a single line.
@@ -170,6 +175,7 @@ def test_missing_evidence_is_reported(engine, tmp_path):
     assert [(each.code, f"{tmp_path}/out" in each.fact) for each in found] == [("stderr-unchecked", True)]
 
 
+@pytest.mark.slow
 def test_identical_failures_are_listed_once(site):
     job = run_script(site, "flux submit --cc=1-3 --wait sh -c 'exit 3'; flux run sh -c 'exit 4'")
     assert problems_of(job).lines == [

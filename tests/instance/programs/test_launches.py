@@ -63,6 +63,7 @@ def test_input_is_recorded(flux, tmp_path, script, expected):
     assert [call.stdin.decode() for call in solver.calls] == expected
 
 
+@pytest.mark.slow
 def test_input_that_may_never_end_is_read_only_on_request(flux):
     lazy, eager = flux.program("lazy"), flux.program("eager", reads_stdin=True)
     flux.program("upper", lambda call: {"stdout": call.stdin.upper()})
@@ -82,6 +83,7 @@ def test_a_pipe_that_stays_open_does_not_block_the_program(flux):
     assert solver.calls[0].stdin == b"late"
 
 
+@pytest.mark.slow
 def test_the_environment_is_recorded_unchanged_with_and_without_a_clock():
     given = {"PATH": os.defpath, "BASH_FUNC_module%%": "() { :; }"}
     found = []
@@ -111,6 +113,7 @@ def test_a_stand_in_for_hostname_runs_on_fake_nodes(flux):
     assert flux.submit(["hostname"]).wait() == 5
 
 
+@pytest.mark.slow
 def test_ranks_differ(flux):
     flux.program("solver", stdout="all\n", ranks={2: {"stdout": "two\n", "status": [4, 0]}})
     for expected in ((4, ["2: two"]), (0, ["0: all", "2: two"])):
@@ -130,6 +133,7 @@ def test_a_function_exits(flux):
     assert flux.run(["solver"]).returncode == 7
 
 
+@pytest.mark.slow
 def test_a_function_waits_for_a_job_in_virtual_time():
     with pytest_flux.start(broker="embedded", conf=SITE, clock="manual") as flux:
         flux.program("solver", takes="20m")
@@ -139,6 +143,7 @@ def test_a_function_waits_for_a_job_in_virtual_time():
         assert driver.result().t_cleanup - driver.result().t_run == pytest.approx(3600, abs=5)
 
 
+@pytest.mark.slow
 def test_a_function_sleeps_in_virtual_time():
     with pytest_flux.start(broker="embedded", clock="manual") as flux, flux.clock.follow():
         flux.program("solver", lambda _: time.sleep(3600))

@@ -42,6 +42,7 @@ def test_names_and_paths_are_kept_apart(site, tmp_path):
         assert site.submit([command], cwd=tmp_path).wait() == 127, command
 
 
+@pytest.mark.slow
 def test_a_large_step_leaves_an_existing_file_alone(site, tmp_path):
     (tmp_path / "app").write_text("#!/bin/sh\necho real\n")
     (tmp_path / "app").chmod(0o755)

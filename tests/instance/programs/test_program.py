@@ -21,6 +21,7 @@ def flux():
         yield flux
 
 
+@pytest.mark.slow
 def test_a_parallel_launch_is_one_call(engine, tmp_path):
     with pytest_flux.start(2, broker=engine, personality="job") as flux:
         solver = flux.program("solver", status=[3, 0], stdout="out\n", stderr=b"err\n", writes={"sub/e.txt": "-3.5"})
@@ -99,6 +100,7 @@ def test_advance_waits_until_the_test_has_answered_a_call(command):
         assert job.runtime.total_seconds() == pytest.approx(3600, abs=60)
 
 
+@pytest.mark.slow
 def test_takes_virtual_time(tmp_path):
     with pytest_flux.start(broker="embedded", clock="manual") as flux:
         flux.program("solver", takes=["2h", "5h", "1d"], writes={"result": ""})

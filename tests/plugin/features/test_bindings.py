@@ -24,6 +24,7 @@ def test_import_at_the_top_of_a_module(run: Run) -> None:
     run(source, "--flux-bindings").assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "error",
     ["No module named 'flux'", "libflux-core.so.2: cannot open shared object file: No such file or directory"],
@@ -33,6 +34,7 @@ def test_a_module_that_cannot_import_flux_is_told_how(run: Run, error: str) -> N
     result.stdout.fnmatch_lines([f"E   ImportError: {error}", "*flux: import flux*", "--flux-bindings lets modules*"])
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("flux_python")
 def test_ini_and_conftest(run: Run, pytester: pytest.Pytester) -> None:
     pytester.makeini("[pytest]\nflux_bindings = true\n")
@@ -40,6 +42,7 @@ def test_ini_and_conftest(run: Run, pytester: pytest.Pytester) -> None:
     run("import conftest\ndef test(): assert conftest.flux is not None").assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("flux_python")
 def test_a_conftest_sets_the_option(run, pytester):
     pytester.makeconftest("def pytest_configure(config): config.option.flux_bindings = True")
@@ -53,6 +56,7 @@ def test_workers_have_it_too(run: Run) -> None:
     run(source, "--flux-bindings", "-n2").assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("flux_python")
 def test_handle_needs_no_setting(run: Run) -> None:
     source = """
@@ -69,6 +73,7 @@ def test_handle_needs_no_setting(run: Run) -> None:
     run(source).assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("flux_python")
 def test_import_in_the_environment_of_an_instance(run: Run) -> None:
     source = """
@@ -84,6 +89,7 @@ def test_import_in_the_environment_of_an_instance(run: Run) -> None:
     run(source).assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("flux_python")
 def test_executor_ends_with_the_test(run: Run) -> None:
     source = """
@@ -125,6 +131,7 @@ def test_an_old_version_is_one_usage_error(
     assert "pip install 'flux-python>=0.82'" in line
 
 
+@pytest.mark.slow
 def test_without_the_wheel_there_is_a_way_to_it(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         hide="""

@@ -30,6 +30,7 @@ def test_a_task_runs_the_stand_in_whatever_path_says(engine, apps):
     assert "FLUX_SHELL_RC_PATH" not in os.environ
 
 
+@pytest.mark.slow
 def test_a_cleared_environment_and_a_large_job(apps):
     with pytest_flux.start(broker="embedded", conf={"fake-resources": {"nnodes": 2000}}) as flux:
         flux.program("solver", stdout="replaced\n")
@@ -52,6 +53,7 @@ def test_module_load(engine, apps):
     assert (apps / "out").read_text().split() == ["real", "stand-in"]
 
 
+@pytest.mark.slow
 def test_the_summary_names_a_passing_test(run, apps):
     (apps / "job.sh").write_text(f"#!/bin/sh\nPATH={apps}:$PATH\nsolver\n")
     source = f"""
@@ -79,6 +81,7 @@ def test_the_summary_names_a_passing_test(run, apps):
     assert named == [f"test_it.py::test[{name}]" for name in ("absolute", "batch", "script", "inner")]
 
 
+@pytest.mark.slow
 def test_a_running_job_is_reported_only_if_it_can_reach_the_real_program(run, apps):
     source = f"""
         import pytest
@@ -92,6 +95,7 @@ def test_a_running_job_is_reported_only_if_it_can_reach_the_real_program(run, ap
     assert "test[path]" in line
 
 
+@pytest.mark.slow
 def test_a_direct_call_beside_a_task_is_reported(run, apps):
     source = f"""
         import pytest
@@ -106,6 +110,7 @@ def test_a_direct_call_beside_a_task_is_reported(run, apps):
     assert "test[solver --post]" in line
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
 def test_login_shells(run, engine, monkeypatch):
     # As after a login, so that an installed Lmod leaves BASH_ENV alone.
@@ -125,6 +130,7 @@ def test_login_shells(run, engine, monkeypatch):
     result.stdout.no_fnmatch_line("*misses a stand-in*")
 
 
+@pytest.mark.slow
 def test_a_shell_that_cannot_start_is_not_mistaken_for_a_bypass(run, engine):
     source = """
         def test(flux_instance):

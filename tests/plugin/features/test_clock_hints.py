@@ -25,6 +25,7 @@ def test_python_that_saw_the_real_date(run):
     assert result.stdout.str().count("sees the real date") == 1
 
 
+@pytest.mark.slow
 def test_a_timeout_command_that_virtual_time_ended(run):
     source = """
         import pytest

@@ -46,6 +46,7 @@ SUITE = """
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [[], pytest.param(["-n1"], marks=pytest.mark.slow)], ids=["plain", "xdist"])
 def test_session(run, pytester, options):
     pytester.makeconftest(HELPERS + CONFTEST)
@@ -103,6 +104,7 @@ def test_session_beside_a_real_flux(run, pytester, system_flux, monkeypatch, rol
     assert result.ret == (role == "guest")
 
 
+@pytest.mark.slow
 def test_session_leaves_an_attached_instance_running(run):
     with pytest_flux.start(broker="embedded") as flux:
         source = HELPERS + "    def test(): flux('kvs put key=1')"
@@ -125,6 +127,7 @@ def test_impossible_sessions(run, option, message):
     assert message in result.stderr.str()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["function", "session"])
 def test_each_test(run, scope):
     source = """
@@ -159,6 +162,7 @@ def test_each_test(run, scope):
     run(HELPERS + source, "--flux-environ=test", f"--flux-scope={scope}").assert_outcomes(passed=6)
 
 
+@pytest.mark.slow
 def test_start_in_a_conftest_counts_for_the_requirement(run, pytester):
     pytester.makeconftest("""
         import pytest_flux

@@ -34,6 +34,7 @@ MISTAKES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mistake", MISTAKES)
 def test_the_report_names_the_remedy(run, mistake):
     clock, body, remedy = MISTAKES[mistake]
@@ -57,6 +58,7 @@ WITHOUT_ADVICE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", WITHOUT_ADVICE)
 def test_a_fact_that_proves_no_remedy(run, case):
     body, fact = WITHOUT_ADVICE[case]
@@ -82,6 +84,7 @@ def test_the_report_lists_what_was_submitted(run):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("block", "is_advised"), [("flux.clock.follow()", False), ("flux.environ()", True)])
 def test_only_a_test_that_does_not_move_the_clock_is_told_to(run, block, is_advised):
     pytest.importorskip("time_machine")

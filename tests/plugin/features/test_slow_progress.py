@@ -72,6 +72,7 @@ def test_approaching_the_event_of_a_job_is_progress(flux_instance, job):
         assert advances(flux_instance)
 
 
+@pytest.mark.slow
 def test_a_prolog_is_part_of_its_job(flux_instance_factory, tmp_path):
     (site := tmp_path / "site.toml").write_text("""
         resource.config = [{hosts = "node1", cores = "0"}]

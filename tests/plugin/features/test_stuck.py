@@ -310,6 +310,7 @@ def test_a_debugger_suspends_the_watch_and_the_clock(run_stuck, pytester, place)
     run_stuck(source).assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_an_invalid_stall_timeout(run_stuck):
     result = run_stuck("@pytest.mark.flux(stall_timeout='00:02:00')\ndef test(flux_instance): pass")
     result.assert_outcomes(errors=1)

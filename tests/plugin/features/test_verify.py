@@ -73,6 +73,7 @@ def verify(project, run):
     return lambda source, *arguments: run(source, "--flux-broker=auto", "--flux-verify", *arguments)
 
 
+@pytest.mark.slow
 def test_each_kind_of_request_is_checked_and_none_runs_again(verify, project):
     commands = (
         f"flux run sh -c 'echo ran >>{project}/ran'",
@@ -87,6 +88,7 @@ def test_each_kind_of_request_is_checked_and_none_runs_again(verify, project):
     assert (project / "calls").read_text().count("_start") == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("option", ["-n2", "--flux-scope=session", "--flux-pedantic"])
 def test_identical_requests_are_judged_once(verify, project, option):
     result = verify(module(*["flux run -n2 true"] * 3), option)
@@ -107,6 +109,7 @@ def test_it(flux_instance, monkeypatch):
     result.stdout.fnmatch_lines(["1 request of 1 test agrees with *; 0 not checked"])
 
 
+@pytest.mark.slow
 @pytest.mark.since("0.81", "its validator does not check host constraints")
 def test_hosts_are_those_of_the_allocation(verify):
     inside = "flux run --requires=host:cpu2 true; flux run --requires=host:cpu3 true"
@@ -134,6 +137,7 @@ def test_fixtures_and_standalone_instances_count_but_other_users_do_not(verify):
     result.stdout.fnmatch_lines(["3 requests of 1 test agree with *; 0 not checked"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "settings", "reason"),
     [
@@ -155,12 +159,14 @@ def test_unchecked_requests_do_not_count_as_agreeing(verify, command, settings, 
     result.stdout.fnmatch_lines(["0 requests of 0 tests agree *; 1 not checked", f"  1 not checked: *{reason}*"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", [module("flux uptime"), "def test_it(): pass"], ids=["no job", "no instance"])
 def test_a_run_that_checked_nothing_fails_if_a_real_flux_is_required(verify, source):
     assert verify(source).ret == 0
     assert verify(source, "--flux-require=system").ret == 1
 
 
+@pytest.mark.slow
 def test_an_old_flux_checks_nothing(verify):
     source = module("flux submit true")
     source += "from pytest_flux.verify import judge; judge.VERIFY = judge.VERIFY._replace(since='9.0.0')"
@@ -199,6 +205,7 @@ def test_time_stands_still_while_a_fixture_follows_the_clock(verify):
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_a_real_flux_that_does_not_start_fails_the_test(run, pytester):
     pytester.makefile(".toml", site=SITE)
     pytester.makeconftest(WITHOUT_REAL_FLUX.replace("embedded", shutil.which("false")))
@@ -207,6 +214,7 @@ def test_a_real_flux_that_does_not_start_fails_the_test(run, pytester):
     result.stdout.fnmatch_lines(["flux: cannot verify the requests with *", "0 requests *; 1 not checked"])
 
 
+@pytest.mark.slow
 def test_a_path_may_follow_the_option(verify, pytester):
     option = "def pytest_addoption(parser): parser.addoption('--mine', action='store_true')"
     pytester.makepyfile(**{"chosen/test_chosen": module("flux submit true"), "chosen/conftest": option})
@@ -229,11 +237,13 @@ def test_usage_errors(run, options, message):
     result.stderr.fnmatch_lines([f"*--flux-verify*{message}*"])
 
 
+@pytest.mark.slow
 def test_an_unreachable_site_is_a_usage_error(verify, project):
     result = verify("def test_it(): pass", f"local://{project}/none")
     result.stderr.fnmatch_lines(["*cannot read the site*"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", ["-n0", "-n1"])
 def test_a_guest_finds_what_has_changed_at_the_site(verify, pytester, workers):
     changed = pytester.makefile(".toml", changed=SITE.replace("2h", "1h").replace("1-8", "1-6"))
@@ -257,6 +267,7 @@ def test_a_guest_finds_what_has_changed_at_the_site(verify, pytester, workers):
     )
 
 
+@pytest.mark.slow
 @NEEDS_GPUS
 def test_nested_jobs_must_fit_into_their_allocation_at_the_site(verify, pytester):
     changed = pytester.makefile(".toml", changed=SITE.replace("0-3", "0-1").replace("2h", "1h"))
@@ -305,17 +316,20 @@ def test_a_job_with_gpus_is_no_false_alarm_but_may_be_too_large(system_flux, run
     result.stdout.fnmatch_lines(["  flux-core *satisfiable*", f"*; 1 disagrees; {unchecked} not checked"])
 
 
+@pytest.mark.slow
 def test_a_leniency_concerns_only_its_own_request(verify):
     options = ("--begin-time=2041-01-31T12:00", "--begin-time='2041-01-31 12:00'", "--error=/dev/fd/2", "--error=x")
     result = verify(module("; ".join(f"flux submit --urgency=0 {option} true" for option in options)))
     result.stdout.fnmatch_lines(["2 requests of 1 test agree *; 2 not checked", '  1 not checked: *"ISO dates"*'])
 
 
+@pytest.mark.slow
 def test_a_null_that_the_job_shell_rejects_does_not_count_as_agreement(verify):
     result = verify(module("flux submit --urgency=0 --setattr=system.cwd=null true"))
     result.stdout.fnmatch_lines(['  1 not checked: *"wrong types in a jobspec"*'])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_in_site_file", [True, False])
 def test_the_summary_names_the_plugins_that_were_not_consulted(verify, pytester, is_in_site_file):
     plugins = (
@@ -327,6 +341,7 @@ def test_the_summary_names_the_plugins_that_were_not_consulted(verify, pytester,
     result.stdout.fnmatch_lines(["0 requests *; 1 not checked", "*were not consulted: quota.so, rules.py;*"])
 
 
+@pytest.mark.slow
 def test_only_the_setup_keeps_the_rights_of_the_owner(verify, project):
     source = """
         import pytest
@@ -345,6 +360,7 @@ def test_only_the_setup_keeps_the_rights_of_the_owner(verify, project):
     result.stdout.fnmatch_lines(["4 requests of 2 tests agree *; 1 disagrees; 0 not checked"])
 
 
+@pytest.mark.slow
 def test_a_sweep_is_judged_once_and_shows_its_progress(verify, project):
     source = module("flux submit --cc=1-20 --urgency=0 --job-name=n{cc} --output=o{cc} echo {cc}")
     result = verify(source + "from pytest_flux.plugin.features.verify import service as s; s._PROGRESS_INTERVAL = 0")
@@ -371,6 +387,7 @@ def test_a_validator_of_the_site_sees_every_job_of_a_sweep(verify, pytester):
     result.stdout.fnmatch_lines(["*rejected: not this one", "2 requests *; 1 disagrees; 0 not checked"])
 
 
+@pytest.mark.slow
 def test_the_timer_of_pytest_timeout_stands_still(verify):
     source = """
         import signal
@@ -420,6 +437,7 @@ def test_a_job_manager_that_has_missed_the_removal_of_job_exec(system_flux, run,
     result.stdout.fnmatch_lines(["300 requests of 1 test agree with *; 0 not checked"])
 
 
+@pytest.mark.slow
 def test_the_teardown_of_a_wide_fixture_is_checked(verify, tmp_path_factory):
     rundir = tmp_path_factory.mktemp("r")
     result = verify(f"""

@@ -144,6 +144,7 @@ def test_a_marker_that_reaches_no_instance(notices, engine):
 # -- fixtures that share a directory or table
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cleanup", ["flux.kvs.unlink('app.run.lock')", pytest.param("", marks=slow)])
 def test_only_the_changes_of_the_ended_fixture_are_undone(notices, cleanup):
     source = f"""
@@ -180,6 +181,7 @@ def test_only_the_changes_of_the_ended_fixture_are_undone(notices, cleanup):
 # -- teardowns on a replacement
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("teardown", "errors"),
     [

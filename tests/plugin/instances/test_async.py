@@ -77,6 +77,7 @@ MISTAKES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MISTAKES)
 def test_errors_are_those_of_the_plain_methods(instance, name):
     (call, explanation), flux = MISTAKES[name], AsyncFluxInstance(instance)
@@ -151,6 +152,7 @@ def test_what_waits_for_a_closed_connection_ends(instance: pytest_flux.FluxInsta
     gc.collect()
 
 
+@pytest.mark.slow
 def test_the_fixture(run: Run) -> None:
     pytest.importorskip("pytest_asyncio")
     result = run(

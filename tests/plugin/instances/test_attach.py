@@ -49,6 +49,7 @@ def test_an_attached_instance_has_its_own_size(run: Run) -> None:
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_uri_and_attach(
     run: Run, pytester: pytest.Pytester, outside: pytest_flux.FluxInstance, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -74,6 +75,7 @@ def test_evidence_from_the_instance_of_another_process(run, pytester, outside, w
     assert ["test_fails" in each.name for each in (pytester.path / "dumps").iterdir()] == [True]
 
 
+@pytest.mark.slow
 def test_failures_tell_of_an_attached_instance(
     run: Run, pytester: pytest.Pytester, outside: pytest_flux.FluxInstance
 ) -> None:
@@ -91,6 +93,7 @@ def test_failures_tell_of_an_attached_instance(
     assert "before" not in result.stdout.str()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_tmpdir")
 def test_kept_instances_that_tests_have_killed_are_replaced(run: Run) -> None:
     source = """
@@ -104,6 +107,7 @@ def test_kept_instances_that_tests_have_killed_are_replaced(run: Run) -> None:
     run("", "--flux-sweep")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_tmpdir")
 def test_failures_have_no_log_of_earlier_runs(run: Run) -> None:
     source = """
@@ -118,6 +122,7 @@ def test_failures_have_no_log_of_earlier_runs(run: Run) -> None:
     run("", "--flux-sweep")
 
 
+@pytest.mark.slow
 def test_what_would_harm_an_attached_instance_is_refused(run: Run, outside: pytest_flux.FluxInstance) -> None:
     result = run(
         """
@@ -140,6 +145,7 @@ def test_what_would_harm_an_attached_instance_is_refused(run: Run, outside: pyte
     result.stdout.fnmatch_lines(["*size=2 was requested, but the instance at * differs (size 1, no clock)"])
 
 
+@pytest.mark.slow
 def test_an_attached_instance_that_has_the_clock(run: Run) -> None:
     source = """
         import pytest
@@ -153,6 +159,7 @@ def test_an_attached_instance_that_has_the_clock(run: Run) -> None:
     result.stdout.fnmatch_lines(["*clock='auto' was requested, * differs (size 1, manual clock)"])
 
 
+@pytest.mark.slow
 def test_keep_alive_and_sweep(run: Run, pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     run(TEST, "--flux-keep-alive").assert_outcomes(passed=1)
     run(TEST, "--flux-keep-alive").assert_outcomes(passed=1)
@@ -165,6 +172,7 @@ def test_keep_alive_and_sweep(run: Run, pytester: pytest.Pytester, monkeypatch: 
     assert not os.path.exists(rundir)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_tmpdir")
 def test_what_is_kept_alive_is_not_for_the_next_version(run: Run, pytester: pytest.Pytester) -> None:
     broker = pytester.path / "flux-broker"
@@ -180,6 +188,7 @@ def test_what_is_kept_alive_is_not_for_the_next_version(run: Run, pytester: pyte
         run("", "--flux-sweep")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_tmpdir")
 def test_what_is_kept_alive_is_put_right_at_hand_over(run: Run, pytester: pytest.Pytester) -> None:
     source = """
@@ -235,6 +244,7 @@ while True:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("outside")
 def test_instances_that_end_while_the_newest_is_sought(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """On a machine that runs tests, some always do."""
@@ -251,6 +261,7 @@ def test_instances_that_end_while_the_newest_is_sought(tmp_path: Path, monkeypat
             others.kill()
 
 
+@pytest.mark.slow
 def test_attach_says_what_it_cannot_find() -> None:
     command = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--attach"]
     for target, told in (
@@ -265,6 +276,7 @@ def test_attach_says_what_it_cannot_find() -> None:
     assert "--attach starts no instance, and cannot be combined with --test-size" in done.stderr
 
 
+@pytest.mark.slow
 def test_attach_to_a_process_with_several_instances(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "up")
     script = f"""
@@ -288,6 +300,7 @@ with pytest_flux.start(broker="embedded") as one:
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_tmpdir")
 def test_kept_instance_that_is_broken_is_replaced(run: Run, pytester: pytest.Pytester) -> None:
     source = """
@@ -306,6 +319,7 @@ def test_kept_instance_that_is_broken_is_replaced(run: Run, pytester: pytest.Pyt
         run("", "--flux-sweep")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("own_tmpdir")
 def test_sweep_leaves_what_was_kept_on_purpose(run: Run, pytester: pytest.Pytester) -> None:
     result = run("def test(flux_instance): open('rundir', 'w').write(flux_instance.rundir)\n", "--flux-keep=all")
@@ -325,6 +339,7 @@ def test_sweep_leaves_what_was_kept_on_purpose(run: Run, pytester: pytest.Pytest
     result.stderr.fnmatch_lines(["ERROR: --flux-sweep=al: did you mean --flux-sweep=all?"])
 
 
+@pytest.mark.slow
 def test_debugger_stops_in_the_test_and_shows_how_to_attach(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_it="def test(flux_instance):\n    flux_instance.submit('exit 3').result().check()\n")
     command = [sys.executable, "-m", "pytest", "--flux-broker=embedded", "--pdb", "-p", "no:cacheprovider"]
@@ -349,6 +364,7 @@ def test_sweep_removes_only_what_is_ours(run: Run, pytester: pytest.Pytester) ->
     others.rmdir()
 
 
+@pytest.mark.slow
 def test_hooks(run: Run, pytester: pytest.Pytester) -> None:
     pytester.makeconftest(
         """
@@ -390,6 +406,7 @@ def test_hooks(run: Run, pytester: pytest.Pytester) -> None:
     result.stdout.fnmatch_lines(["*broker='yours': valid values: auto, system, embedded*"])
 
 
+@pytest.mark.slow
 def test_hooks_that_fail(run: Run, pytester: pytest.Pytester) -> None:
     pytester.makeconftest(
         """

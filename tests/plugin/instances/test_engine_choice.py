@@ -48,6 +48,7 @@ def installed(tmp_path, monkeypatch):
     monkeypatch.setenv("FLUX_EXEC_PATH", str(tmp_path))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("option", ["--flux-scope=function", "--flux-scope=session", "--flux-prestart=1"])
 def test_auto_chooses_for_each_instance(run, option):
     result = run(SOURCE, "--flux-broker=auto", option)
@@ -71,6 +72,7 @@ def test_the_failure_report_names_the_broker(run):
     )
 
 
+@pytest.mark.slow
 def test_blocked_bindings_are_explained_to_a_guest(run):
     source = """
         import pytest
@@ -90,12 +92,14 @@ def test_auto_chooses_outside_pytest():
     subprocess.run(command, check=True, timeout=60)
 
 
+@pytest.mark.slow
 def test_skips_are_counted(run):
     result = run(SOURCE, "--flux-broker=system", "-q")
     result.assert_outcomes(passed=2, skipped=4)
     result.stdout.fnmatch_lines(["flux: 3 tests skipped *: to run 3, use --flux-broker=embedded*"])
 
 
+@pytest.mark.slow
 def test_a_guest_is_skipped_on_a_login_node(run, pytester):
     pytester.makeconftest("from pytest_flux.launcher import role\nrole.system_sockets = lambda _: ['local']")
     with socket.socket(socket.AF_UNIX) as system_instance:
@@ -105,6 +109,7 @@ def test_a_guest_is_skipped_on_a_login_node(run, pytester):
     result.stdout.fnmatch_lines(["flux: 1 test skipped *PYTEST_FLUX_BESIDE_SYSTEM_INSTANCE=1"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "code"),
     [
@@ -124,11 +129,13 @@ def test_a_required_flux_must_be_reached(run, options, code):
     assert (result.ret, result.stdout.str().count("--flux-require=system failed")) == (code, code)
 
 
+@pytest.mark.slow
 def test_start_reaches_the_required_flux(run):
     source = SOURCE + "\n    def test_start(): pytest_flux.start().stop()"
     assert run(source, "--flux-require=system", "-k", "clock or test_start").ret == 0
 
 
+@pytest.mark.slow
 def test_an_attached_instance_counts_as_what_it_is(run, engine, monkeypatch):
     monkeypatch.delenv("FLUX_EXEC_PATH")
     with pytest_flux.start(broker=engine) as flux:
@@ -219,6 +226,7 @@ def test_a_planned_fault_chooses_the_broker(run, monkeypatch, request, is_instal
     assert "ran again" not in result.stdout.str()
 
 
+@pytest.mark.slow
 def test_a_planned_fault_replaces_no_instance_that_keeps_its_state(run):
     source = """
         import pytest, pytest_flux

@@ -25,6 +25,7 @@ def is_fluxion_installed(flux):
     return has_fluxion(find_engine(flux, {}), {})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheduler", MODULES)
 def test_scheduler_is_inherited_by_nested_instances(engine, scheduler, request):
     if (

@@ -46,6 +46,7 @@ def test_every_scope(run: Run) -> None:
     result.stdout.fnmatch_lines(["test_it.py::test_first: flux_instance_factory: KVS key left"])
 
 
+@pytest.mark.slow
 def test_functions_and_autouse(run: Run, pytester: pytest.Pytester) -> None:
     pytester.makeconftest(
         """
@@ -83,6 +84,7 @@ def test_wrong_names_are_found_although_values_are_not_known(run: Run, pytester:
     assert "unknown keyword 'cnof': did you mean 'conf'?" in result.stderr.str() + result.stdout.str()
 
 
+@pytest.mark.slow
 def test_instances_of_a_teardown(run: Run) -> None:
     result = run(
         """
@@ -106,6 +108,7 @@ def test_instances_of_a_teardown(run: Run) -> None:
     result.assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_fixture_that_is_the_first_to_ask_for_the_factory(run: Run) -> None:
     result = run(
         """
@@ -122,6 +125,7 @@ def test_fixture_that_is_the_first_to_ask_for_the_factory(run: Run) -> None:
     result.assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_an_instance_started_inside_environ_outlives_the_other(run: Run) -> None:
     source = """
         import os, pytest_flux
@@ -164,6 +168,7 @@ def test_bad_days_reach_the_instance_that_has_the_jobs(run):
     result.stdout.fnmatch_lines(["bad_day(*kill(*"] * 3)
 
 
+@pytest.mark.slow
 def test_calling_the_fixture_starts_another_instance(run):
     source = """
         import pytest, pytest_flux
@@ -181,6 +186,7 @@ def test_calling_the_fixture_starts_another_instance(run):
     run(source).assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "form"),
     [

@@ -58,6 +58,7 @@ def test_brokers_one_by_one(run: Run) -> None:
     result.assert_outcomes(passed=4)
 
 
+@pytest.mark.slow
 def test_what_a_test_can_do(run: Run) -> None:
     result = run(
         """
@@ -85,6 +86,7 @@ def test_what_a_test_can_do(run: Run) -> None:
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["function", "module"])
 def test_marker_for_faults(run: Run, scope: str) -> None:
     result = run(
@@ -140,6 +142,7 @@ def test_marker_for_faults(run: Run, scope: str) -> None:
     )
 
 
+@pytest.mark.slow
 def test_no_bindings_is_a_loud_skip(run: Run) -> None:
     result = run(
         """

@@ -27,6 +27,7 @@ def test_fixture_gives_a_running_instance(pytester: pytest.Pytester) -> None:
     pytester.runpytest_subprocess("--flux-broker=embedded").assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_marker_beats_command_line_beats_ini(pytester: pytest.Pytester, run_pytest: Run) -> None:
     pytester.makeini("[pytest]\nflux_size = 3\nflux_broker = embedded\n")
     pytester.makepyfile(
@@ -49,6 +50,7 @@ def test_marker_beats_command_line_beats_ini(pytester: pytest.Pytester, run_pyte
             run_pytest(*arguments).assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_every_rank_answers_by_rank(pytester: pytest.Pytester, run_pytest: Run) -> None:
     pytester.makepyfile(
         """
@@ -63,6 +65,7 @@ def test_every_rank_answers_by_rank(pytester: pytest.Pytester, run_pytest: Run) 
     run_pytest("--flux-broker=embedded").assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("marker", "message"),
     [
@@ -78,6 +81,7 @@ def test_wrong_marker_is_a_usage_error(pytester: pytest.Pytester, run_pytest: Ru
     result.stdout.fnmatch_lines([f"*{message.replace('[', '[[]')}*"])
 
 
+@pytest.mark.slow
 def test_failed_boot_shows_the_log_of_each_rank(pytester: pytest.Pytester, run_pytest: Run) -> None:
     pytester.makepyfile(
         """
@@ -93,6 +97,7 @@ def test_failed_boot_shows_the_log_of_each_rank(pytester: pytest.Pytester, run_p
     assert "broker.err[0]: rc1.0: echo on the way; exit 9 Exited (rc=9)" in result.stdout.str()
 
 
+@pytest.mark.slow
 def test_instance_that_dies_is_an_error_of_its_test(pytester: pytest.Pytester, run_pytest: Run) -> None:
     pytester.makepyfile(
         """

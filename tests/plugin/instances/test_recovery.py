@@ -39,11 +39,13 @@ def test(flux_instance):
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_by_option(run: Run) -> None:
     result = run(f"def test(flux_instance):\n{LOOK}", f"--flux-recovery={RECORDED}")
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_by_fixture(run: Run) -> None:
     result = run(
         f"""
@@ -101,6 +103,7 @@ def look(command: str, key: str) -> str:
     return done.stdout.strip()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("which", ["failed", "all"])
 def test_the_printed_command_opens_the_instance(run: Run, which: str, pytester: pytest.Pytester) -> None:
     result = run(FAILING, f"--flux-dump={which}")
@@ -113,6 +116,7 @@ def test_the_printed_command_opens_the_instance(run: Run, which: str, pytester: 
     assert re.search(r" sh +F +1 +1 ", done.stdout)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(pytest.version_tuple < (9,), reason="subtests came with pytest 9")
 def test_dumps_have_what_came_after_a_subtest(run: Run) -> None:
     result = run(
@@ -135,6 +139,7 @@ def test_dumps_have_what_came_after_a_subtest(run: Run) -> None:
     assert listed.count("--recovery=") == 2
 
 
+@pytest.mark.slow
 def test_the_program_is_the_one_of_this_python(run: Run) -> None:
     result = run("def test(flux_instance): assert 0", "--flux-dump=failed")
     [program] = shlex.split(re.findall(r"^(.*flux-start'?) --test-size", result.stdout.str(), re.MULTILINE)[0])
@@ -194,6 +199,7 @@ def test_expected(flux_instance): assert 0
 """
 
 
+@pytest.mark.slow
 def test_errors_in_fixtures(run: Run, pytester: pytest.Pytester) -> None:
     result = run(WHEN, "--flux-dump=failed")
     result.assert_outcomes(passed=2, errors=2, xfailed=1)
@@ -227,6 +233,7 @@ def test_an_instance_whose_rank_0_is_dead(run: Run) -> None:
         assert re.search(r" true +CD +1 +1 ", call(command).stdout)
 
 
+@pytest.mark.slow
 def test_an_instance_that_cannot_be_dumped(run: Run) -> None:
     result = run(
         """
@@ -254,6 +261,7 @@ def test_an_instance_that_does_not_answer(run: Run) -> None:
     result.stdout.fnmatch_lines(["none: rank 0 is not responding: *"])
 
 
+@pytest.mark.slow
 def test_instances_that_make_way_are_not_those_of_the_next_test(run: Run) -> None:
     result = run(
         """
@@ -274,6 +282,7 @@ def test_instances_that_make_way_are_not_those_of_the_next_test(run: Run) -> Non
     assert len(commands(result)) == 2
 
 
+@pytest.mark.slow
 def test_a_place_that_a_test_removes(run: Run) -> None:
     source = """
         import pytest, shutil
@@ -289,6 +298,7 @@ def test_a_place_that_a_test_removes(run: Run) -> None:
     run(source, "--flux-dump=failed", "--flux-dump-dir=dumps").assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_usable", [True, False])
 def test_tests_that_pass_leave_no_directory(
     run: Run, pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, is_usable: bool
@@ -301,6 +311,7 @@ def test_tests_that_pass_leave_no_directory(
     assert not [path for path in pytester.path.glob("**/*flux-dump*") if path.is_dir()]
 
 
+@pytest.mark.slow
 def test_a_place_that_is_full(run: Run) -> None:
     result = run(
         """
@@ -317,12 +328,14 @@ def test_a_place_that_is_full(run: Run) -> None:
     result.stdout.fnmatch_lines(["none: [[]Errno 27[]] File too large"])
 
 
+@pytest.mark.slow
 def test_a_place_that_cannot_be(run: Run) -> None:
     result = run("def test(flux_instance): assert 0", "--flux-dump=failed", "--flux-dump-dir=/dev/null/x")
     result.assert_outcomes(failed=1)
     result.stdout.fnmatch_lines(["none: *Not a directory: '/dev/null/x'"])
 
 
+@pytest.mark.slow
 def test_wider_scopes_and_workers(run: Run) -> None:
     pytest.importorskip("xdist")
     result = run(
@@ -344,6 +357,7 @@ def test_wider_scopes_and_workers(run: Run) -> None:
     result.stdout.fnmatch_lines(["*flux: dumps*", "*::test_one:"])
 
 
+@pytest.mark.slow
 def test_a_kept_directory_opens(run: Run) -> None:
     source = """
         import pytest_flux, shutil

@@ -32,6 +32,7 @@ def test_the_next_one_boots_meanwhile(run: Run) -> None:
     result.assert_outcomes(passed=3)
 
 
+@pytest.mark.slow
 def test_its_failure_is_its_own_tests(run: Run) -> None:
     result = run(
         """
@@ -50,6 +51,7 @@ def test_its_failure_is_its_own_tests(run: Run) -> None:
     result.stdout.fnmatch_lines(["*ERROR at setup of test_culprit*", "*cannot start*"])
 
 
+@pytest.mark.slow
 def test_what_nobody_came_for_is_gone(run: Run) -> None:
     # The suite's own leak check would find it.
     source = "def test_a(flux_instance): assert False\ndef test_b(flux_instance): pass\n"
@@ -57,6 +59,7 @@ def test_what_nobody_came_for_is_gone(run: Run) -> None:
     assert result.ret == pytest.ExitCode.TESTS_FAILED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["module", "session"])
 def test_the_next_shape_of_a_wide_scope_boots_meanwhile(run: Run, scope: str) -> None:
     result = run(
@@ -89,6 +92,7 @@ def test_the_next_shape_of_a_wide_scope_boots_meanwhile(run: Run, scope: str) ->
     result.assert_outcomes(passed=5)
 
 
+@pytest.mark.slow
 def test_an_attached_run_starts_nothing_ahead(run: Run) -> None:
     with pytest_flux.start(broker="embedded") as flux:
         result = run(
@@ -106,6 +110,7 @@ def test_an_attached_run_starts_nothing_ahead(run: Run) -> None:
         result.assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_what_a_test_has_changed_is_not_for_the_next(run: Run) -> None:
     """The environment and the working directory, which an instance has from the moment of its start."""
     result = run(

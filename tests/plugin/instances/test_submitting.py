@@ -28,6 +28,7 @@ SHARED = """
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("clock", [None, "manual"])
 def test_shared_instance(run, clock):
     source = f"{SHARED}\n    pytestmark = pytest.mark.flux(clock={clock!r})"
@@ -38,6 +39,7 @@ def test_shared_instance_of_each_engine(run, engine):
     run(SHARED, "--flux-scope=module", f"--flux-broker={engine}").assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_attached_instance(run):
     source = """
         def test(flux_instance):
@@ -52,6 +54,7 @@ def test_attached_instance(run):
         assert earlier.state == "SCHED"
 
 
+@pytest.mark.slow
 def test_failures(run, pytester):
     source = '''
         def test_function(flux_instance):

@@ -130,6 +130,7 @@ def test_older_data_of_a_shared_instance_may_arrive_last(run: Run, pytester: pyt
     assert instance["facts"]["jobs"] == "1 (1 failed)"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(pytest.version_tuple < (9,), reason="subtests came with pytest 9")
 def test_a_skipped_subtest_skips_no_test(run: Run, pytester: pytest.Pytester) -> None:
     source = """
@@ -146,6 +147,7 @@ def test_a_skipped_subtest_skips_no_test(run: Run, pytester: pytest.Pytester) ->
     assert names(data, "failed") == {"test[False]"}
 
 
+@pytest.mark.slow
 def test_what_still_runs_at_the_end_is_there(run: Run, pytester: pytest.Pytester) -> None:
     run(SUITE, "--flux-report=deep/page.html", "--flux-scope=session", "-x")
     data = page_of(pytester, "deep/page.html")
@@ -154,6 +156,7 @@ def test_what_still_runs_at_the_end_is_there(run: Run, pytester: pytest.Pytester
     assert {job["result"] for job in instance["jobs"]} == {"COMPLETED", "FAILED"}
 
 
+@pytest.mark.slow
 def test_rank_0_is_dead(run: Run, pytester: pytest.Pytester) -> None:
     result = run(
         """
@@ -191,6 +194,7 @@ CLOCK = """
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["function", "module"])
 def test_times_are_by_the_clock_of_the_instance(run: Run, pytester: pytest.Pytester, scope: str) -> None:
     result = run(CLOCK, "--flux-report=page.html", f"--flux-scope={scope}", "-p", "no:randomly")
@@ -210,6 +214,7 @@ def test_times_are_by_the_clock_of_the_instance(run: Run, pytester: pytest.Pytes
     assert "refuse(" in data["tests"][-1]["text"]
 
 
+@pytest.mark.slow
 def test_log_of_a_test_that_moves_time_in_chromium(run: Run, pytester: pytest.Pytester, tmp_path: Path) -> None:
     run(CLOCK, "--flux-report=page.html")
     shown = open_page(pytester.path / "page.html", tmp_path, "#test=test_it.py%3A%3Atest_two")
@@ -219,6 +224,7 @@ def test_log_of_a_test_that_moves_time_in_chromium(run: Run, pytester: pytest.Py
     assert shown.count('<line class="fault"') == 1
 
 
+@pytest.mark.slow
 def test_a_late_error_does_not_make_its_test_longer(run: Run, pytester: pytest.Pytester) -> None:
     source = """
         import pytest
@@ -234,6 +240,7 @@ def test_a_late_error_does_not_make_its_test_longer(run: Run, pytester: pytest.P
     assert culprit["ended"] <= following["started"]
 
 
+@pytest.mark.slow
 def test_path_is_checked(run: Run, pytester: pytest.Pytester) -> None:
     result = run("def test(): pass", f"--flux-report={pytester.path}")
     result.stderr.fnmatch_lines(["*--flux-report=*is a directory*"])
@@ -241,6 +248,7 @@ def test_path_is_checked(run: Run, pytester: pytest.Pytester) -> None:
     result.stderr.fnmatch_lines(["*--flux-report=test_it.py/page.html: *test_it.py is not a directory"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outcome", ["passed", "failed"])
 def test_a_page_that_cannot_be_written_hides_no_failure(run: Run, outcome: str) -> None:
     source = f"""
@@ -257,6 +265,7 @@ def test_a_page_that_cannot_be_written_hides_no_failure(run: Run, outcome: str) 
     assert result.ret == (pytest.ExitCode.TESTS_FAILED if outcome == "failed" else pytest.ExitCode.USAGE_ERROR)
 
 
+@pytest.mark.slow
 def test_link_in_pytest_html(run: Run, pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("pytest_html", reason="pytest-html is not installed")
     monkeypatch.setenv("PYTEST_ADDOPTS", WITHOUT_RETRIES)

@@ -40,6 +40,7 @@ def test_the_page_shows_the_example():
             assert textwrap.indent(part, "    ") in page
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["cd /only-at-the-site", "source /only-at-the-site/env.sh", "ls $NOT_SET/"])
 def test_the_fallback_stops_at_what_only_the_site_has(run_pytest, script, line):
     script.write_text(script.read_text().replace("module load rocm", f"{line}\ntouch {script}.continued"))
@@ -48,6 +49,7 @@ def test_the_fallback_stops_at_what_only_the_site_has(run_pytest, script, line):
     assert not script.with_name("job.sh.continued").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.needs("bubblewrap")
 @pytest.mark.parametrize(("right", "wrong", "message"), MISTAKES.values(), ids=MISTAKES)
 def test_the_example_names_a_mistake(run_pytest, script, right, wrong, message):
@@ -57,6 +59,7 @@ def test_the_example_names_a_mistake(run_pytest, script, right, wrong, message):
     result.stdout.fnmatch_lines([f"E *{message}*"])
 
 
+@pytest.mark.slow
 def test_reports_give_the_cause(run):
     result = run(
         """

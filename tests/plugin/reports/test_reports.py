@@ -15,6 +15,7 @@ from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from tests.plugin.conftest import Run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["function", "module", "session"])
 def test_logs_of_the_tests_own_time(run: Run, scope: str) -> None:
     result = run(
@@ -58,6 +59,7 @@ def test_instances_of_other_fixtures_are_not_told(run: Run) -> None:
     assert "flux: active job" not in other
 
 
+@pytest.mark.slow
 def test_a_flood_of_log_lines(run: Run) -> None:
     source = """
         def test(flux_instance):
@@ -71,6 +73,7 @@ def test_a_flood_of_log_lines(run: Run) -> None:
     assert len(result.outlines) < 10_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["function", "session"])
 def test_the_first_test_of_an_instance_has_the_log_of_its_start(run: Run, scope: str) -> None:
     result = run(
@@ -79,6 +82,7 @@ def test_the_first_test_of_an_instance_has_the_log_of_its_start(run: Run, scope:
     result.stdout.fnmatch_lines(["*flux: log of rank 0 (flux_instance)*", "(normal boot)", "*short test summary*"])
 
 
+@pytest.mark.slow
 def test_a_report_begins_with_the_findings_and_omits_a_normal_boot(run: Run) -> None:
     result = run(
         """
@@ -115,6 +119,7 @@ def test_a_report_begins_with_the_findings_and_omits_a_normal_boot(run: Run) -> 
     ]
 
 
+@pytest.mark.slow
 def test_failed_jobs_and_their_output(run: Run) -> None:
     result = run(
         """
@@ -129,6 +134,7 @@ def test_failed_jobs_and_their_output(run: Run) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["function", "module", "session"])
 def test_failed_jobs_of_a_teardown(run: Run, scope: str) -> None:
     result = run(
@@ -166,6 +172,7 @@ def test_failed_jobs_of_a_teardown(run: Run, scope: str) -> None:
     )
 
 
+@pytest.mark.slow
 def test_failed_jobs_of_the_last_teardown_of_a_module(run: Run) -> None:
     """All fixtures of the module are torn down before the report is made."""
     source = """
@@ -186,6 +193,7 @@ def test_failed_jobs_of_the_last_teardown_of_a_module(run: Run) -> None:
     result.stdout.fnmatch_lines(["*flux: job ƒ* (flux_instance)*", "why"])
 
 
+@pytest.mark.slow
 def test_failed_jobs_of_an_instance_with_a_clock(run: Run) -> None:
     """Its jobs are submitted in the year 2000. Those of the test before are not told again."""
     result = run(
@@ -210,6 +218,7 @@ def test_failed_jobs_of_an_instance_with_a_clock(run: Run) -> None:
     assert result.stdout.str().count("flux: job ƒ") == 1
 
 
+@pytest.mark.slow
 def test_pmi_trace_if_asked(run: Run) -> None:
     source = "def test(flux_instance): assert False\n"
     assert "flux: PMI" not in run(source).stdout.str()
@@ -217,6 +226,7 @@ def test_pmi_trace_if_asked(run: Run) -> None:
     result.stdout.fnmatch_lines(["*flux: PMI (flux_instance)*", "*cmd=init*"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("keep", "kept"), [("failed", ["fails"]), ("all", ["fails", "passes"])])
 def test_directories_are_kept_and_named(run: Run, pytester: pytest.Pytester, keep: str, kept: list[str]) -> None:
     result = run(
@@ -250,6 +260,7 @@ def test_directories_are_kept_and_named(run: Run, pytester: pytest.Pytester, kee
         result.stdout.fnmatch_lines(["*= flux: kept =*", passes])
 
 
+@pytest.mark.slow
 def test_a_kept_directory_of_several_tests_is_named_once(run: Run) -> None:
     source = "def test_one(flux_instance): pass\ndef test_two(flux_instance): pass\n"
     result = run(source, "--flux-keep=all", "--flux-scope=module")
@@ -257,6 +268,7 @@ def test_a_kept_directory_of_several_tests_is_named_once(run: Run) -> None:
     shutil.rmtree(line.removeprefix("test_it.py::test_one: flux_instance: "))
 
 
+@pytest.mark.slow
 def test_state_and_log_are_kept_beside_a_run_directory_of_the_user(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     with tempfile.TemporaryDirectory(prefix="k-") as directory:
         monkeypatch.setenv("TMPDIR", directory)
@@ -279,6 +291,7 @@ def test_state_and_log_are_kept_beside_a_run_directory_of_the_user(run: Run, mon
         assert (kept / "state" / "content.sqlite").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["--flux-scope=session", "--flux-prestart=3"])
 def test_only_directories_of_failures_are_kept(run: Run, monkeypatch: pytest.MonkeyPatch, how: str) -> None:
     source = """
@@ -308,6 +321,7 @@ def test_only_directories_of_failures_are_kept(run: Run, monkeypatch: pytest.Mon
         assert len(named) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", [[], ["-n1"]], ids=["alone", "xdist"])
 def test_the_summary_on_ci_has_first_lines(run: Run, monkeypatch: pytest.MonkeyPatch, workers: list[str]) -> None:
     monkeypatch.setenv("CI", "true")
@@ -334,6 +348,7 @@ def test_the_summary_on_ci_has_first_lines(run: Run, monkeypatch: pytest.MonkeyP
     assert stop.endswith("test_stop - InstanceError: instance of 1 broker ended: rank 0 with exit code 7")
 
 
+@pytest.mark.slow
 def test_a_directory_to_keep_that_a_test_has_removed(run: Run) -> None:
     result = run(
         """
@@ -347,6 +362,7 @@ def test_a_directory_to_keep_that_a_test_has_removed(run: Run) -> None:
     result.assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_facts_for_junit(run: Run, pytester: pytest.Pytester) -> None:
     run("import pytest\n@pytest.mark.flux(size=2)\ndef test(flux_instance): pass\n", "--junit-xml=out.xml")
     tree = ElementTree.parse(pytester.path / "out.xml")
@@ -354,6 +370,7 @@ def test_facts_for_junit(run: Run, pytester: pytest.Pytester) -> None:
     assert "size 2, local://" in str(properties["flux: flux_instance"])
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(pytest.version_tuple < (9,), reason="subtests came with pytest 9")
 def test_facts_are_there_once_with_subtests(run: Run, pytester: pytest.Pytester) -> None:
     source = """
@@ -366,6 +383,7 @@ def test_facts_are_there_once_with_subtests(run: Run, pytester: pytest.Pytester)
     assert element.get("name") == "flux: flux_instance"
 
 
+@pytest.mark.slow
 def test_junit_has_each_failure_with_its_own_jobs(run: Run, pytester: pytest.Pytester) -> None:
     source = """
         import pytest
@@ -384,6 +402,7 @@ def test_junit_has_each_failure_with_its_own_jobs(run: Run, pytester: pytest.Pyt
     assert "the test" in told[0]
 
 
+@pytest.mark.slow
 def test_header_names_the_engine(run: Run) -> None:
     result = run("def test(): pass\n")
     result.stdout.fnmatch_lines(["flux: embedded broker"])
@@ -399,6 +418,7 @@ def test_header_names_a_real_engine(run: Run, system_flux: str) -> None:
     result.stdout.fnmatch_lines(["flux: flux-core [0-9]*.[0-9]*.[0-9]*, */flux-broker"])
 
 
+@pytest.mark.slow
 def test_skips_are_loud_and_can_be_failures(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "/usr/bin:/bin")
     source = "import pytest\n@pytest.mark.flux(broker='system')\ndef test(flux_instance): pass\n"
@@ -411,6 +431,7 @@ def test_skips_are_loud_and_can_be_failures(run: Run, monkeypatch: pytest.Monkey
     result.stdout.no_fnmatch_line("During handling*")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["function", "session"])
 def test_errors_of_a_background_stop_are_the_tests_own(run: Run, scope: str) -> None:
     result = run(
@@ -430,6 +451,7 @@ def test_errors_of_a_background_stop_are_the_tests_own(run: Run, scope: str) -> 
     assert result.ret == pytest.ExitCode.TESTS_FAILED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("scope", "leaks"), [("function", 0), ("module", 1)])
 def test_tests_that_a_plugin_repeats(run: Run, pytester: pytest.Pytester, scope: str, leaks: int) -> None:
     pytester.makeconftest(

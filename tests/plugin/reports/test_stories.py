@@ -152,6 +152,7 @@ def story(text: str) -> str:
     return "\n".join([*errors, *("\n".join(section) for section in sorted(sections))]) + "\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", GOLDEN)
 def test_the_whole_story(run: Run, name: str) -> None:
     source, golden = GOLDEN[name]
@@ -168,6 +169,7 @@ def test_engine_version_and_path_for_junit(run: Run, pytester: pytest.Pytester) 
     assert re.search(r'value="embedded \(/.*embedded/libexec/flux-broker\) [\d.]+\S*, size 1, local://', text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", [[], pytest.param(["-n1"], marks=pytest.mark.slow)])
 def test_logs_and_jobs_for_junit(run: Run, pytester: pytest.Pytester, workers: list[str]) -> None:
     source = """

@@ -59,6 +59,7 @@ def test_coroutines(run: Run) -> None:
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_reruns_get_instances_of_their_own(run: Run, pytester: pytest.Pytester) -> None:
     pytest.importorskip("pytest_rerunfailures")
     result = run(
@@ -78,6 +79,7 @@ def test_reruns_get_instances_of_their_own(run: Run, pytester: pytest.Pytester) 
     assert len(set((pytester.path / "uris").read_text().split())) == 3
 
 
+@pytest.mark.slow
 def test_each_test_in_a_fork(run: Run, pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     # As pytest-forked does, which does not know pytest 9.2 yet.
     pytester.makeconftest(
@@ -124,6 +126,7 @@ def test_each_test_in_a_fork(run: Run, pytester: pytest.Pytester, monkeypatch: p
     assert sorted(test["instances"] for test in page["tests"]) == [[0], [1], [2]]
 
 
+@pytest.mark.slow
 def test_deep_directories(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     deep = tmp_path
     while len(str(deep)) < 200:
@@ -135,6 +138,7 @@ def test_deep_directories(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert not [name for name in os.listdir(deep) if name.startswith("flux-")]
 
 
+@pytest.mark.slow
 def test_runs_in_a_process_that_lives_on(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(test_it=SOURCE)
     script = pytester.makepyfile(

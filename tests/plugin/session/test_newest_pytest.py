@@ -107,6 +107,7 @@ def test_failure_text():
     assert "first\nsecond" in str(longrepr)
 
 
+@pytest.mark.slow
 def test_junit_writer(pytester):
     writer, escape = private.junit_writer(pytester.parseconfigure("--junitxml=report.xml"))
     assert "\0" not in escape("\0")
@@ -122,6 +123,7 @@ def test_is_condition_true(request):
     assert private.is_condition_true(request.node, pytest.mark.xfail("1 < 2").mark, "1 < 2")
 
 
+@pytest.mark.slow
 def test_run_state(item):
     item.stash[key := pytest.StashKey()] = "value"
     item.add_report_section("call", "stdout", "text")
@@ -129,6 +131,7 @@ def test_run_state(item):
     assert (stash[key], sections) == ("value", [("call", "stdout", "text")])
 
 
+@pytest.mark.slow
 def test_renew(item):
     request, instance = item._request, item.obj.__self__
     private.renew(item)

@@ -63,6 +63,7 @@ def test_a_project_with_names_of_the_standard_library(
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "darwin", reason="names of files are Unicode there")
 @pytest.mark.parametrize("personality", ["full", "system"])
 def test_temporary_directories_of_any_bytes(
@@ -75,6 +76,7 @@ def test_temporary_directories_of_any_bytes(
     assert os.listdir(directory) == []
 
 
+@pytest.mark.slow
 def test_working_directory_that_is_gone(run: Run) -> None:
     result = run(
         """
@@ -90,6 +92,7 @@ def test_working_directory_that_is_gone(run: Run) -> None:
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_threads_and_forks_have_connections_of_their_own(run: Run) -> None:
     result = run(
         """
@@ -139,6 +142,7 @@ def test_instances_inside_of_instances(pytester: pytest.Pytester) -> None:
     pytester.runpytest_subprocess("--flux-broker=embedded").assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_unittest(run: Run) -> None:
     result = run(
         """

@@ -58,6 +58,7 @@ def run(pytester, run_pytest):
     return run_module
 
 
+@pytest.mark.slow
 def test_what_an_unused_plugin_imports(pytester, monkeypatch):
     monkeypatch.setenv("PATH", str(pytester.path))
     pytester.makepyfile(test_it=UNRELATED)
@@ -67,6 +68,7 @@ def test_what_an_unused_plugin_imports(pytester, monkeypatch):
     assert set(result.outlines[-1].split()[1:]) == LOADED
 
 
+@pytest.mark.slow
 def test_looking_for_flux_loads_no_more_of_the_plugin(pytester, monkeypatch):
     monkeypatch.setenv("FLUX_EXEC_PATH", str(pytester.path))
     pytester.makepyfile(test_it=UNRELATED)
@@ -131,6 +133,7 @@ def test_unregistering_the_plugin_removes_its_hooks(run, pytester, hook, has_hea
     assert any(line.startswith("flux: ") for line in result.outlines) == has_header
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["conftest", "test_it"])
 def test_the_plugin_is_loaded_by_its_module_name(run, pytester, place):
     line = "pytest_plugins = ['pytest_flux.plugin']"
@@ -148,6 +151,7 @@ def test_the_plugin_is_loaded_by_its_module_name(run, pytester, place):
     result.stdout.fnmatch_lines(["*- flux: job * (flux_instance) -*"])
 
 
+@pytest.mark.slow
 def test_the_wrappers_of_a_conftest_see_our_sections(run, pytester):
     pytester.makeconftest("""
         import pytest
@@ -168,6 +172,7 @@ def test_the_wrappers_of_a_conftest_see_our_sections(run, pytester):
     result.stdout.fnmatch_lines(["seen: flux: observed flux: submitted * flux: job *"])
 
 
+@pytest.mark.slow
 def test_a_program_imports_the_package_before_it_runs_pytest(pytester):
     pytester.makepyfile("def test_it(): pass")
     # pytest does this itself unless our installation is editable.
@@ -176,6 +181,7 @@ def test_a_program_imports_the_package_before_it_runs_pytest(pytester):
     pytester.run(sys.executable, "-c", program).assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_a_notice_of_a_module_that_the_test_imports(pytester):
     pytester.makepyfile("""
         def test_it():
@@ -187,6 +193,7 @@ def test_a_notice_of_a_module_that_the_test_imports(pytester):
     result.stdout.fnmatch_lines(["*= flux: planned faults that never happened =*", "*::test_it: something"])
 
 
+@pytest.mark.slow
 def test_the_first_instance_is_requested_by_name(run):
     result = run("""
         import pytest
@@ -200,6 +207,7 @@ def test_the_first_instance_is_requested_by_name(run):
     result.stdout.fnmatch_lines(["*- flux: job * (flux_instance) -*", "*oh 42"])
 
 
+@pytest.mark.slow
 def test_the_first_instance_is_requested_by_a_wide_fixture(run):
     result = run("""
         import pytest
@@ -220,6 +228,7 @@ def test_the_first_instance_is_requested_by_a_wide_fixture(run):
     result.stdout.fnmatch_lines(["*flux: state leaked by tests*", "test_it.py::test_leaks: *of_the_test*"])
 
 
+@pytest.mark.slow
 def test_an_instance_of_the_library_is_reported(run):
     pytest.importorskip("time_machine")
     result = run("""
@@ -233,6 +242,7 @@ def test_an_instance_of_the_library_is_reported(run):
     result.stdout.fnmatch_lines(["*planned faults that never happened*", "test_it.py::test_it: kill(job=1*"])
 
 
+@pytest.mark.slow
 def test_an_error_of_the_library_is_shown_without_our_frames(run):
     result = run("import pytest_flux\ndef test_it(): pytest_flux.start(size=0)")
     result.assert_outcomes(failed=1)

@@ -41,6 +41,7 @@ def test_marker_finds_the_file_near_the_test(pytester: pytest.Pytester, run_pyte
     run_pytest("--flux-broker=embedded").assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_option_and_ini_setting(pytester: pytest.Pytester, run_pytest: Run) -> None:
     pytester.makepyfile(**{"a/test_it": HAS_SITE})
     (pytester.path / "a" / "site.toml").write_text(SITE)
@@ -51,6 +52,7 @@ def test_option_and_ini_setting(pytester: pytest.Pytester, run_pytest: Run) -> N
     result.stderr.fnmatch_lines(["ERROR: flux: cluster: *0/site.toml: No such file or directory"])
 
 
+@pytest.mark.slow
 def test_mistake_in_the_file_of_a_marker(pytester: pytest.Pytester, run_pytest: Run) -> None:
     pytester.makepyfile(f"import pytest\n@pytest.mark.flux(cluster='site.toml'){HAS_SITE}")
     (pytester.path / "site.toml").write_text(SITE.replace("30m", "soon"))
@@ -76,6 +78,7 @@ def test_real_tasks_on_real_brokers_are_skipped(pytester: pytest.Pytester, run_p
     result.stdout.fnmatch_lines(["SKIPPED*real brokers run only mock jobs*"])
 
 
+@pytest.mark.slow
 def test_flux_start(tmp_path: Path) -> None:
     (tmp_path / "site.toml").write_text(SITE)
     start = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--broker=embedded"]
@@ -83,6 +86,7 @@ def test_flux_start(tmp_path: Path) -> None:
     assert subprocess.check_output(command, stdin=subprocess.DEVNULL, text=True) == "gpu1\n"
 
 
+@pytest.mark.slow
 def test_lost_fake_node_is_no_reason_to_skip(pytester: pytest.Pytester, run_pytest: Run) -> None:
     (pytester.path / "site.toml").write_text(SITE)
     pytester.makepyfile("""

@@ -30,6 +30,7 @@ def resolve(pytester, monkeypatch):
     return counts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "places",
     [
@@ -47,11 +48,13 @@ def test_the_ini_file_gives_way_to_the_command_line(resolve):
     assert resolve("--flux-cluster=site.toml", ini="flux_cores = 5") == (None, None)
 
 
+@pytest.mark.slow
 def test_settings_without_resources_keep_them(resolve, tmp_path):
     others = {"cluster": "banks.toml", "conf": {"resource": {"noverify": True}}, "statedir": str(tmp_path)}
     assert resolve("--flux-cores=5", test={"gpus": 1}, call=others) == (5, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "places",
     [{"test": SITE | COUNTS}, {"module": SITE, "test": COUNTS}, {"ini": "flux_cores = 5\nflux_cluster = site.toml"}],
@@ -61,6 +64,7 @@ def test_other_counts_are_not_ignored(resolve, places):
         resolve(**places)
 
 
+@pytest.mark.slow
 def test_a_statedir_replaces_them_by_its_own(resolve, tmp_path):
     with pytest_flux.start(broker="embedded", statedir=tmp_path, cores=7) as flux:
         flux.submit(["true"]).check()

@@ -11,6 +11,7 @@ import pytest_flux
 from pytest_flux import FluxInstance, InstanceError, Settings, SettingsError
 
 
+@pytest.mark.slow
 def test_options_reach_the_brokers_and_state_survives(engine, tmp_path):
     state = tmp_path / "missing" / "state"
     options = {"pmi_clique": "per-broker", "broker_opts": "-Stbon.topo=kary:1,-Slog-level=6"}
@@ -79,6 +80,7 @@ def test_invalid_settings(given, message):
         Settings(**given)
 
 
+@pytest.mark.slow
 def test_list_of_broker_options_is_one_command_line(run):
     source = """
         import pytest
@@ -105,6 +107,7 @@ def test_it(flux_instance, pytestconfig):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments", [["--flux-prestart=1"], pytest.param(["-n2", "--flux-shared"], marks=pytest.mark.slow)]
 )
@@ -114,6 +117,7 @@ def test_rundir_option_keeps_instances_apart(run, arguments):
         assert os.listdir(here) == []
 
 
+@pytest.mark.slow
 def test_rundir_option_leaves_an_existing_directory(run):
     with tempfile.TemporaryDirectory(dir="/tmp") as here:
         run(IN_RUNDIR, f"--flux-rundir={here}").assert_outcomes(passed=2)

@@ -7,6 +7,7 @@ import pytest
 SIZE_IS_3 = "def test_it(pytestconfig): assert pytestconfig.getoption('--flux-size') == '3'"
 
 
+@pytest.mark.slow
 def test_a_test_module_loads_the_plugin_for_a_report(pytester, run_pytest):
     pytester.makeini("[pytest]\nflux_report = report.html")
     pytester.makepyfile("pytest_plugins = ['pytest_flux.plugin']\ndef test_it(): pass")
@@ -20,6 +21,7 @@ def test_a_conftest_sets_an_option(pytester, run_pytest):
     run_pytest().assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("argument", ["-v", "--flux-strict", "--flux-report=other.html"])
 def test_a_conftest_asks_for_a_report(pytester, run_pytest, argument):
     pytester.makeconftest("def pytest_configure(config): config.option.flux_report = 'report.html'")

@@ -9,6 +9,7 @@ import pytest
 from tests.plugin.conftest import Run
 
 
+@pytest.mark.slow
 def test_nearest_marker_wins_and_others_fill_in(run: Run) -> None:
     result = run(
         """
@@ -32,6 +33,7 @@ def test_nearest_marker_wins_and_others_fill_in(run: Run) -> None:
     result.assert_outcomes(passed=3)
 
 
+@pytest.mark.slow
 def test_lists_multiply_with_readable_ids(run: Run) -> None:
     result = run(
         """
@@ -49,6 +51,7 @@ def test_lists_multiply_with_readable_ids(run: Run) -> None:
     result.stdout.fnmatch_lines(["shape 1 {}", "shape 2 {'a': {'b': 1}}"])
 
 
+@pytest.mark.slow
 def test_lists_that_cannot_multiply_are_usage_errors(run: Run) -> None:
     result = run(
         """
@@ -82,6 +85,7 @@ def test_lists_that_cannot_multiply_are_usage_errors(run: Run) -> None:
         result.stdout.fnmatch_lines([f"*UsageError: flux: test_it.py::{test}: size=[[]1, 2]: {text}*"])
 
 
+@pytest.mark.slow
 def test_indirect_parameters(run: Run) -> None:
     result = run(
         """
@@ -96,6 +100,7 @@ def test_indirect_parameters(run: Run) -> None:
     result.assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_factory_makes_several_at_once(run: Run) -> None:
     result = run(
         """
@@ -115,6 +120,7 @@ def test_factory_makes_several_at_once(run: Run) -> None:
     assert result.parseoutcomes()["passed"] >= 1
 
 
+@pytest.mark.slow
 def test_fixtures_of_ones_own(run: Run, pytester: pytest.Pytester) -> None:
     pytester.makeconftest(
         """
@@ -148,6 +154,7 @@ def test_fixtures_of_ones_own(run: Run, pytester: pytest.Pytester) -> None:
     result.stdout.fnmatch_lines(["*::test_grid[[]size=1] *", "*::test_grid[[]size=2] *"])
 
 
+@pytest.mark.slow
 def test_fixtures_of_a_class(run: Run) -> None:
     result = run(
         """
@@ -170,6 +177,7 @@ def test_fixtures_of_a_class(run: Run) -> None:
     result.assert_outcomes(passed=7)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("marker", "message"),
     [
@@ -204,6 +212,7 @@ def test_wrong_calls_are_usage_errors(run: Run, pytester: pytest.Pytester) -> No
     assert "unknown keyword 'seize': did you mean 'size'?" in result.stderr.str() + result.stdout.str()
 
 
+@pytest.mark.slow
 def test_one_marker_and_one_parametrization_exclude_each_other(run: Run) -> None:
     result = run(
         """
@@ -273,6 +282,7 @@ def test_ids_of_parameters_can_be_read(run: Run) -> None:
     result.stdout.fnmatch_lines(["test_it.py::test[[]1]", "test_it.py::test[[]size=4-personality=job]"])
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(pytest.version_tuple < (7, 4), reason="pytest shows frames of causes that are to be hidden")
 def test_errors_of_users_are_not_explained_with_our_source(run: Run) -> None:
     result = run(
@@ -291,6 +301,7 @@ def test_errors_of_users_are_not_explained_with_our_source(run: Run) -> None:
     result.stdout.fnmatch_lines(["E *InstanceError: * code 7 during startup", "E *did you mean 'size'?"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("personality", ["full", "job", "minimal", "kvs", "system"])
 def test_personalities(run: Run, personality: str) -> None:
     result = run(
@@ -318,6 +329,7 @@ def test_personalities(run: Run, personality: str) -> None:
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_rundir_hosts_wrap_and_recovery(run: Run, tmp_path: Path) -> None:
     result = run(
         """
@@ -341,6 +353,7 @@ def test_rundir_hosts_wrap_and_recovery(run: Run, tmp_path: Path) -> None:
     result.assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(pytest.version_tuple < (9, 0), reason="TOML files have types since pytest 9")
 def test_toml_with_types(run: Run, pytester: pytest.Pytester) -> None:
     (pytester.path / "pyproject.toml").write_text(
@@ -383,6 +396,7 @@ def test_values_of_any_type_are_converted() -> None:
             options.convert(OPTIONS[name], wrong)
 
 
+@pytest.mark.slow
 def test_attributes_and_configuration_of_the_run(run: Run, pytester: pytest.Pytester) -> None:
     pytester.makeini("[pytest]\nflux_attr =\n    tbon.topo=kary:1\n    log-stderr-level=5\nflux_conf = x.y=1\n")
     source = """

@@ -64,6 +64,7 @@ def test_sandbox_copy_takes_only_paths(value):
         Settings(sandbox_copy=value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", ["tool.pytest.ini_options", *["tool.pytest"] * (pytest.version_tuple >= (9,))])
 def test_toml_arrays(pytester, run, dry, table):
     pytester.makefile(".toml", a='[[resource.config]]\nhosts = "n1"\ncores = "0"', b="")
@@ -99,6 +100,7 @@ def test_toml_arrays_that_mean_nothing(pytester, run, line, error):
     result.stderr.fnmatch_lines([f"ERROR: *{line.split()[0]}: *{error}"])
 
 
+@pytest.mark.slow
 def test_combinations_are_judged_after_merging(run, dry):
     source = """
         import pytest, pytest_flux
@@ -161,6 +163,7 @@ def test_a_restart_inherits_the_statedir_once_rank_0_has_gone(run, engine):
     run(source, f"--flux-broker={engine}").assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_a_conftest_that_is_collected_later_can_turn_on_a_feature(pytester, run_pytest):
     directory = pytester.mkdir("integration")
     (directory / "conftest.py").write_text("def pytest_configure(config): config.option.flux_environ = 'test'")
@@ -170,6 +173,7 @@ def test_a_conftest_that_is_collected_later_can_turn_on_a_feature(pytester, run_
     run_pytest("--flux-broker=embedded").assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 @produces("table-replaced")
 @avoids("table-replaced")
 def test_a_notice_names_the_dropped_keys(run):
@@ -212,6 +216,7 @@ def test_filters_accumulate_with_the_nearest_last(run):
     assert all("test_fails" in line for line in result.outlines if line.startswith("FAILED"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("value", "fixture", "error"),
     [("'error:leaked'", "", "did you mean 'leaked-state'?"), ("[1]", "flux_instance", "or a list of filters")],

@@ -134,6 +134,7 @@ def test_an_instance_that_its_last_test_breaks_is_kept_if_that_is_an_error(run, 
         assert len(list(Path(rundirs).glob("*/log"))) == failures
 
 
+@pytest.mark.slow
 def test_a_test_may_stop_an_instance_whose_files_are_wanted(run):
     run("def test_it(flux_instance): flux_instance.stop()", "--flux-dump=failed").assert_outcomes(passed=1)
 

@@ -29,6 +29,7 @@ def test_advance_waits_for_tasks_that_are_starting(instance):
     assert runtime(job) == 5400
 
 
+@pytest.mark.slow
 def test_a_time_limit_kills_the_sleep(instance):
     job = instance.submit(["sleep", "2h"], time_limit="1h")
     instance.clock.advance("1h")
@@ -114,6 +115,7 @@ def test_auto_jumps_over_a_sleep_but_not_over_real_work():
         assert timedelta(days=2) < instance.clock.now() - begin < timedelta(days=2, minutes=5)
 
 
+@pytest.mark.slow
 def test_housekeeping_sleeps_on_the_clock():
     conf = {"job-manager": {"housekeeping": {"command": ["sleep", "5m"]}}}
     with pytest_flux.start(broker="embedded", clock="manual", conf=conf) as instance:

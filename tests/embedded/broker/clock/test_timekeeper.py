@@ -176,6 +176,7 @@ def test_what_never_comes_true(single: FluxInstance) -> None:
     assert single.clock.now() - begin <= timedelta(days=4)
 
 
+@pytest.mark.slow
 def test_real_and_mock_jobs_depend_on_each_other(instance: FluxInstance) -> None:
     """A job that is being started is a consequence: advance() returns when it runs."""
     begin = instance.clock.now()
@@ -216,6 +217,7 @@ def scenario(instance: FluxInstance) -> str:
     return hashlib.sha256("".join(f"{job.id}\n{eventlog(instance, job.id)}" for job in jobs).encode()).hexdigest()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["single", "four"])
 def test_what_happens_first_does_not_depend_on_the_machine(name: str, request: pytest.FixtureRequest) -> None:
     """Each job is submitted, and cancelled, when all has happened that the one before has caused."""
@@ -387,6 +389,7 @@ def test_auto_waits_for_processes_of_other_ranks(jumping: FluxInstance) -> None:
     assert jumping.clock.now() - begin < timedelta(days=2)
 
 
+@pytest.mark.slow
 def test_run_until_waits_for_tasks(jumping: FluxInstance, single: FluxInstance, tmp_path: Path) -> None:
     """Nothing is due while they run, but they do something, and other jobs depend on them."""
     real = jumping.submit("sleep 0.5")
@@ -458,6 +461,7 @@ def test_the_shortest_jobs_end_at_once(instance: FluxInstance) -> None:
     assert instance.clock.now() == begin
 
 
+@pytest.mark.slow
 def test_an_instance_without_such_a_clock_says_so() -> None:
     with pytest_flux.start(broker="embedded") as instance:
         with pytest.raises(ClockError, match='clock="manual"'):

@@ -91,6 +91,7 @@ class TestEndless:
         assert _brokers(instance) == brokers
 
 
+@pytest.mark.slow
 def test_all_of_it_comes_in_the_end(instance: FluxInstance) -> None:
     with _flux(instance, "run", "-N3", "-n3", *MUCH) as process:
         _read(process, 1 << 16)

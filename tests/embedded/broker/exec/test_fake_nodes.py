@@ -123,6 +123,7 @@ def test_a_large_job_loses_all_its_nodes(tmp_path):
         assert job.status == "FAILED"
 
 
+@pytest.mark.slow
 def test_jobs_are_selected_by_as_many_hosts_as_the_site_has(tmp_path):
     with start_plain(tmp_path, 2000) as instance:
         instance.submit_mock("1h").wait("RUN")

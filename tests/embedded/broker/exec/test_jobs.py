@@ -481,6 +481,7 @@ def test_a_signal_before_the_limit(runner: Runner) -> None:
     assert ended.messages == ["job will expire in 999.5s, sending SIGUSR1 to job"]
 
 
+@pytest.mark.slow
 @pytest.mark.flux(size=3, broker="embedded", attrs={"tbon.topo": "kary:1"})
 def test_a_broker_is_lost_while_a_job_runs(flux_instance: FluxInstance) -> None:
     flux_instance.expected_ends.add(2)

@@ -46,6 +46,7 @@ def annotations(job, key):
     return found
 
 
+@pytest.mark.slow
 def test_placement_and_expiration(flux):
     unlimited = execution(flux, flux.submit_mock("1h"))
     assert unlimited["R_lite"] == [{"rank": "2", "children": {"core": "3"}}]

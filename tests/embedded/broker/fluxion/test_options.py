@@ -71,6 +71,7 @@ def test_queue_policy(load, said, text, expected):
     assert (load(QMANAGER, text).queue_policies["default"][:4], said) == (expected, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "text", "words"),
     [
@@ -102,6 +103,7 @@ def test_reported_and_rejected_in_pedantic_mode(load, said, monkeypatch, text):
         load(RESOURCE, text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "text", "words"),
     [

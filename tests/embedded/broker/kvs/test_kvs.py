@@ -291,6 +291,7 @@ def test_values(filled: Store, key: str, value: bytes) -> None:
     assert filled.kvs.lookup(key) == value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "flags", "errnum"),
     [
@@ -629,6 +630,7 @@ def test_checkpoints_at_intervals(tmp_path: Path) -> None:
     store.close()
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(0, 1000), min_size=2, max_size=20))
 @settings(max_examples=30)
 def test_statistics(values: list[int]) -> None:

@@ -40,6 +40,7 @@ def test_the_first_job_is_checked_even_if_squeue_is_slow(squeue, tmp_path):
     assert "job duration (1h) exceeds remaining instance lifetime" in done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "option",
     ["-s1", "--clock=manual", "--conf=fake-resources.nnodes=2", f"--recovery={RECORDED}"],
@@ -68,11 +69,13 @@ def test_an_empty_answer_is_reported(squeue, tmp_path):
     assert "expected a time from squeue, got ''" in shell(script="true", cwd=tmp_path, environ=squeue("true")).stderr
 
 
+@pytest.mark.slow
 def test_the_limit_does_not_outlast_a_restart(squeue, tmp_path):
     assert shell("-Sstatedir=.", script=SUBMIT, cwd=tmp_path, environ=squeue("echo 5:00")).code == 1
     assert shell("-Sstatedir=.", script=SUBMIT, cwd=tmp_path) == (0, "", "")
 
 
+@pytest.mark.slow
 def test_a_failure_is_reported_but_not_fatal(squeue, tmp_path):
     done = shell(script=SUBMIT, cwd=tmp_path, environ=squeue("echo no such job >&2; exit 1"))
     assert done.code == 0

@@ -100,6 +100,7 @@ def test_module_answers_and_ends(instance: FluxInstance, example: str, path: str
     process.wait(DEADLINE)
 
 
+@pytest.mark.slow
 def test_module_may_refuse_a_configuration(instance: FluxInstance, example: str) -> None:
     instance.rpc("config.load", {"other": {"a": 1}})
     errnum, text = _refusal(lambda: instance.rpc("config.load", {"example": {}}))
@@ -108,6 +109,7 @@ def test_module_may_refuse_a_configuration(instance: FluxInstance, example: str)
     instance.rpc("config.load", {})
 
 
+@pytest.mark.slow
 def test_same_file_under_two_names(instance: FluxInstance, example: str, path: str) -> None:
     assert _refusal(lambda: instance.rpc("module.load", {"path": path, "args": []}))[0] == errno.EEXIST
     instance.rpc("module.load", {"path": path, "args": [], "name": "second"}, timeout=DEADLINE)
@@ -135,6 +137,7 @@ def test_bindings_that_are_missing(path: str, tmp_path: Path, monkeypatch: pytes
     assert (errnum, text) == (errno.EINVAL, "`import flux` fails: pip install 'pytest-flux[bindings]'")
 
 
+@pytest.mark.slow
 def test_whoever_waits_for_a_module_that_crashes_learns_it(instance: FluxInstance, example: str) -> None:
     with Flux(instance.uri) as client:
         waiting = client.rpc(f"{example}.ignore", {})
@@ -152,6 +155,7 @@ def test_module_that_hangs_can_be_cancelled(instance: FluxInstance, example: str
     assert example not in _modules(instance)
 
 
+@pytest.mark.slow
 def test_requests_wait_while_they_are_deferred(instance: FluxInstance, example: str) -> None:
     instance.rpc("module.debug", {"name": example, "defer": True})
     with Flux(instance.uri) as client:

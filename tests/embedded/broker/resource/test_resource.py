@@ -237,6 +237,7 @@ def test_resources_from_topologies(start: Starter, tmp_path: Path) -> None:
         instance.rpc("resource.reload", request)
 
 
+@pytest.mark.slow
 def test_fake_resources_are_amended(start: Starter, tmp_path: Path) -> None:
     (tmp_path / "own.py").write_text("""\
 def amend(R, hwloc_xml=None):
@@ -285,6 +286,7 @@ def test_resources_are_remembered_although_nobody_asked(start: Starter, tmp_path
     assert second.rpc("resource.get")["method"] == "kvs"
 
 
+@pytest.mark.slow
 def test_what_is_drained_stays_so(start: Starter, tmp_path: Path) -> None:
     attrs = {"statedir": str(tmp_path)}
     first = start(size=2, broker="embedded", attrs=attrs)

@@ -174,6 +174,7 @@ def test_a_job_without_an_end_of_its_own_runs_until_its_limit(flux_moved: FluxIn
     assert (info["exception_type"], info["t_inactive"] - info["t_run"]) == ("timeout", 3600)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_used", [True, False], ids=["used", "unused"])
 def test_a_lost_rank_comes_back(is_used: bool) -> None:
     """Jobs may use it again, whether or not some have run before. Rank 0 of flux-core refuses such a broker."""

@@ -172,6 +172,7 @@ def test_a_clock_that_jumps_gets_to_the_task(jumping: FluxInstance) -> None:
     log_until(jumping, ': "ran"')
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "delay"),
     [

@@ -190,6 +190,7 @@ def test_validator_is_described(instance: FluxInstance) -> None:
     instance.rpc("config.load", {})
 
 
+@pytest.mark.slow
 def test_content_without_a_backing_store(instance: FluxInstance) -> None:
     _remove(instance, "content-sqlite")
     instance.kvs.put("unwritten", "x")

@@ -204,6 +204,7 @@ def both(system_flux: str) -> Iterator[tuple[str, str]]:
         yield system_flux, uri
 
 
+@pytest.mark.slow
 @pytest.mark.system_flux
 @pytest.mark.since("0.88", "our commands are as in that release")
 @pytest.mark.parametrize(

@@ -74,6 +74,7 @@ def test_what_is_known(instance: FluxInstance) -> None:
     assert refused.stderr == "flux-modprobe: ERROR: --set-alternative: invalid value 'sched'\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [("load",), ("run",), ("run", "a.py", "b.py")])
 def test_wrong_number_of_arguments(instance: FluxInstance, words: tuple[str, ...]) -> None:
     refused = instance.run(["flux", "modprobe", *words])

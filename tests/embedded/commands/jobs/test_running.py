@@ -35,6 +35,7 @@ def test_copies_and_the_highest_exit_code(flux: Commands) -> None:
     assert flux("run", "--env=FLUX_JOB_CC=no", "printenv", "FLUX_JOB_CC").out == "no\n"
 
 
+@pytest.mark.slow
 def test_exit_codes(flux: Commands) -> None:
     assert flux("run", "sh", "-c", "exit 3").shown == (3, "", "flux-job: task(s) exited with exit code 3\n")
     killed = flux("run", "sh", "-c", "kill -9 $$")
@@ -70,6 +71,7 @@ def test_input_that_a_job_does_not_read(flux: Commands) -> None:
     flux("cancel", job)
 
 
+@pytest.mark.slow
 def test_files(flux: Commands) -> None:
     Path(flux.directory, "in").write_text("text\n")
     assert flux("run", "--input=in", "--output={{id}}.out", "cat").code == 0
@@ -85,6 +87,7 @@ def test_time_limit(flux: Commands) -> None:
     assert "type=timeout severity=0 resource allocation expired" in result.err
 
 
+@pytest.mark.slow
 def test_cancel(flux: Commands) -> None:
     job = flux.id("submit", "sleep", "60")
     assert flux("job", "wait-event", "-q", job, "start").code == 0
@@ -172,6 +175,7 @@ def test_an_interrupt_loses_no_ids(flux: Commands) -> None:
     assert flux("cancel", job).shown == (0, "", "")
 
 
+@pytest.mark.slow
 def test_bulksubmit(flux: Commands) -> None:
     result = flux("bulksubmit", "--quiet", "--watch", "--sep=none", "echo", "<{}>", stdin="a b\nc")
     assert sorted(result.out.splitlines()) == ["<a>", "<b>", "<c>"]
@@ -205,6 +209,7 @@ def test_mistakes(flux: Commands, words: str, text: str) -> None:
     assert "Traceback" not in result.err
 
 
+@pytest.mark.slow
 def test_every_log_of_a_job_is_followed_to_its_end(flux: Commands) -> None:
     job = flux.id("submit", "true")
     for path, last in (("eventlog", "clean"), ("exec", "done"), ("output", "data")):
@@ -339,6 +344,7 @@ def test_uri_of_a_process(flux: Commands) -> None:
     assert flux("uri", "pid:999999999").code == 1
 
 
+@pytest.mark.slow
 @pytest.mark.since("0.72", "it has no resource.journal")
 def test_eventlog_of_resources(flux: Commands) -> None:
     """Up to an event, of some ranks, for so long."""

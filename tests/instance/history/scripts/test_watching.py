@@ -309,6 +309,7 @@ UNHANDLED = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shell", ["bash", "sh"])
 def test_handled_errors(run, shell):
     handled = [*HANDLED, *(["popd || true"] if shell == "bash" else [])]
@@ -322,6 +323,7 @@ def test_a_write_that_the_sandbox_refuses_is_never_handled():
     assert not parse_shell_error("job: line 2: /p/result: Read-only file system", "").can_be_handled
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "language", ["de", pytest.param("fr", marks=pytest.mark.slow), pytest.param("ja", marks=pytest.mark.slow)]
 )

@@ -36,6 +36,7 @@ TOOL = """
 """
 
 
+@pytest.mark.slow
 def test_the_smallest_day_is_shown(run: Run) -> None:
     result = run(
         TOOL
@@ -97,6 +98,7 @@ def test_the_test_chooses_its_faults(run: Run) -> None:
     )
 
 
+@pytest.mark.slow
 def test_fixtures(run: Run) -> None:
     """Those of the test are new on each day, and wider ones stay. Threads that they start live in its time."""
     result = run(
@@ -169,6 +171,7 @@ def test_failures_without_a_reason_in_the_day(run: Run) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "text"),
     [
@@ -251,6 +254,7 @@ def test_a_time_limit_is_for_one_test(run: Run) -> None:
     result.assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_each_run_starts_afresh(run: Run) -> None:
     result = run(
         '''
@@ -276,6 +280,7 @@ def test_each_run_starts_afresh(run: Run) -> None:
     result.stdout.fnmatch_lines(["tests that survived: 2, *"])
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(pytest.version_tuple < (9,), reason="subtests are new in pytest 9")
 def test_subtests(run: Run) -> None:
     result = run(
@@ -304,6 +309,7 @@ def test_subtests(run: Run) -> None:
     assert "survived" not in result.stdout.str()
 
 
+@pytest.mark.slow
 def test_flaky_tests_get_their_reruns_on_each_day(run: Run) -> None:
     pytest.importorskip("pytest_rerunfailures")
     result = run(

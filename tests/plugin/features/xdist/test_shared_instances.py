@@ -49,6 +49,7 @@ RARE = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("dist", ["load", *RARE])
 def test_one_for_all(run: Run, pytester: pytest.Pytester, dist: str) -> None:
     pytester.makeconftest(CONFTEST)
@@ -96,6 +97,7 @@ def test_without_workers_shared_is_a_session(run: Run, pytester: pytest.Pytester
     run("def test_a(flux): flux.a = 1\ndef test_b(flux): assert flux.a\n").assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_failures_of_workers_have_logs_and_culprits(run: Run, pytester: pytest.Pytester) -> None:
     result = run(
         """
@@ -113,6 +115,7 @@ def test_failures_of_workers_have_logs_and_culprits(run: Run, pytester: pytest.P
     result.stdout.fnmatch_lines(["test_it.py::test_leaks: flux_instance: KVS key left"])
 
 
+@pytest.mark.slow
 def test_late_errors_of_workers(run: Run) -> None:
     result = run(
         """

@@ -70,6 +70,7 @@ def jobs_of(instance: pytest_flux.FluxInstance) -> list[tuple[int, bool]]:
     return [(job["ntasks"], job["success"]) for job in jobs]
 
 
+@pytest.mark.slow
 def test_workers_are_the_tasks_of_one_job(
     run: Run, pytester: pytest.Pytester, inside: pytest_flux.FluxInstance
 ) -> None:
@@ -121,6 +122,7 @@ def test_what_cannot_be_is_said(run: Run, inside: pytest_flux.FluxInstance, argu
     result.stderr.fnmatch_lines([f"ERROR: {told}"])
 
 
+@pytest.mark.slow
 def test_outside_of_an_instance(run: Run) -> None:
     result = run("def test(): pass\n", "-n1", "--flux-workers", *PLAIN)
     assert result.ret == pytest.ExitCode.USAGE_ERROR

@@ -95,6 +95,7 @@ def test_jobs_that_end_while_they_are_cancelled(run: Run) -> None:
     assert "job is inactive" not in result.stdout.str()
 
 
+@pytest.mark.slow
 def test_last_test_of_a_module_is_a_culprit_too(run: Run) -> None:
     result = run(
         "def test(flux_instance): flux_instance.kvs.put('left', '1')\n", "--flux-scope=module", "--flux-strict"
@@ -104,6 +105,7 @@ def test_last_test_of_a_module_is_a_culprit_too(run: Run) -> None:
     result.stdout.fnmatch_lines(["flux: leaked state: flux_instance: KVS key left", "ERROR test_it.py::test*"])
 
 
+@pytest.mark.slow
 def test_report_of_a_leak_does_not_show_the_stop_of_the_instance(run: Run) -> None:
     """The instance of the last test of a module may have ended before the report is made. Here it always has."""
     result = run(
@@ -133,6 +135,7 @@ def test_report_of_a_leak_does_not_show_the_stop_of_the_instance(run: Run) -> No
     assert "run->cleanup" not in result.stdout.str()
 
 
+@pytest.mark.slow
 def test_what_fixtures_clean_up_is_not_a_leak(run: Run) -> None:
     result = run(
         """
@@ -153,6 +156,7 @@ def test_what_fixtures_clean_up_is_not_a_leak(run: Run) -> None:
     result.assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_jobs_of_fixtures_stay(run: Run) -> None:
     """Also those that have ended, although later ones are purged."""
     source = """
@@ -172,6 +176,7 @@ def test_jobs_of_fixtures_stay(run: Run) -> None:
     run(source, "--flux-scope=module").assert_outcomes(passed=3)
 
 
+@pytest.mark.slow
 def test_jobs_that_have_ended_are_no_leak_but_gone(run: Run) -> None:
     result = run(
         """
@@ -187,6 +192,7 @@ def test_jobs_that_have_ended_are_no_leak_but_gone(run: Run) -> None:
     result.assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("scope", "count"), [("function", 4), ("class", 3), ("module", 2), ("session", 1)])
 def test_scopes(run: Run, pytester: pytest.Pytester, scope: str, count: int) -> None:
     pytester.makepyfile(test_other="def test_four(flux_instance): open('uris', 'a').write(flux_instance.uri + '\\n')")
@@ -238,6 +244,7 @@ def uris(pytester: pytest.Pytester) -> list[str]:
     return (pytester.path / "uris").read_text().split()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "scope", ["class", "session", *(pytest.param(scope, marks=pytest.mark.slow) for scope in ("module", "package"))]
 )
@@ -248,12 +255,14 @@ def test_one_warm_instance_for_each_shape(run: Run, pytester: pytest.Pytester, s
     assert (len(seen), len(set(seen))) == (11, 3)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(find_spec("pytest_randomly") is None, reason="pytest-randomly is not installed")
 def test_in_any_order(run: Run, pytester: pytest.Pytester) -> None:
     run(SHAPES, "--flux-scope=session", "-p", "pytest_randomly").assert_outcomes(passed=11)
     assert len(set(uris(pytester))) == 3
 
 
+@pytest.mark.slow
 def test_least_recently_used_ones_end(run: Run, pytester: pytest.Pytester) -> None:
     result = run(
         """
@@ -288,6 +297,7 @@ def test_least_recently_used_ones_end(run: Run, pytester: pytest.Pytester) -> No
     assert len(set(uris(pytester))) == 3
 
 
+@pytest.mark.slow
 def test_harmful_tests_get_their_own(run: Run, pytester: pytest.Pytester) -> None:
     result = run(
         """
@@ -323,6 +333,7 @@ def test_harmful_tests_get_their_own(run: Run, pytester: pytest.Pytester) -> Non
     result.stdout.fnmatch_lines(["*KVS key a"])
 
 
+@pytest.mark.slow
 def test_errors_and_skips_are_not_those_of_another_shape(run: Run) -> None:
     result = run(
         """
@@ -343,6 +354,7 @@ def test_errors_and_skips_are_not_those_of_another_shape(run: Run) -> None:
     assert outcomes["passed"] + outcomes.get("skipped", 0) == 2
 
 
+@pytest.mark.slow
 def test_a_set_up_that_is_interrupted_is_tried_again(run: Run, pytester: pytest.Pytester) -> None:
     # As pytest-timeout does, whose signal may come at any moment.
     pytester.makeconftest(
@@ -362,6 +374,7 @@ def test_a_set_up_that_is_interrupted_is_tried_again(run: Run, pytester: pytest.
     run(source, "--flux-scope=session").assert_outcomes(passed=1, errors=1)
 
 
+@pytest.mark.slow
 def test_fixtures_that_depend_on_it_follow(run: Run) -> None:
     result = run(
         """
@@ -383,6 +396,7 @@ def test_fixtures_that_depend_on_it_follow(run: Run) -> None:
     result.assert_outcomes(passed=3)
 
 
+@pytest.mark.slow
 def test_keys_of_a_restored_instance_stay(run: Run) -> None:
     """A key that was there before is not reported, however often the root directory changes."""
     result = run(
@@ -402,6 +416,7 @@ def test_keys_of_a_restored_instance_stay(run: Run) -> None:
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_what_a_wide_fixture_has_prepared_is_there_for_all_its_tests(run: Run) -> None:
     result = run(
         """
@@ -439,6 +454,7 @@ def test_what_a_wide_fixture_has_prepared_is_there_for_all_its_tests(run: Run) -
     result.stdout.fnmatch_lines(["test_it.py::test_first: flux_instance: KVS key other"])
 
 
+@pytest.mark.slow
 def test_what_a_wide_fixture_has_left_that_failed_is_gone(run: Run) -> None:
     result = run(
         """
@@ -458,6 +474,7 @@ def test_what_a_wide_fixture_has_left_that_failed_is_gone(run: Run) -> None:
     result.assert_outcomes(passed=1, errors=2)
 
 
+@pytest.mark.slow
 def test_each_parameter_of_a_wide_fixture_begins_anew(run: Run) -> None:
     result = run(
         """
@@ -482,6 +499,7 @@ def test_each_parameter_of_a_wide_fixture_begins_anew(run: Run) -> None:
     assert told == [f"test_it.py::test_culprit[{name}]: flux_instance: KVS key left" for name in ("one", "two")]
 
 
+@pytest.mark.slow
 def test_wide_fixtures_with_parameters_end_in_any_order(run: Run, pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         test_later="""
@@ -521,6 +539,7 @@ def test_wide_fixtures_with_parameters_end_in_any_order(run: Run, pytester: pyte
     result.assert_outcomes(passed=9)
 
 
+@pytest.mark.slow
 def test_a_fixture_that_overrides_the_instance_can_prepare_it(run: Run) -> None:
     result = run(
         """
@@ -540,6 +559,7 @@ def test_a_fixture_that_overrides_the_instance_can_prepare_it(run: Run) -> None:
     result.assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_a_fixture_that_is_asked_for_late_has_the_shape_of_its_test(run: Run) -> None:
     result = run(
         """
@@ -557,6 +577,7 @@ def test_a_fixture_that_is_asked_for_late_has_the_shape_of_its_test(run: Run) ->
     result.assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_what_is_asked_for_late_is_put_right_and_told(run: Run) -> None:
     result = run(
         """
@@ -582,6 +603,7 @@ def test_what_is_asked_for_late_is_put_right_and_told(run: Run) -> None:
     assert "flux: log" not in result.stdout.str().partition("test_without_it")[2]
 
 
+@pytest.mark.slow
 def test_other_fixtures_that_use_request_change_nothing(run: Run) -> None:
     result = run(
         """
@@ -619,6 +641,7 @@ def test_other_fixtures_that_use_request_change_nothing(run: Run) -> None:
     result.assert_outcomes(passed=4)
 
 
+@pytest.mark.slow
 def test_an_interrupted_connection_is_no_leak(run: Run) -> None:
     result = run(
         """
@@ -642,6 +665,7 @@ def test_an_interrupted_connection_is_no_leak(run: Run) -> None:
     )
 
 
+@pytest.mark.slow
 def test_restart_that_fails_is_tried_again(run: Run) -> None:
     result = run(
         """
@@ -664,6 +688,7 @@ def test_restart_that_fails_is_tried_again(run: Run) -> None:
     result.assert_outcomes(passed=2, errors=1)
 
 
+@pytest.mark.slow
 def test_what_a_fixture_has_prepared_comes_back_with_a_new_instance(run: Run) -> None:
     result = run(
         """
@@ -696,6 +721,7 @@ def test_what_a_fixture_has_prepared_comes_back_with_a_new_instance(run: Run) ->
     result.assert_outcomes(passed=3)
 
 
+@pytest.mark.slow
 def test_a_broker_that_is_killed_by_a_test_that_does_not_use_it(run: Run) -> None:
     result = run(
         """
@@ -730,6 +756,7 @@ def test_a_broker_that_is_killed_by_a_test_that_does_not_use_it(run: Run) -> Non
     assert f"{told} (2 times)" in result.outlines
 
 
+@pytest.mark.slow
 def test_what_fixtures_have_prepared_is_put_back(run: Run) -> None:
     result = run(
         """
@@ -776,6 +803,7 @@ def test_what_fixtures_have_prepared_is_put_back(run: Run) -> None:
     assert "test_ends:" not in result.stdout.str()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", ["module", "session"])
 def test_what_a_wide_fixture_leaves_is_the_fault_of_no_test(run: Run, scope: str) -> None:
     result = run(

@@ -54,6 +54,7 @@ def test_the_sequence_continues_after_a_test_with_other_settings(run):
     run(STEPS + source, "--flux-max-instances=1").assert_outcomes(passed=4)
 
 
+@pytest.mark.slow
 def test_a_marker_with_a_statedir_does_not_make_the_instance_private(run):
     source = """
         import pytest
@@ -73,6 +74,7 @@ def test_a_marker_with_a_statedir_does_not_make_the_instance_private(run):
     run(source, "--flux-scope=module").assert_outcomes(passed=3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["stop()", "kill(rank=0); flux.brokers[0].wait()"])
 def test_after_a_stop_the_report_has_the_log_and_commands_reach_no_instance(run, end):
     source = f"""

@@ -77,6 +77,7 @@ def test_a_crash_after_a_restart_is_a_leak_like_any_other(run):
     result.stdout.fnmatch_lines(["*test_crash*broker 1 exited with code 137*"])
 
 
+@pytest.mark.slow
 def test_the_statedir_keeps_the_work_of_its_fixture_but_not_of_tests(run, pytester):
     source = """
         import pytest
@@ -94,6 +95,7 @@ def test_the_statedir_keeps_the_work_of_its_fixture_but_not_of_tests(run, pytest
         assert [key for key in flux.kvs.ls() if key.startswith("of_")] == ["of_fixture"]
 
 
+@pytest.mark.slow
 def test_the_report_shows_the_log_of_a_restarted_instance(run):
     source = """
         def test_long_log(flux_instance):
@@ -111,6 +113,7 @@ def test_the_report_shows_the_log_of_a_restarted_instance(run):
     result.stdout.fnmatch_lines(["*flux: log of rank 0*", "*AFTER THE RESTART"])
 
 
+@pytest.mark.slow
 def test_only_a_failure_keeps_the_directories_of_stopped_instances(run, pytester):
     source = """
         import pytest
@@ -143,6 +146,7 @@ def test_stopping_an_attached_instance_only_disconnects(run):
         run(source, f"--flux-uri={flux.uri}", "--flux-scope=module").assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_an_error_of_restoring_affects_no_other_test(run):
     source = """
         import pytest, pytest_flux

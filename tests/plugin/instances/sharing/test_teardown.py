@@ -72,6 +72,7 @@ def test_programs_of_wider_fixtures_and_of_the_interpreter_survive_a_test(run):
     run(HELPERS + source).assert_outcomes(passed=3)
 
 
+@pytest.mark.slow
 @pytest.mark.since("0.68", "its `flux exec` waits for daemons, which inherit stray descriptors")
 def test_only_idle_instances_stop_in_the_background(run, engine):
     source = """
@@ -90,6 +91,7 @@ def test_only_idle_instances_stop_in_the_background(run, engine):
     run(HELPERS + source, f"--flux-broker={engine}").assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_the_check_for_idleness_creates_no_job_services(run):
     """Creating them for every instance would make a short test a fifth slower."""
     source = """
@@ -104,6 +106,7 @@ def test_the_check_for_idleness_creates_no_job_services(run):
     run(source, "--flux-broker=embedded").assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_a_dump_that_the_test_requested_is_complete(run, engine):
     source = """
         def test_request(flux_instance):
@@ -116,6 +119,7 @@ def test_a_dump_that_the_test_requested_is_complete(run, engine):
     run(HELPERS + source, f"--flux-broker={engine}").assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_an_instance_with_a_named_path_does_not_stay_warm(run):
     source = """
         @pytest.mark.flux(size=[1, 2], attrs={"statedir": "."})
@@ -133,6 +137,7 @@ def test_stop_just_after_a_rank_was_killed(engine, rank):
     assert "killed rank" not in flux.log
 
 
+@pytest.mark.slow
 def test_the_survivors_of_a_crashed_broker_are_stopped_in_order(run):
     source = """
         @pytest.mark.flux(size=2, personality="system", attrs={"broker.rc3_path": "touch stopped"})
