@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import sys
+import tempfile
 
 pytest_plugins = ["pytester", "tests.slow_callbacks", "tests.leaks", "tests.time_limit", "tests.skip_summary"]
 
@@ -12,6 +14,11 @@ pytest_plugins = ["pytester", "tests.slow_callbacks", "tests.leaks", "tests.time
 # all it imports again, which takes longer than what is tested.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
+
+# Many tests put tmp_path into shell commands unquoted, so a space in TMPDIR would make them write outside it.
+# tests/machines/ checks that the product itself copes with such paths.
+if re.search(r"[^\w@+./-]", os.path.realpath(tempfile.gettempdir())):
+    tempfile.tempdir = os.environ["TMPDIR"] = "/tmp"
 
 # A shell starts programs in the background with SIGINT ignored, and nohup(1) ignores SIGHUP. What tests start would
 # inherit that, and never end. A handler is not inherited, even if it does nothing.

@@ -138,6 +138,8 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 @pytest.hookimpl(hookwrapper=True)
 def pytest_collection() -> Iterator[None]:
     """Hide the collected tests from the garbage collector and from follow(), which both visit the whole heap."""
+    # The first property test asks the collector who refers to Hypothesis's generator, and warns if that is hidden.
+    hypothesis.given(hypothesis.strategies.none())(lambda _: None)()
     gc.disable()
     yield
     gc.collect()

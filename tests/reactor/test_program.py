@@ -14,6 +14,8 @@ import pytest
 
 from pytest_flux.reactor.program import STDERR, STDIN, STDOUT, Program, spawn, start_program
 
+pytestmark = pytest.mark.forks
+
 
 def _output(
     argv: Sequence[str], *, environ: dict[str, str] | None = None, cwd: str | None = None, discard: bool = False
@@ -150,7 +152,6 @@ def test_limits_are_the_programs_alone() -> None:
     assert resource.getrlimit(resource.RLIMIT_NOFILE) == before
 
 
-@pytest.mark.forks
 def test_limits_that_would_strike_us() -> None:
     limits = [(resource.RLIMIT_CPU, 77), (resource.RLIMIT_NOFILE, 50)]
     assert _spawned("sh", "-c", "ulimit -t; ulimit -n; pwd", limits=limits, cwd="/") == "77\n50\n/\n"
@@ -159,7 +160,6 @@ def test_limits_that_would_strike_us() -> None:
 @pytest.mark.parametrize(
     "limits", [[], [(resource.RLIMIT_CPU, 77)], [(resource.RLIMIT_NOFILE, 50)]], ids=["spawn", "fork", "few files"]
 )
-@pytest.mark.forks
 def test_a_descriptor_gets_another_number(limits: list[tuple[int, int]]) -> None:
     reading, writing = os.pipe()
     try:

@@ -11,6 +11,13 @@ def _in_english(english):
     """These tests read the messages of shells."""
 
 
+@pytest.fixture(autouse=True)
+def _with_bindings(request):
+    """flux-python has no wheel for some platforms."""
+    if request.node.name == "test_the_validator_has_a_command":
+        request.getfixturevalue("flux_python")
+
+
 def pytest_runtest_setup(item):
     """TestOverride needs the module fixture that the test before it sets up, but pytest-xdist may separate them."""
     started.add(item.name)

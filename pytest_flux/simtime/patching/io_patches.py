@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from types import BuiltinFunctionType
 
 from pytest_flux.environment import following
@@ -95,9 +96,15 @@ def wait_for_descriptors(awaited: dict[int, int], seconds: float | None) -> None
     _wait_for_input(poll, None if seconds is None else seconds * 1000, awaited)
 
 
-def reject_overflow(seconds: float | None, *, is_poll: bool) -> None:
-    """Raise OverflowError for a timeout that the real call rejects. poll() takes milliseconds as a C int."""
-    if seconds is None or seconds <= ((2**31 - 1) / 1000 if is_poll else 2**63 / 1e9):
+def _longest_timeout(call: str) -> float:
+    """poll() and epoll take milliseconds as a C int, but Python 3.15 uses ppoll() instead of poll()."""
+    limited = ("epoll",) if sys.version_info >= (3, 15) else ("epoll", "poll")
+    return (2**31 - 1) / 1000 if call.endswith(limited) else 2**63 / 1e9
+
+
+def reject_overflow(seconds: float | None, call: str) -> None:
+    """Raise OverflowError for a timeout that the real ``call``, such as "select" or "poll", rejects."""
+    if seconds is None or seconds <= _longest_timeout(call):
         return
     from traceback import walk_stack
 
@@ -111,7 +118,7 @@ def _replace_select(original: Callable[..., Any]) -> Callable[..., Any]:
     def select_followed(self: Any, timeout: float | None = None) -> Any:  # noqa: ANN401
         if current() is None or (timeout is not None and timeout <= 0):
             return original(self, timeout)
-        reject_overflow(timeout, is_poll=type(self).__name__.lower().endswith("pollselector"))
+        reject_overflow(timeout, type(self).__name__.lower().removesuffix("selector"))
         if hasattr(self, "fileno"):
             awaited = {self.fileno(): select.POLLIN}
         else:

@@ -76,7 +76,7 @@ def _select_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
     def select_followed(readers: Any, writers: Any, others: Any, timeout: Any = None, /) -> Any:  # noqa: ANN401
         if not _is_wait(timeout) or is_real(caller(2)):
             return original(readers, writers, others, timeout)
-        reject_overflow(timeout, is_poll=False)
+        reject_overflow(timeout, "select")
         lists = list(readers), list(writers), list(others)
         if not any(original(*lists, 0)):
             awaited: dict[int, int] = {}
@@ -121,7 +121,7 @@ class _Poll:
         if not _is_wait(timeout):
             return self._poll.poll(timeout)
         seconds = None if timeout is None else timeout / 1000
-        reject_overflow(seconds, is_poll=True)
+        reject_overflow(seconds, "poll")
         wait_for_descriptors(dict(self._awaited), seconds)
         return self._poll.poll(0)
 
@@ -153,7 +153,7 @@ class _Epoll:
         timeout = None if timeout is None or timeout < 0 else timeout
         if not _is_wait(timeout):
             return self._epoll.poll(timeout, maxevents)
-        reject_overflow(timeout, is_poll=True)
+        reject_overflow(timeout, "epoll")
         wait_for_descriptors({self._epoll.fileno(): select.POLLIN}, timeout)
         return self._epoll.poll(0, maxevents)
 
