@@ -232,6 +232,7 @@ def test_connections_come_and_go(three: Running, flux: Flux) -> None:
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="only root can be somebody else")
+@pytest.mark.forks
 def test_other_users_are_refused(three: Running) -> None:
     read, write = os.pipe()
     pid = os.fork()

@@ -22,7 +22,7 @@ from pytest_flux.plugin.features.sweep import sweep
 from pytest_flux.plugin.instances.sharing.registry import Store
 from pytest_flux.system.directories import check_private, remove_tree
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as a second user")
+pytestmark = [pytest.mark.forks, pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as a second user")]
 
 LAUNCH = Settings(broker="embedded")
 

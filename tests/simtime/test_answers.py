@@ -35,6 +35,7 @@ def test_the_first_request_of_a_thread_takes_no_time(flux, size):
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.mark.forks
 def test_the_timeout_of_a_managed_queue(flux):
     with flux.clock.follow(processes=True), multiprocessing.get_context("fork").Manager() as manager:
         begin = time.time()
