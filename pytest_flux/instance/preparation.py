@@ -92,6 +92,8 @@ def prepare(
     environ = dict(environ)
     # Inside environ(), this variable would put our rundir into that of the other instance, which may stop first.
     environ.pop("FLUX_START_URI", None)
+    # This one makes rc scripts record our jobs for the other instance, and a fault that delays them blocks the stop.
+    environ.pop("PYTEST_FLUX_ARCHIVER", None)
     # Inside follow(processes=True), this instance would share the clock of the other one.
     following.uninvite(environ)
     topology.withdraw(environ)

@@ -356,8 +356,8 @@ def test_page_in_chromium(run: Run, pytester: pytest.Pytester, tmp_path: Path) -
     shown = open_page(path, tmp_path / "one", screenshot=Path("jobs.png"))
     assert shown.console == []
     assert shown.count(r'<g class="broker full"') == 4
-    assert shown.count(r'<rect class="job k-completed"') == 4997
-    assert shown.count(r'<rect class="job k-failed"') == 3
+    assert shown.count(r'<rect class="job k-completed( wide)?"') == 4997
+    assert shown.count(r'<rect class="job k-failed( wide)?"') == 3
     assert shown.count(r'<path class="waiting"') == 1
     assert "5000 (4997 completed, 3 failed)" in shown.dom or "5000 (3 failed, 4997 completed)" in shown.dom
     assert shown.count(r'<div class="line') > 20
