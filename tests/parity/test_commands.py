@@ -78,6 +78,7 @@ _VARYING = (
     (re.compile(r" *\d+\.\d+[sm]?\b"), " N"),
     # A running job's time has no decimal point if it happens to be whole.
     (re.compile(r"( R +\d+ +\d+) +\d+[sm]\b"), r"\1 N"),
+    (re.compile(r"running \(\d+[sm]\)"), "running ( N)"),
     # `flux uptime` shows the time of day, and a run time that may be whole, too.
     (re.compile(r"^ \d\d:\d\d:\d\d run (N|\d+[sm]),"), " TIME run N,"),
     (re.compile(r"ƒ\w{6,}|\bf[1-9A-HJ-NP-Za-km-z]{9,}\b"), "ID"),
