@@ -53,6 +53,7 @@ def test_the_module_of_hooks_has_its_earlier_name() -> None:
     assert hooks.pytest_flux_settings is pytest_flux_settings
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "path",
     [

@@ -31,6 +31,7 @@ UNUSED_BY_BROKERS = {
 """They make an instance larger: brokers write to some pages of memory of each module. Services may import them."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "unused"),
     [

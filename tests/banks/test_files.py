@@ -98,6 +98,7 @@ def test_real_brokers_would_ignore_banks():
     assert "banks need embedded brokers" in unmet_requirement(with_cluster(LaunchSpec(), [str(BANKS)]), engine, {})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "message"),
     [

@@ -33,6 +33,7 @@ def update(site, job, **values):
     site.rpc("job-manager.update", {"id": job.id, "updates": updates})
 
 
+@pytest.mark.slow
 def test_the_default_bank_and_project_are_filled_in(start):
     site = start()
     job = run(site)
@@ -60,6 +61,7 @@ def test_a_disabled_bank_is_rejected(start):
         start("[banks.old]\nactive = false").submit_mock("1m")
 
 
+@pytest.mark.slow
 def test_active_jobs_are_limited_for_each_bank(start):
     site = start()
     jobs = [site.submit_mock("1m", urgency="hold") for _ in range(7)]

@@ -99,6 +99,7 @@ def test_fill_leaves_no_core_free(start):
     assert {job.status for job in jobs} == {"CANCELED"}
 
 
+@pytest.mark.slow
 def test_own_jobs_wait_their_turn_whatever_the_fairshare(start):
     site = start("[banks.a]\nfairshare = 0.9")
     jobs = site.other_users.fill(queue="pdebug", waiting=2, runtime="10m")
@@ -141,6 +142,7 @@ def test_fill_obeys_the_policy_on_partly_used_nodes(start, tmp_path, policy):
     assert free_cores(site) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wanted", [1, "md"])
 def test_faults_select_among_the_tests_own_jobs(start, wanted):
     site = start()
@@ -150,6 +152,7 @@ def test_faults_select_among_the_tests_own_jobs(start, wanted):
     assert ([job.status for job in site.wait_all()], other.state) == (["FAILED"], "RUN")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings", [{}, {"conf": {"sched-simple": {"queue-policy": "easy"}}}, {"scheduler": "fluxion"}], ids=str
 )
@@ -161,6 +164,7 @@ def test_fill_passes_a_blocked_job(start, settings):
     assert (free_cores(site), blocked.state) == (0, "SCHED")
 
 
+@pytest.mark.slow
 def test_fill_does_not_wait_for_a_stopped_queue(start):
     site = start()
     site.stop_queue("pdebug")
@@ -184,6 +188,7 @@ def test_fill_reports_jobs_that_do_not_start(start, monkeypatch):
         site.other_users.fill()
 
 
+@pytest.mark.slow
 def test_fill_works_without_a_site(start):
     site = start(cluster=None, size=2)
     assert len(site.other_users.fill()) == 2

@@ -174,6 +174,7 @@ def test_asyncio_under_pressure(uri: str) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_asyncio(uri: str) -> None:
     async def main() -> None:
         async with AsyncFlux(uri) as flux:
@@ -226,6 +227,7 @@ def test_cancel_at_any_moment(uri: str) -> None:
             assert result.name == "CANCELED"
 
 
+@pytest.mark.slow
 def test_output_suggests_how_to_get_text() -> None:
     with pytest.raises(AttributeError, match=r"did you mean output\(text=True\)"):
         _ = JobOutput().text  # type: ignore[attr-defined]

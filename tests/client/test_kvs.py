@@ -79,6 +79,7 @@ def test_values(kvs: Kvs) -> None:
     assert kvs.root().sequence == root.sequence + 1
 
 
+@pytest.mark.slow
 def test_large_values(kvs: Kvs, far: Flux) -> None:
     """They go another way, and become the same blobs."""
     data = os.urandom(1 << 20)

@@ -45,6 +45,7 @@ def test_the_resource_that_is_missing(how, expected):
         assert reason(job) == f"waiting for resources: it needs {expected}"
 
 
+@pytest.mark.slow
 def test_the_end_of_output_files(engine, tmp_path):
     with pytest_flux.start(broker=engine) as flux:
         job = flux.submit("seq 100000; echo oops >&2; exit 1", output="out", error="err", cwd=tmp_path)

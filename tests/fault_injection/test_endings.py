@@ -54,6 +54,7 @@ def test_a_queue_opens_with_its_last_fault():
         assert job.info()["t_run"] - start == 5400
 
 
+@pytest.mark.slow
 def test_a_broker_that_the_test_has_killed():
     settings = {"attrs": {"tbon.topo": "kary:0"}, "exit_timeout": 600}
     with pytest_flux.start(3, broker="embedded", clock="manual", **settings) as flux:

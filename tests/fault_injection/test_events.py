@@ -31,6 +31,7 @@ def test_faults_hit_real_jobs_without_a_clock(engine):
         assert flux.faults.missed == []
 
 
+@pytest.mark.slow
 def test_faults_hit_jobs_while_time_stands_still():
     with pytest_flux.start(broker="embedded", clock="manual") as flux:
         start = flux.clock.now()
@@ -79,6 +80,7 @@ def test_job_numbers_survive_a_purge():
         assert [run_and_purge() for _ in range(4)] == [0, 0, 137, 0]
 
 
+@pytest.mark.slow
 def test_after_job():
     with bad_day(refuse(after_job=2), size=1).instance() as flux:
         flux.submit_mock("10m").wait()
@@ -227,6 +229,7 @@ def test_faults_at_the_same_instant():
         assert time.time() - start == 3600
 
 
+@pytest.mark.slow
 def test_a_polling_test_sees_the_fault_in_time():
     with bad_day(kill(job=2), size=1).instance() as flux:
         _, second = (flux.submit_mock("1h", nodes=1, exclusive=True) for _ in range(2))

@@ -161,6 +161,7 @@ def test_a_fault_for_embedded_brokers_only(system_flux: str) -> None:
         flux.faults.add(disconnect())
 
 
+@pytest.mark.slow
 def test_faults_of_nodes_and_queues(engine: str) -> None:
     with pytest_flux.start(2, broker=engine, attrs={"tbon.topo": "kary:0"}, exit_timeout=600) as flux:
         flux.faults.add(drain(rank=1, lasts=None), stop_queue(lasts=None))

@@ -35,6 +35,7 @@ def test_the_tested_code_is_cut_off_until_the_last_outage_ends():
         assert flux.run(f"flux jobs -no {{status}} {job}", check=True).stdout == "RUN\n"
 
 
+@pytest.mark.slow
 def test_a_job_keeps_its_connections_and_opens_new_ones(tmp_path):
     os.mkfifo(ready := tmp_path / "ready")
     with pytest_flux.start(broker="embedded") as flux:
@@ -47,6 +48,7 @@ def test_a_job_keeps_its_connections_and_opens_new_ones(tmp_path):
         assert job.output(text=True).stdout == "2\n1\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["owner", "guest"])
 def test_the_fixture_opens_new_connections_with_its_usual_rights(role, tmp_path):
     with pytest_flux.start(broker="embedded", role=role) as flux, ThreadPoolExecutor() as pool:

@@ -63,6 +63,7 @@ def names_the_directory_of_the_test(flux):
     return "the test runs in" in fact
 
 
+@pytest.mark.slow
 def test_a_link_to_the_working_directory_is_not_another_directory(tmp_path, monkeypatch):
     (tmp_path / "link").symlink_to(tmp_path)
     with pytest_flux.start(broker="embedded") as flux:

@@ -52,6 +52,7 @@ def test_a_test_touches_only_its_own_jobs(attach):
     assert production.state != "INACTIVE"
 
 
+@pytest.mark.slow
 def test_a_job_of_unknown_origin_is_not_dropped_silently(attach):
     test = attach()
     job = test.job(test.run("flux submit --env=-* --urgency=0 true", check=True).stdout.strip())

@@ -122,6 +122,7 @@ def test_what_private_mode_hides_is_reported(tmp_path):
         assert reports_of(flux, "flux job stats") == {"statistics of all jobs, which private mode hides"}
 
 
+@pytest.mark.slow
 def test_events_of_guests_are_dropped(guest, owner):
     with guest.events("tool.") as events:
         guest.run("flux event pub tool.lost && flux event pub --synchronous tool.kept", check=True)

@@ -17,6 +17,7 @@ def guest():
         yield flux
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "use",
     [
@@ -33,6 +34,7 @@ def test_only_the_owner_view_has_owner_rights(guest, use):
     use(guest.owner)
 
 
+@pytest.mark.slow
 def test_set_up_commands_run_as_the_owner(guest):
     guest.owner.run("flux dmesg", check=True)
     with guest.environ():

@@ -126,6 +126,7 @@ def test_default_mode_reports_dropped_scripts_once(start):
     assert site.log.count("dropped (prolog, epilog, housekeeping)") == 1
 
 
+@pytest.mark.slow
 def test_a_duration_applies_in_the_default_mode(start):
     site = start(SCRIPTS + "[pytest-flux]\nprolog = 0.01", pedantic=False)
     assert events(site, site.submit("true")).keys() & {"prolog-finish", "epilog-start"} == {"prolog-finish"}
@@ -209,6 +210,7 @@ def test_name_in_the_process_of_the_test(start, monkeypatch):
         assert socket.gethostname() == "mine"
 
 
+@pytest.mark.slow
 def test_name_in_nested_blocks(start):
     owner, guest = start(role="owner"), start()
     with owner.environ():
@@ -235,6 +237,7 @@ def test_a_program_keeps_its_own_modules(start, tmp_path):
     start().run([sys.executable, "-c", "from selectors import MINE"], cwd=tmp_path, check=True)
 
 
+@pytest.mark.slow
 def test_stand_in_with_a_filtered_environment(start):
     site = start()
     site.program("solver")

@@ -133,6 +133,7 @@ def test_programs_find_the_instance_whatever_their_environment(outside: pytest_f
     assert outside.run("flux getattr size", env={**outside.env, "PATH": "/nowhere"}).returncode == 127
 
 
+@pytest.mark.slow
 def test_a_killed_broker_starts_again() -> None:
     with pytest_flux.start(size=2, broker="embedded", exit_timeout=60) as flux:
         broker = flux.brokers[1]

@@ -26,6 +26,7 @@ def test_signal_after_run_reaches_the_tasks(flux):
             assert job.wait() == 128 + signal.SIGTERM
 
 
+@pytest.mark.slow
 def test_kill_waits_for_the_tasks(flux):
     for _ in range(ROUNDS):
         job = flux.submit(["sleep", "30"])

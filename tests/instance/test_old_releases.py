@@ -74,6 +74,7 @@ def test_support_depends_on_the_version_of_a_real_broker(monkeypatch, version, i
             assert find_need(error.value) == "tracking jobs on flux-core 0.60.0"
 
 
+@pytest.mark.slow
 @avoids("recovery-runs-scripts")
 @pytest.mark.parametrize(
     ("version", "settings", "environ", "expected"),

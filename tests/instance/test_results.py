@@ -72,6 +72,7 @@ def test_timeouts_accept_durations(flux, timeout):
     assert pytest_flux.Settings(timeout=timeout, exit_timeout=timeout).timeout == 0.01
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("timeout", ["soon", "", "s", [1]])
 def test_invalid_timeouts(flux, timeout):
     with pytest.raises((TypeError, ValueError), match=r"invalid timeout .*: expected seconds, a duration"):

@@ -181,6 +181,7 @@ def test_the_broker_keeps_the_process_and_gets_default_signals(place: Place) -> 
     assert not int(ignored.split()[1], 16) & 1 << 12
 
 
+@pytest.mark.slow
 def test_normal_mode_with_a_wrapper(place: Place) -> None:
     assert place.run("--wrap=env,A=b", "-c/x", "p") == (0, "ran\n", "")
     assert place.run("--wrap=echo,hi", "-c/x", "p") == (0, "hi <BROKER> -c/x p\n", "")
@@ -231,6 +232,7 @@ def test_no_system_broker(place: Place) -> None:
     assert result.stderr.startswith("flux-start: Could not locate broker in FLUX_EXEC_PATH_PREPEND (not set), ")
 
 
+@pytest.mark.slow
 def test_rundir_is_made_and_removed(place: Place) -> None:
     expected = "flux-start: 0: <BROKER> --setattr=rundir=r\n"
     assert place.run("-s1", "-vX", "--rundir=r") == (0, "", expected)

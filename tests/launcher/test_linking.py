@@ -81,6 +81,7 @@ def test_start_does_not_ask_the_link_what_it_is(machine: Machine) -> None:
     assert done.stdout == f"{ROOT}/pytest_flux/embedded/libexec\n"
 
 
+@pytest.mark.slow
 def test_other_commands_go_where_flux_uri_says(machine: Machine, instance: pytest_flux.FluxInstance) -> None:
     machine.flux_start(f"--link={machine.bin}")
     assert machine.run("flux", "getattr", "size", FLUX_URI=instance.uri).stdout == "2\n"

@@ -31,6 +31,7 @@ def test_highest_exit_code_counts(start: Start) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_exit_code_of_leader_counts_in_mode_leader(start: Start) -> None:
     assert start("-s3", "--test-exit-mode=leader", broker="exit $((9-PMI_RANK))").end().code == 9
     assert start("-s3", "--test-exit-mode=leader", broker="exit $PMI_RANK").end().code == 0
@@ -66,6 +67,7 @@ def test_only_the_leader_is_started_in_start_mode_leader(start: Start) -> None:
     assert start("-s3", "--test-start-mode=leader", broker="echo $PMI_RANK of $PMI_SIZE").end().stdout == "0 of 3\n"
 
 
+@pytest.mark.slow
 def test_broker_finds_its_surroundings_as_the_user_had_them(start: Start) -> None:
     # Python ignores SIGPIPE and SIGXFSZ, so shells test these two.
     broker = f"""
@@ -101,6 +103,7 @@ echo $?
     assert ends == [str(128 + signal.SIGPIPE), str(128 + signal.SIGXFSZ)]
 
 
+@pytest.mark.slow
 def test_too_few_open_files_are_said_so(start: Start) -> None:
     def lower_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (100, 100))

@@ -239,6 +239,7 @@ def test_shell_hears_that_the_initial_program_has_stopped(
     terminal.wait()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reads", [False, True], ids=["broker", "program"])
 def test_stop_key_does_nothing_without_a_shell(on_terminal: OpenTerminals, tmp_path: Path, reads: bool) -> None:
     # As in `ssh -t` or `docker run -it`: nobody could continue what has stopped.

@@ -93,6 +93,7 @@ def test_the_launcher_leaves_a_program_to_its_test_while_pytest_lives(start, tmp
     assert find_processes([str(tmp_path)]) == [process]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not os.path.exists("/proc/self/comm"), reason="needs process names")
 def test_the_launcher_spares_the_jobs_of_another_instance(engine):
     with pytest_flux.start(broker=engine) as other:

@@ -59,6 +59,7 @@ def test_limits(instance: pytest_flux.FluxInstance) -> None:
         assert "exceeds policy limit" in submit(instance, **how)
 
 
+@pytest.mark.slow
 def test_dependencies(instance: pytest_flux.FluxInstance) -> None:
     for plugin, dependency in ((".begin-time", "begin-time:4102444800"), (".dependency-singleton", "singleton")):
         how = {"dependency": dependency, "name": "one"}

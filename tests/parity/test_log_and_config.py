@@ -44,6 +44,7 @@ def test_following_the_log(three: Running, flux: Flux) -> None:
     assert caught.value.errnum == errno.ENODATA
 
 
+@pytest.mark.slow
 def test_grave_lines_are_forwarded_and_printed(engine: Engine) -> None:
     with engine.running("-s3", "-Stbon.topo=kary:1") as running:
         leaf = running.client(2)
@@ -69,6 +70,7 @@ def ring_of(flux: Flux) -> list[str]:
             return texts
 
 
+@pytest.mark.slow
 def test_size_of_the_ring(engine: Engine) -> None:
     with engine.running("-s1", "-Slog-ring-size=3") as running:
         flux = running.client()
@@ -94,6 +96,7 @@ def test_bad_log_attributes(engine: Engine, setting: str, complaint: str) -> Non
     ]
 
 
+@pytest.mark.slow
 def test_file_of_the_log(engine: Engine, tmp_path: Path) -> None:
     path = tmp_path / "log"
     outcome = engine.run("-s2", f"-Slog-filename={path}", "-Slog-forward-level=6", "true")
@@ -127,6 +130,7 @@ def test_bad_attributes(engine: Engine, setting: str, complaint: str) -> None:
     assert outcome.log[0] == complaint
 
 
+@pytest.mark.slow
 def test_local_uri_in_a_read_only_directory(engine: Engine, short_path: Path) -> None:
     directory = short_path / "ro"
     directory.mkdir(0o500)

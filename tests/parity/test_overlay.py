@@ -213,6 +213,7 @@ def test_silence_of_rank_0(engine: Engine) -> None:
         assert not [line for line in running.lines if "not properly shut down" in line]
 
 
+@pytest.mark.slow
 def test_loss_of_rank_0(engine: Engine, row: Running) -> None:
     row.kill(0)
     outcome = row.finish()

@@ -163,6 +163,7 @@ def test_one_word_is_for_the_shell_unless_it_is_a_program(engine: Engine, tmp_pa
     assert not engine.run("-s1", str(script), environ=environ).stdout.startswith("shell")
 
 
+@pytest.mark.slow
 def test_a_broker_shows_its_rank_in_process_listings(engine: Engine) -> None:
     assert engine.run("sh", "-c", "cat /proc/$(flux getattr broker.pid)/comm").stdout == "flux-broker-0\n"
 
@@ -185,6 +186,7 @@ def test_interactive_shell_needs_a_terminal(engine: Engine, program: list[str]) 
     assert "broker.crit[0]: stdin is not a tty - can't run interactive shell" in outcome.log
 
 
+@pytest.mark.slow
 def test_rc1_that_fails(engine: Engine) -> None:
     outcome = engine.run("-s1", "-Sbroker.rc1_path=echo out; echo err >&2; exit 5", "echo never")
     assert (outcome.code, outcome.stdout) == (5, "")
@@ -209,16 +211,19 @@ def test_first_failure_counts(engine: Engine, rc2: str, code: int) -> None:
     assert "broker.err[0]: rc3.0: exit 4 Exited (rc=4) <TIME>" in outcome.log
 
 
+@pytest.mark.slow
 def test_rc1_ignored_when_recovering(engine: Engine) -> None:
     outcome = engine.run("-s1", "-Sbroker.recovery-mode=1", "-Sbroker.rc1_path=false", "-o,-v", "echo ran")
     assert (outcome.code, outcome.stdout) == (0, "ran\n")
     assert any("rc1-ignorefail: init->quorum" in line for line in outcome.log)
 
 
+@pytest.mark.slow
 def test_exit_code_for_systemd(engine: Engine) -> None:
     assert engine.run("-s1", "-Sbroker.exit-norestart=42", "-Sbroker.rc1_path=false", "true").code == 42
 
 
+@pytest.mark.slow
 def test_cleanup_runs_what_was_pushed_last_first(engine: Engine, tmp_path: Path) -> None:
     push = (
         "from pytest_flux.client import Flux; "

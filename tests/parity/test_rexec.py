@@ -292,6 +292,7 @@ def followed_attached(rpc: Rpc) -> tuple[str, int]:
     return output, status
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["exec", "kill", "wait", "attach", "list"])
 def test_signed_requests_are_refused(flux: Flux, method: str) -> None:
     payload = {"cmd": describe_command(["true"], env={}), "flags": BOTH, "pid": 1, "signum": 0, "signature": "x"}

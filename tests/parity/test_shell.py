@@ -87,6 +87,7 @@ def test_session_of_a_person(terminal: Terminal) -> None:
     assert terminal.wait() == 5
 
 
+@pytest.mark.slow
 def test_end_of_input_is_the_end(terminal: Terminal) -> None:
     run(terminal, "true", "true")
     terminal.type("\x04")

@@ -16,6 +16,7 @@ WAIT = 15.0
 PID = "$(flux getattr broker.pid)"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGALRM])
 def test_signal_to_rank_0_hangs_the_initial_program_up(engine: Engine, signum: int) -> None:
     with engine.running("-s2", "-o,-v") as running:
@@ -83,6 +84,7 @@ def test_signal_to_another_rank_ends_that_rank(engine: Engine) -> None:
         assert running.stop().code == 0
 
 
+@pytest.mark.slow
 def test_who_waits_at_a_rank_that_ends_loses_the_connection(engine: Engine) -> None:
     with engine.running("-s2") as running:
         states = running.client(1).rpc("state-machine.monitor", {"final": 99}, nodeid=0, streaming=True)
@@ -93,6 +95,7 @@ def test_who_waits_at_a_rank_that_ends_loses_the_connection(engine: Engine) -> N
         assert running.stop().code == 0
 
 
+@pytest.mark.slow
 def test_signal_while_rc1_runs(engine: Engine) -> None:
     outcome = engine.run("-s2", "-o,-v", f"-Sbroker.rc1_path=kill -TERM {PID}; exec sleep 1000", "true")
     assert outcome.code == 129
@@ -100,6 +103,7 @@ def test_signal_while_rc1_runs(engine: Engine) -> None:
     assert "<6>broker.info[1]: parent-fail: join->shutdown <TIME>" in outcome.log
 
 
+@pytest.mark.slow
 def test_signal_while_rc3_runs(engine: Engine) -> None:
     outcome = engine.run("-s1", "-o,-v", f"-Sbroker.rc3_path=kill -TERM {PID}; exec sleep 1000", "true")
     assert outcome.code == 129
@@ -148,6 +152,7 @@ def test_second_signal_hangs_cleanup_up(engine: Engine) -> None:
     assert "<3>broker.err[0]: cleanup.0: exec sleep 1000 Hangup (rc=129) <TIME>" in outcome.log
 
 
+@pytest.mark.slow
 def test_user_signals_are_no_end(engine: Engine) -> None:
     with engine.running("-s1", "-o,-v") as running:
         running.kill(0, signal.SIGUSR1)

@@ -246,6 +246,7 @@ def test_jobs_of_other_users_in_recovery(tmp_path, is_pedantic):
         assert (bool(listed), "`flux jobs -A`" in second.log) == (not is_pedantic, not is_pedantic)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_pedantic", [False, True])
 @pytest.mark.parametrize("command", ["flux kvs put --sync b=1", "flux content flush"])
 def test_sync_after_a_full_disk(command, is_pedantic):
@@ -300,12 +301,14 @@ def test_flux_start_prints_each_report_once():
     assert [line.split()[3] for line in done.stderr.splitlines()] == ["FLUX_SHELL_RC_PATH=/x", "exec.service=sdexec"]
 
 
+@pytest.mark.slow
 def test_pedantic_instance_does_not_start_with_an_ignored_setting():
     done = _flux_start("--pedantic", "--conf=exec.service=sdexec", "echo", "started")
     assert (done.returncode, done.stdout) == (1, "")
     assert "exec.service=sdexec has no effect on embedded brokers" in done.stderr
 
 
+@pytest.mark.slow
 def test_tuning_is_only_reported_and_defaults_are_not():
     conf = {"exec": {"service": "rexec"}, "systemd": {"enable": False}, "tbon": {"zmq_io_threads": 2}}
     done = _flux_start("--pedantic", f"--conf={json.dumps(conf)}", "true")
@@ -313,6 +316,7 @@ def test_tuning_is_only_reported_and_defaults_are_not():
     assert [report.split()[0] for report in find_reports(done.stderr)] == ["tbon.zmq_io_threads=2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("config", [{"exec": 1}, {"queues": []}, {"queues": {"a": None}}, {"tbon": {"zmqdebug": 0}}])
 def test_malformed_tables_are_left_to_their_modules(monkeypatch, config):
     reports = []

@@ -482,6 +482,7 @@ def test_a_job_runs_although_nobody_asks_for_it(pedantic, tmp_path):
     job.wait()
 
 
+@pytest.mark.slow
 def test_a_client_that_never_sleeps_does_not_use_up_the_time_limit(pedantic):
     is_over = threading.Event()
 

@@ -125,6 +125,7 @@ def test_what_is_said(tmp_path: Path) -> None:
     assert f"flux-restore: writing snapshot sha1-{ref[:8]} to KVS key 'k'" in lines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "said"),
     [

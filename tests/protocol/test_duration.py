@@ -71,6 +71,7 @@ def test_refusals(text: str) -> None:
         parse_duration(text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("seconds", "text"),
     [
@@ -108,6 +109,7 @@ def test_round_trip_keeps_six_digits(seconds: float) -> None:
     assert isclose(parse_duration(format_duration(seconds)), seconds, rel_tol=1e-5, abs_tol=1e-300)
 
 
+@pytest.mark.slow
 @given(st.text() | near_misses)
 def test_any_text_is_a_duration_or_refused(text: str) -> None:
     try:

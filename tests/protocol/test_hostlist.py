@@ -90,6 +90,7 @@ TOO_LONG = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", REFUSED_BY_FLUX + REFUSED_BY_US)
 def test_refusals(text: str) -> None:
     with pytest.raises(ProtocolError):
@@ -122,6 +123,7 @@ def test_names_that_could_not_be_read_back_are_not_written(name: str) -> None:
         encode_hostlist(["foo", name])
 
 
+@pytest.mark.slow
 @given(st.lists(names))
 @example(["n9", "n10", "n010", "n011"])
 @example(["n18446744073709551615", "n18446744073709551616"])

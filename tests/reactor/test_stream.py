@@ -232,6 +232,7 @@ def test_a_directory_that_is_gone(tmp_path: Path) -> None:
         Spool(f"{tmp_path}/missing").write(b"x")
 
 
+@pytest.mark.slow
 def test_a_stream_keeps_the_order_between_memory_and_file(tmp_path: Path) -> None:
     reactor = Reactor()
     ours, peer = socket.socketpair()

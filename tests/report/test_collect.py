@@ -61,6 +61,7 @@ def test_everything(instance: FluxInstance) -> None:
     assert shown["jobs"].startswith("3 (")
 
 
+@pytest.mark.slow
 def test_a_rank_is_dead() -> None:
     with pytest_flux.start(size=4, broker="embedded", attrs={"tbon.topo": "kary:1"}) as instance:
         instance.brokers[2].kill()

@@ -298,6 +298,7 @@ KINDS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
 def test_one_callback_does_not_end_a_broker(rig: Rig, kind: Callable[[Rig], None]) -> None:
     kind(rig)
@@ -335,6 +336,7 @@ def test_a_service_that_cannot_be_made_is_tried_again(rig: Rig) -> None:
     assert answers[3].json() == {"made": True}
 
 
+@pytest.mark.slow
 def test_a_follower_of_the_log(rig: Rig) -> None:
     lines: list[bytes] = []
     rig.broker.log.add_follower(rig.raises)

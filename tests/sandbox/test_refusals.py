@@ -68,6 +68,7 @@ def test_attached_instance(pytester, run_pytest):
     result.stdout.fnmatch_lines(["*sandbox=True was requested, but the instance at * has none*"])
 
 
+@pytest.mark.slow
 def test_instance_of_the_whole_session(run_pytest):
     result = run_pytest("--flux-environ=session", "--flux-sandbox=true")
     assert result.ret == pytest.ExitCode.USAGE_ERROR

@@ -19,6 +19,7 @@ def test_job_that_falls_back_to_tmp(engine, tmp_path):
     assert found[0].remedy.startswith("create that directory")
 
 
+@pytest.mark.slow
 def test_only_a_missing_directory_must_be_created(engine, tmp_path):
     (tmp_path / "run").mkdir()
     (tmp_path / "file").touch()

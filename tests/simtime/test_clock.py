@@ -49,6 +49,7 @@ def test_the_limit_of_run_until_is_inclusive(instance: FluxInstance, seconds: fl
     assert clock.run_until(lambda: job.state == "INACTIVE", limit=seconds) == begin + timedelta(seconds=seconds)
 
 
+@pytest.mark.slow
 def test_the_sleep_command_ends_on_the_clock(instance: FluxInstance) -> None:
     """A sleep that only ended in real time would take a day."""
     job = instance.submit(["sleep", "1d"])
@@ -82,6 +83,7 @@ def test_wait_all_names_the_process_that_holds_the_clock(instance: FluxInstance,
     job.cancel()
 
 
+@pytest.mark.slow
 def test_after_the_last_date(instance: FluxInstance) -> None:
     """A timer may be due after the year 9999, and the clock can get there."""
     last = datetime.max.replace(tzinfo=timezone.utc)

@@ -39,6 +39,7 @@ def test_a_watchdog_acts_after_its_sleep(flux, move):
     assert (job.status, job.runtime.total_seconds()) == ("CANCELED", pytest.approx(600, abs=20))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["", "flux alloc -n1"])
 @pytest.mark.parametrize("redirection", ["", "7>&1 >/dev/null 2>&1", ">/dev/null 2>&1"])
 def test_a_process_that_keeps_its_job_running(flux, prefix, redirection):

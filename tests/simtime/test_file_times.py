@@ -101,6 +101,7 @@ def test_a_distant_stamp_is_read_back(flux, tmp_path):
     assert tmp_path.stat().st_mtime == 1.7e9
 
 
+@pytest.mark.slow
 def test_files_age_before_the_first_block(tmp_path):
     with start(broker="embedded", clock="manual") as flux:
         (tmp_path / "old").touch()
@@ -111,6 +112,7 @@ def test_files_age_before_the_first_block(tmp_path):
     assert ages == pytest.approx([36000, 0], abs=30)
 
 
+@pytest.mark.slow
 def test_a_stamp_in_the_future_becomes_past_on_disk(flux, tmp_path):
     def order_on_disk():
         return flux.run(["ls", "-tr"], cwd=tmp_path, check=True).stdout.split()

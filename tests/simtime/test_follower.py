@@ -115,6 +115,7 @@ def test_a_poll_that_cannot_have_a_new_answer_sends_no_request(instance: FluxIns
         assert job.state == "INACTIVE"
 
 
+@pytest.mark.slow
 def test_a_finalizer_may_wait_at_any_point_of_a_wait(instance: FluxInstance) -> None:
     """A profile function stands in for the garbage collector."""
     requests, served = queue.Queue(), []
@@ -187,6 +188,7 @@ def test_threads_that_poll_look_less_often_if_nothing_happens(instance: FluxInst
         thread.join()
 
 
+@pytest.mark.slow
 def test_a_second_is_a_second(instance: FluxInstance) -> None:
     """Only shorter waits are stretched."""
     with instance.clock.follow(stretch=True):
@@ -237,6 +239,7 @@ def test_a_thread_outlives_the_statement(instance: FluxInstance) -> None:
     assert not thread.is_alive()
 
 
+@pytest.mark.slow
 def test_the_end_of_the_block_does_not_end_a_wait(instance: FluxInstance) -> None:
     soon, late = threading.Event(), threading.Event()
     timers = [threading.Timer(10.2, soon.set), threading.Timer(3600, late.set)]
@@ -309,6 +312,7 @@ def test_zmq(instance: FluxInstance) -> None:
         server.close()
 
 
+@pytest.mark.slow
 def test_programs(instance: FluxInstance) -> None:
     """Time stands still while a program starts, and moves on when it waits for the instance."""
     with instance.clock.follow():
@@ -322,6 +326,7 @@ def test_programs(instance: FluxInstance) -> None:
         assert (now() - begin).total_seconds() == 5 * 3600 + 1
 
 
+@pytest.mark.slow
 def test_waits_for_input_end_later_than_their_deadline(instance: FluxInstance) -> None:
     """`multiprocessing` tries again until then."""
     reader, _writer = multiprocessing.Pipe()
@@ -353,6 +358,7 @@ def test_a_wait_without_end_fails(instance: FluxInstance) -> None:
         threading.Event().wait()
 
 
+@pytest.mark.slow
 def test_idle_threads_of_an_older_pool_wait(instance: FluxInstance) -> None:
     """Otherwise, this test would not end."""
     with ThreadPoolExecutor(2) as pool:

@@ -509,6 +509,7 @@ def test_time_does_not_jump_over_the_timeout_of_a_program_that_cannot_join(flux)
     assert flux.run(["perl", "-e", script], check=True).stdout == "0"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not sees_timeouts(), reason="needs /proc/PID/syscall")
 def test_a_child_can_wait_for_its_alarm(flux):
     script = "from signal import *; pthread_sigmask(SIG_BLOCK, [SIGALRM]); alarm(3600); sigwait([SIGALRM])"

@@ -58,6 +58,7 @@ def test_polls_have_the_limit_of_this_python(instance, name):
         assert poll_for_a_month(name) == real
 
 
+@pytest.mark.slow
 def test_select_and_run_take_longer_timeouts_than_poll(instance):
     with instance.clock.follow(processes=True):
         assert select.select([], [], [], MONTH) == ([], [], [])

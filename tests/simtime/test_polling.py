@@ -176,6 +176,7 @@ def time_out_in_the_reactor(poll, interval, timeout):
         handle.reactor_run()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("run", [time_out_in_asyncio, time_out_in_trio, time_out_in_sched, time_out_in_the_reactor])
 @pytest.mark.parametrize(("stretch", "interval"), [("5s", 4), (True, 0.5)])
 @pytest.mark.usefixtures("flux_python")
@@ -221,6 +222,7 @@ def test_stretching_is_reported_as_soon_as_it_happens(flux, kind):
             assert {each.code for each in found} == expected
 
 
+@pytest.mark.slow
 def test_the_command_reports_stretching_to_the_test(flux, capfd):
     with recorded() as found:
         subprocess.run(["flux", "clock", "follow", "--stretch=5s", sys.executable, "-c", count_to(103)], check=True)

@@ -98,6 +98,7 @@ def test_a_real_sleep_beside_a_virtual_one(flux):
     assert time.time() - begin == pytest.approx(3600, abs=60)
 
 
+@pytest.mark.slow
 @pytest.mark.needs("exact processor time")
 def test_a_thread_that_a_program_wakes_sees_the_new_time(flux, monkeypatch):
     """Even if the OS is slow to run the thread that has moved the clock."""
@@ -122,6 +123,7 @@ def test_timeouts_of_programs_are_virtual(flux):
     assert time.time() - begin == pytest.approx(3600, abs=0.001)
 
 
+@pytest.mark.slow
 def test_the_timeout_of_a_program_in_real_time_expires(flux):
     with pytest.raises(subprocess.TimeoutExpired):
         subprocess.run(["/bin/sleep", "1000"], timeout=0.1, check=False)

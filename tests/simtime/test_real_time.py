@@ -94,6 +94,7 @@ def test_the_clocks_of_other_processes(flux):
     assert int(flux.submit(["date", "+%s"]).output().stdout) > YEAR_2020
 
 
+@pytest.mark.slow
 def test_the_timeout_command(flux):
     if shutil.which("timeout") is None:
         pytest.skip("needs timeout(1)")
@@ -109,6 +110,7 @@ def test_alarms(flux):
         signal.setitimer(signal.ITIMER_REAL, *previous)
 
 
+@pytest.mark.slow
 def test_earlier_threads(instance):
     def nap():
         begin = unpatched.time.monotonic()
@@ -130,6 +132,7 @@ def test_our_own_timeouts(flux):
     job.cancel()
 
 
+@pytest.mark.slow
 def test_the_kill_timeout(flux):
     job = flux.submit("trap '' TERM; sleep inf")
     time.sleep(1)

@@ -78,6 +78,7 @@ def outcome(flux, command, mode, timeout=50):
             return str(error)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:the clock jumps while")
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize(
@@ -199,6 +200,7 @@ def test_python_joins_before_the_users_sitecustomize(flux, tmp_path):
         assert flux.run(f"PYTHONPATH={tmp_path}:$PYTHONPATH {PYTHON} -c pass").stdout == "2000\n"
 
 
+@pytest.mark.slow
 def test_a_timeout_command_that_expires_is_reported(flux, told):
     assert outcome(flux, "timeout 10m solver", "wait_all") == "FAILED"
     [text] = told("timeout-expired")

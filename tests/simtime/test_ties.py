@@ -68,6 +68,7 @@ def test_a_timeout_loses_no_result(flux, job, codes):
     assert output.split() == codes.split()
 
 
+@pytest.mark.slow
 def test_the_end_of_the_block_wakes_the_rest(flux):
     flux.program("solver", takes="1h")
     with flux.clock.follow():

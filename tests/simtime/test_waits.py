@@ -79,6 +79,7 @@ def test_threads_that_are_due_together_wake_in_order(clock):
     assert order == [0, 1, 2, 3] * 5
 
 
+@pytest.mark.slow
 def test_a_sleep_that_was_bound_earlier_ends(clock):
     scheduler, ran = sched.scheduler(time.time, *REAL_SLEEP), []
     begin = time.time()
@@ -139,6 +140,7 @@ def test_process_pool(pytester, method):
     assert pytester.runpython(pytester.makepyfile(script)).ret == 0
 
 
+@pytest.mark.slow
 def test_polling_a_pipe_takes_no_time(clock):
     reader, writer = multiprocessing.Pipe()
     begin = clock.now()

@@ -170,6 +170,7 @@ def test_what_would_be_misread(kind: str, text: str, message: str, tmp_path: Pat
     assert re.search(message, f"{raised.value}{capsys.readouterr().err}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if kind not in ("sacct", "SWF")])
 def test_in_another_encoding(kind: str, tmp_path: Path, capsys: Capture) -> None:
     path = tmp_path / "file"

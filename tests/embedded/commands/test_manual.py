@@ -89,6 +89,7 @@ def test_text_is_no_command() -> None:
     assert manual.quoted('a "b"') == '"a \\(dqb\\(dq"'
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("man") is None, reason="no man on PATH")
 def test_help_shows_the_page_on_a_terminal(tmp_path: Path) -> None:
     environ = {**os.environ, "MANPAGER": "cat", "TERM": "dumb", "MANWIDTH": "80", "TMPDIR": str(tmp_path)}

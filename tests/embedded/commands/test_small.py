@@ -58,6 +58,7 @@ def test_an_instance_that_is_a_job_is_shut_down_by_its_id(tmp_path: Path) -> Non
     assert "flux-shutdown: failed to resolve target " in done.stderr.replace("flux: ", "flux-shutdown: ")
 
 
+@pytest.mark.slow
 def test_admin_commands_run_at_the_end_in_their_order(tmp_path: Path) -> None:
     script = """
         flux admin cleanup-push 'echo the last >&2'
@@ -142,6 +143,7 @@ def test_cron_waits_for_the_sync_event(tmp_path: Path) -> None:
     assert "flux-cron list: " in done.stderr
 
 
+@pytest.mark.slow
 def test_python(tmp_path: Path) -> None:
     program = "import sys; print(sys.argv[1:])"
     done = _start("flux", "python", "-c", program, "--x", cwd=tmp_path)

@@ -193,6 +193,7 @@ def test_order_while_the_clock_stands_still():
         assert [job.name for job in flux.jobs] == ["1", "2", "3"]
 
 
+@pytest.mark.slow
 def test_jobs_of_an_earlier_run_are_left_out(tmp_path):
     for name in ("old", "new"):
         with pytest_flux.start(broker="embedded", attrs={"statedir": str(tmp_path)}) as flux:

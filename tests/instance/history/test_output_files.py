@@ -29,6 +29,7 @@ def test_files_of_each_task_and_node_are_read(engine, tmp_path, noticed):
         assert noticed == []
 
 
+@pytest.mark.slow
 def test_files_are_read_on_request(engine, tmp_path, noticed):
     with pytest_flux.start(2, broker=engine) as flux:
         job = flux.submit(BOTH, error="e", cwd=tmp_path)

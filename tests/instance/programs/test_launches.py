@@ -152,6 +152,7 @@ def test_a_function_sleeps_in_virtual_time():
         assert job.result().t_cleanup - job.result().t_run == pytest.approx(3600, abs=5)
 
 
+@pytest.mark.slow
 def test_reads_stdin_consumes_a_pipe_that_a_script_shares(flux):
     solver = flux.program("solver", reads_stdin=True)
     # The input exceeds the capacity of a pipe, so the writer cannot have finished when the program starts.

@@ -35,6 +35,7 @@ def test_a_task_runs_the_stand_in_for_its_path(site, tmp_path, monkeypatch):
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_names_and_paths_are_kept_apart(site, tmp_path):
     site.program("./app")
     site.program("other")

@@ -116,6 +116,7 @@ def test_takes_virtual_time(tmp_path):
         assert (flux.clock.now() - start).days == 1
 
 
+@pytest.mark.slow
 def test_subprocesses_with_and_without_environ(flux):
     with flux.environ():
         tool = flux.program("echo", stdout=lambda call: call.argv[1].upper(), status=[0, -signal.SIGSEGV])
@@ -131,6 +132,7 @@ def no_core():
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
 
 
+@pytest.mark.slow
 def test_a_function_decides_and_may_use_the_instance(flux):
     flux.program("helper", stdout="helped")
     flux.program("driver", lambda call: {"stdout": flux.run(["helper"]).stdout + call.job.name}, status=4)

@@ -221,6 +221,7 @@ def test_a_path_may_follow_the_option(verify, pytester):
     verify("def test_other(): assert False", "chosen", "--mine").assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "message"),
     [

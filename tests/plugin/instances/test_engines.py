@@ -90,6 +90,7 @@ def test_fluxion_is_required_of_a_real_flux(run, tmp_path):
     result.stdout.fnmatch_lines(["*'fluxion' needs flux-sched or embedded brokers*"])
 
 
+@pytest.mark.slow
 @pytest.mark.since("0.84", "it loads no modules in Python")
 def test_modules_of_a_shared_instance(run, engine, pytester, flux_python):
     pytester.makepyfile(leftover=MODULE)

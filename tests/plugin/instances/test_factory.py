@@ -78,6 +78,7 @@ def test_functions_and_autouse(run: Run, pytester: pytest.Pytester) -> None:
     result.assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_wrong_names_are_found_although_values_are_not_known(run: Run, pytester: pytest.Pytester) -> None:
     pytester.makeconftest("import pytest_flux\nflux = pytest_flux.flux_instance(cnof=lambda request: {})\n")
     result = run("def test(flux): pass\n")

@@ -61,6 +61,7 @@ def test(left):
     result.assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 def test_what_is_not_there(run: Run) -> None:
     result = run("def test(flux_instance): pass", "--flux-recovery=/nonexist")
     result.assert_outcomes(errors=1)

@@ -88,6 +88,7 @@ def test_the_header_names_an_installed_flux(run, pytester, monkeypatch, variable
     assert "flux: flux-core of unknown version (or the embedded broker, if a test needs it)" in run("").outlines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "ini", "conftest", "is_active"),
     [
@@ -112,6 +113,7 @@ def test_a_setting_from_anywhere_activates_the_plugin(run, pytester, arguments, 
     run(source, *arguments).assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hook", "has_header"),
     [
@@ -261,12 +263,14 @@ def test_type_checkers_see_the_names_that_are_imported_on_first_use():
     assert ast.literal_eval(listed.value) == pytest_flux.__all__
 
 
+@pytest.mark.slow
 def test_an_invalid_marker_is_rejected(run):
     result = run("import pytest\n@pytest.mark.flux_faults('drain')\ndef test_it(): pass")
     result.assert_outcomes(failed=1)
     result.stdout.fnmatch_lines(["*expected a fault such as*"])
 
 
+@pytest.mark.slow
 def test_a_plugin_that_cannot_start_its_thread(run, pytester):
     pytest.importorskip("pytest_rerunfailures")
     pytester.makeconftest("""

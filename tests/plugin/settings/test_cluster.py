@@ -34,6 +34,7 @@ def test_site_has_its_nodes_queues_and_limits(engine: str, tmp_path: Path) -> No
             )
 
 
+@pytest.mark.slow
 def test_marker_finds_the_file_near_the_test(pytester: pytest.Pytester, run_pytest: Run) -> None:
     marked = f"import pytest\n@pytest.mark.flux(cluster='site.toml'){HAS_SITE}"
     pytester.makepyfile(**{"a/test_next_to_it": marked, "a/b/test_below_it": marked})
@@ -102,6 +103,7 @@ def test_lost_fake_node_is_no_reason_to_skip(pytester: pytest.Pytester, run_pyte
     result.stdout.fnmatch_lines(["*node failure on gpu49 (rank 50)*"])
 
 
+@pytest.mark.slow
 @pytest.mark.since("0.86", "fake nodes")
 def test_site_with_several_brokers(engine, tmp_path):
     (tmp_path / "site.toml").write_text('[[resource.config]]\nhosts = "node[1-3]"\ncores = "0"\n')

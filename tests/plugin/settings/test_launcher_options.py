@@ -31,6 +31,7 @@ def test_dump_is_restored_whatever_the_personality(engine, tmp_path):
         assert second.kvs.get("key") == b"value"
 
 
+@pytest.mark.slow
 def test_in_leader_mode_other_ranks_do_not_start_the_exit_timer():
     with pytest_flux.start(size=2, broker="embedded", exit_mode="leader", exit_timeout=0) as flux:
         flux.kill(rank=1)
@@ -131,6 +132,7 @@ def test_constructor_shows_the_right_form():
         FluxInstance(3)
 
 
+@pytest.mark.slow
 def test_wide_fixture_is_shown_the_factory(pytester, run_pytest):
     pytester.makepyfile("""
         import pytest
@@ -149,6 +151,7 @@ def test_wide_fixture_is_shown_the_factory(pytester, run_pytest):
     assert result.stdout.str().count("def cluster(flux_instance_factory):") == 1
 
 
+@pytest.mark.slow
 def test_package_runs_flux_start(tmp_path):
     (tmp_path / "json.py").write_text("raise SystemExit('a module of the project')")
     argv = [sys.executable, "-m", "pytest_flux", "--broker=embedded", "-s2", "flux getattr size; exit 3"]

@@ -40,12 +40,14 @@ def test_a_conftest_sets_the_number_of_bad_days(pytester, given, days):
     assert re.findall(r"on (\d+) days", result.stdout.str()) == ([str(days)] if days else [])
 
 
+@pytest.mark.slow
 def test_an_ini_setting_has_its_type(pytester, run_pytest):
     pytester.makepyfile("def test_it(pytestconfig): assert pytestconfig.getini('flux_strict') is False")
     pytester.makeini("[pytest]\nflux_strict = no")
     run_pytest().assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("argument", ["--help", "-h", "-qh"])
 def test_the_help_lists_the_options(run_pytest, argument):
     run_pytest(argument).stdout.fnmatch_lines(["*--flux-size=N*default number*", "*flux_size (*default number*"])

@@ -268,6 +268,7 @@ def test_wrong_options_are_usage_errors(run: Run, argument: str, told: str) -> N
     result.stderr.fnmatch_lines([f"ERROR: {told}"])
 
 
+@pytest.mark.slow
 def test_ids_of_parameters_can_be_read(run: Run) -> None:
     result = run(
         """

@@ -193,6 +193,7 @@ def test_a_notice_names_the_dropped_keys(run):
     result.stdout.no_fnmatch_line("*test_overrides*")
 
 
+@pytest.mark.slow
 def test_filters_accumulate_with_the_nearest_last(run):
     source = """
         import pytest

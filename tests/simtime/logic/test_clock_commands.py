@@ -116,6 +116,7 @@ def test_times_in_arguments_are_converted(passed_on, line, expected):
     assert passed_on(line) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [
@@ -133,6 +134,7 @@ def test_the_digits_of_touch():
     assert dates == ["2000-03-04 05:06:0", "2001-03-04 05:06:07"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "expected"),
     [

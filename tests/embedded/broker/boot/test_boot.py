@@ -479,6 +479,7 @@ GREETINGS = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answers", "text"),
     [
@@ -541,6 +542,7 @@ sys.stdout.write(f"{boot.rank} {boot.size} {peers.hostlist} {peers.parent_endpoi
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", [pytest.param("venv", marks=pytest.mark.slow), "system"])
 def test_boot_under_hydra(place: str) -> None:
     path = os.path.dirname(sys.executable) if place == "venv" else os.defpath

@@ -101,6 +101,7 @@ def test_a_nested_broker_reports_a_wrong_option(instance):
     assert (done.returncode, "--nonsense" in done.stderr) == (1, True)
 
 
+@pytest.mark.slow
 def test_a_users_own_flux_is_executed(instance, tmp_path):
     (tmp_path / "flux").write_text('#!/bin/sh\necho "mine: $1"\n')
     (tmp_path / "flux").chmod(0o755)

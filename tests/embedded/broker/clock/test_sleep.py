@@ -57,6 +57,7 @@ def test_advance_does_not_wait_for_a_task_that_computes(instance):
     assert job.wait().status == "TIMEOUT"
 
 
+@pytest.mark.slow
 def test_run_until_does_not_jump_over_a_real_wait(instance):
     job = instance.submit("/bin/sleep 0.3; sleep 30m", time_limit="1h")
     instance.clock.run_until(lambda: job.state == "INACTIVE")
@@ -64,6 +65,7 @@ def test_run_until_does_not_jump_over_a_real_wait(instance):
     assert 1800 <= runtime(job) < 1900
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM])
 def test_signals_kill_it_silently(instance, signum):
     def restore_signal():
@@ -101,6 +103,7 @@ def test_the_sleep_of_a_single_binary_is_not_a_fake(tmp_path, line):
     assert with_clock(environ, environ) == environ
 
 
+@pytest.mark.slow
 def test_another_instance_does_not_inherit_the_clock(instance):
     with instance.environ(), pytest_flux.start(broker="embedded") as other:
         assert VARIABLE not in other.env

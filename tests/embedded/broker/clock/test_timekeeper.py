@@ -45,12 +45,14 @@ def eventlog(instance: FluxInstance, jobid: int) -> str:
     return str(answer["eventlog"])
 
 
+@pytest.mark.slow
 def test_time_stands_still(instance: FluxInstance) -> None:
     before = instance.clock.now()
     assert instance.submit(["true"]).result().success
     assert instance.clock.now() == before
 
 
+@pytest.mark.slow
 def test_all_consequences_have_run(instance: FluxInstance) -> None:
     """The timer, the exception, the signal, the end of the processes at all ranks, and what the job held."""
     size = instance.size
@@ -273,6 +275,7 @@ def test_requests_keep_their_order_when_the_mode_changes(single: FluxInstance) -
     switch(True).get()
 
 
+@pytest.mark.slow
 def test_jobs_outlive_their_manager() -> None:
     """Whoever has got an id has a job, even if the module was loaded anew before the submission had its turn."""
     with pytest_flux.start(broker="embedded", clock="manual") as instance:
@@ -294,6 +297,7 @@ def test_jobs_outlive_their_manager() -> None:
         assert {job["id"] for job in flux.jobs.list()} == set(ids)
 
 
+@pytest.mark.slow
 def test_nodes_are_cleaned_before_time_moves() -> None:
     """Ten jobs of an hour on one node, each with a program that cleans it."""
     conf = {
@@ -349,6 +353,7 @@ def test_a_rank_that_dies_or_is_stopped() -> None:
         assert instance.clock.now() in (START + timedelta(hours=2), START + timedelta(hours=3))
 
 
+@pytest.mark.slow
 def test_a_rank_that_comes_back_gets_the_time() -> None:
     with pytest_flux.start(size=2, broker="embedded", clock="manual", exit_timeout=60) as instance:
         instance.clock.advance("5d")
@@ -361,12 +366,14 @@ def test_a_rank_that_comes_back_gets_the_time() -> None:
         assert job.info()["t_inactive"] == (START + timedelta(days=5, hours=1)).timestamp()
 
 
+@pytest.mark.slow
 def test_auto_jumps(jumping: FluxInstance) -> None:
     begin = jumping.clock.now()
     assert jumping.submit_mock("364d").result().success
     assert jumping.clock.now() == begin + timedelta(days=364)
 
 
+@pytest.mark.slow
 def test_auto_waits_for_real_tasks(jumping: FluxInstance) -> None:
     """Time passes as in the system while a process lives, so a mock job of a day does not end meanwhile."""
     begin = jumping.clock.now()
@@ -381,6 +388,7 @@ def test_auto_waits_for_real_tasks(jumping: FluxInstance) -> None:
     assert timedelta(days=1) <= jumping.clock.now() - begin < timedelta(days=1, hours=1)
 
 
+@pytest.mark.slow
 def test_auto_waits_for_processes_of_other_ranks(jumping: FluxInstance) -> None:
     begin = jumping.clock.now()
     script = "flux exec -r 1 sh -c 'flux submit --mock=1d >&2; flux jobs -no {state} | sort | uniq'"

@@ -17,6 +17,7 @@ instance = flux_instance(broker="embedded", clock="manual", scope="module")
 STUBBORN = """sh -c 'trap "" TERM; sleep 50m'"""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "code", "minutes"),
     [
@@ -39,6 +40,7 @@ def test_limits_in_a_job(instance, command, code, minutes):
     assert info["t_cleanup"] - info["t_run"] == minutes * 60
 
 
+@pytest.mark.slow
 def test_a_stand_in_that_takes_too_long():
     with pytest_flux.start(broker="embedded", clock="manual") as flux:
         flux.program("solver", takes="50m")

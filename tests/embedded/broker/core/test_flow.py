@@ -112,6 +112,7 @@ def test_output_is_the_same_wherever_one_reads_it(instance: FluxInstance, rank: 
         assert output.stdout.split() == [f"{number:0100}" for number in range(1, LINES + 1)]
 
 
+@pytest.mark.slow
 def test_what_only_python_calls_an_end_of_line(instance: FluxInstance) -> None:
     text = "a\u2028b\x0bc\x85d\x1ce\n"
     assert _run(instance, "run", "printf", text) == text

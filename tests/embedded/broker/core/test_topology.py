@@ -119,6 +119,7 @@ def trees() -> st.SearchStrategy[Topology]:
     return st.builds(build, uris, st.integers(1, 60), st.lists(st.integers(0, 2**20), min_size=1))
 
 
+@pytest.mark.slow
 @given(trees(), st.data())
 def test_every_route_arrives_by_the_shortest_way(topology: Topology, data: st.DataObject) -> None:
     start = data.draw(st.integers(0, topology.size - 1))

@@ -86,6 +86,7 @@ def test_a_stand_in_on_all_cores(tmp_path, clock):
         assert flux.run(f"flux job taskmap {call.job}").stdout == "[[0,1000,96,1]]\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("rank", "host"), [(0, "fake0"), (4711, "fake49")])
 def test_one_rank_crashes(flux, rank, host):
     crash = {"takes": "10m", "status": -signal.SIGKILL, "stderr": "oom\n"}
@@ -98,6 +99,7 @@ def test_one_rank_crashes(flux, rank, host):
     assert job.result().t_cleanup - job.result().t_run == pytest.approx(630, abs=5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rank", [0, 500])
 def test_a_lost_node_ends_the_job(flux, rank):
     flux.program("solver", takes="2h")

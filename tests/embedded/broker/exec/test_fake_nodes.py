@@ -82,6 +82,7 @@ def test_hostname_cannot_rename_the_machine(tmp_path: Path, arguments: str) -> N
     assert "not allowed on the fake node n1.site" in done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pedantic", [False, True])
 def test_hostname_variable_and_login_shells(tmp_path: Path, pedantic: bool) -> None:
     (tmp_path / ".bash_profile").write_text("PATH=/usr/bin:/bin\n")
@@ -91,6 +92,7 @@ def test_hostname_variable_and_login_shells(tmp_path: Path, pedantic: bool) -> N
         assert job.output(text=True).stdout.split() == ["debug1"] * (2 if pedantic else 3) + ["0"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("rank", "host"), [(0, "debug1"), (1, "debug2")])
 def test_lost_node_kills_its_tasks_and_returns(site: FluxInstance, rank: int, host: str) -> None:
     job = site.submit(["sleep", "1000"], nodes=2)
@@ -132,6 +134,7 @@ def test_jobs_are_selected_by_as_many_hosts_as_the_site_has(tmp_path):
         assert "too many hosts" in instance.run(["flux", "jobs", "-i", "n[0-2000]"]).stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "gpus"), [("", "0,1,2,3 0,1,2,3 0,1"), ("-g1 -o gpu-affinity=per-task", "0,1 2,3 0,1")]
 )
@@ -162,6 +165,7 @@ def test_cpu_affinity_is_checked_and_shown(value, status, lines):
         assert (done.returncode, re.findall(r"cpu-affinity: (.*)", done.stderr)) == (status, lines)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("value", "order"), [("on", "PCI_BUS_ID\n"), ("off", "")])
 def test_only_gpu_affinity_sets_the_order_of_devices(site, value, order):
     command = f"flux run --env=CUDA_VISIBLE_DEVICES=7 -o gpu-affinity={value} printenv CUDA_DEVICE_ORDER"

@@ -25,6 +25,7 @@ def _environ(text: str) -> dict[str, str]:
     return dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
 
 
+@pytest.mark.slow
 def test_the_environment_of_tasks(runner: Runner) -> None:
     ended = runner.run("env", tasks=2, nodes=2)
     for rank in (0, 1):
@@ -212,6 +213,7 @@ def _wait_output(runner: Runner, jobid: int, count: int) -> None:
             return
 
 
+@pytest.mark.slow
 @pytest.mark.flux(size=1, broker="embedded", conf={"exec": {"kill-timeout": "0.2s"}})
 def test_a_task_that_ignores_its_end(flux_instance: FluxInstance) -> None:
     runner = Runner(flux_instance)
@@ -263,6 +265,7 @@ def test_a_job_without_pmi_leaves_its_server_alone(runner: Runner) -> None:
     os.kill(server, signal.SIGKILL)
 
 
+@pytest.mark.slow
 def test_the_end_of_one_task_can_be_that_of_all(runner: Runner) -> None:
     command = ("sh", "-c", "test $FLUX_TASK_RANK = 1 && exit 3; sleep 1000")
     for options, text in (
@@ -320,6 +323,7 @@ def test_a_shell_that_is_killed_does_not_end_the_others(runner: Runner) -> None:
     assert exits == [("shell.task-exit", 0), ("shell-exit", 0)]
 
 
+@pytest.mark.slow
 def test_a_shell_that_is_lost_after_a_task_has_ended(runner: Runner) -> None:
     ended = "flux job wait-event -qp exec $FLUX_JOB_ID shell.task-exit"
     script = f"case $FLUX_TASK_RANK in 0) exit 0;; 2) {ended}; kill -9 $PPID;; esac; sleep 1000"
@@ -328,6 +332,7 @@ def test_a_shell_that_is_lost_after_a_task_has_ended(runner: Runner) -> None:
     assert [each["note"] for each in doomed.exceptions] == [f"sh: {where} failed (Exit 0) and exit-on-error is set"]
 
 
+@pytest.mark.slow
 def test_a_fifo_that_nobody_reads_holds_up_its_job_only(runner: Runner, tmp_path: Path) -> None:
     fifo = tmp_path / "fifo"
     os.mkfifo(fifo)

@@ -159,6 +159,7 @@ def test_it_can_be_loaded_for_a_while(store: Store) -> None:
     assert len(treeobj.load_treeobj(store.content.load(decode_blobref(first))).data) == COUNT
 
 
+@pytest.mark.slow
 def test_what_is_on_disk_is_whole(store: Store) -> None:
     store.change(100)
     root = store.kvs.namespace("primary").ref
@@ -192,6 +193,7 @@ def test_a_copy_of_what_is_above_keeps_it_too(store: Store) -> None:
     assert store.kvs.lookup("copy.c.d.00000") == b"changed 0"
 
 
+@pytest.mark.slow
 def test_a_directory_in_two_places_stays_in_the_other(store: Store) -> None:
     store.kvs.commit([put_op(f"e.{number:05d}", str(number)) for number in range(COUNT)])
     store.kvs.settle()
@@ -202,6 +204,7 @@ def test_a_directory_in_two_places_stays_in_the_other(store: Store) -> None:
     assert is_written(store, store.ref("e"))
 
 
+@pytest.mark.slow
 def test_a_version_that_comes_back_is_written(store: Store) -> None:
     first = store.ref("d")
     store.change(1)
@@ -212,6 +215,7 @@ def test_a_version_that_comes_back_is_written(store: Store) -> None:
     assert is_written(store, first)
 
 
+@pytest.mark.slow
 def test_a_graft_keeps_its_version(store: Store) -> None:
     store.kvs.create_namespace("ns")
     store.kvs.commit([put_op(f"{number:05d}", "x") for number in range(COUNT)], namespace="ns")

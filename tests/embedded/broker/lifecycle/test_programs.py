@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from pytest_flux.embedded.broker.lifecycle.runat import extra_scripts
 
 WAIT = 60
@@ -37,6 +39,7 @@ def test_scripts_of_rc_extra(tmp_path: Path) -> None:
     assert notes.read_text().split() == ["a/rc1.d/1", "a/rc1.d/2", "b/rc1.d/1", "a/rc3.d/1"]
 
 
+@pytest.mark.slow
 def test_a_script_that_fails(tmp_path: Path) -> None:
     """There is no rc2 then."""
     script(tmp_path / "a/rc1.d/1", "echo sorry >&2; exit 3")

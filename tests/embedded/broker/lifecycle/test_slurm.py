@@ -50,6 +50,7 @@ def test_instances_without_the_limit(squeue, tmp_path, option):
     assert shell(option, script=SUBMIT, cwd=tmp_path, environ=squeue("echo 5:00")) == (0, "", "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("variables", "script"),
     [
@@ -65,6 +66,7 @@ def test_the_limit_is_that_of_our_job(squeue, tmp_path, variables, script):
     assert 200 < int(done.stdout) <= 300
 
 
+@pytest.mark.slow
 def test_an_empty_answer_is_reported(squeue, tmp_path):
     assert "expected a time from squeue, got ''" in shell(script="true", cwd=tmp_path, environ=squeue("true")).stderr
 

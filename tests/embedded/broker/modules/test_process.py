@@ -118,6 +118,7 @@ def test_same_file_under_two_names(instance: FluxInstance, example: str, path: s
     assert example in _modules(instance)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("flux_python")
 def test_module_that_cannot_begin_says_why(instance: FluxInstance, path: str) -> None:
     errnum, _ = _refusal(lambda: instance.rpc("module.load", {"path": path, "args": ["occupied"]}, timeout=DEADLINE))
@@ -127,6 +128,7 @@ def test_module_that_cannot_begin_says_why(instance: FluxInstance, path: str) ->
     assert (errnum, text) == (errno.EINVAL, "could not determine loader from path suffix")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_flux_on_path")
 def test_bindings_that_are_missing(path: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "sitecustomize.py").write_text("import sys; sys.modules['flux'] = None")
@@ -149,6 +151,7 @@ def test_whoever_waits_for_a_module_that_crashes_learns_it(instance: FluxInstanc
     assert "killed by Killed" in instance.run(["flux", "dmesg"]).stdout
 
 
+@pytest.mark.slow
 def test_module_that_hangs_can_be_cancelled(instance: FluxInstance, example: str) -> None:
     instance.client.rpc("example.hang", {})
     instance.rpc("module.remove", {"name": example, "cancel": True}, timeout=DEADLINE)

@@ -133,6 +133,7 @@ def pair(short_path: Path) -> Iterator[Pair]:
     pair.close()
 
 
+@pytest.mark.slow
 def test_a_child_is_admitted(pair: Pair) -> None:
     pair.link()
     assert pair.parent.changes == [(1, FULL)]
@@ -395,6 +396,7 @@ def test_without_pmi_the_secret_is_in_a_file(short_path: Path) -> None:
     assert list(path.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_traces_do_not_report_each_other() -> None:
     """Their answers to a client of another rank pass a module and a link."""
     with pytest_flux.start(size=2, broker="embedded") as instance:

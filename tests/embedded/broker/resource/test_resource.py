@@ -166,6 +166,7 @@ def _write(path: Path, resources: ResourceSet) -> str:
     return str(path)
 
 
+@pytest.mark.slow
 def test_resources_from_a_file(start: Starter, tmp_path: Path) -> None:
     fake = ResourceSet({0: Node("a", 0xFF, 3), 1: Node("b", 0xF, 0)}, {"fast": frozenset((1,))})
     conf = {"resource": {"path": _write(tmp_path / "R", fake), "noverify": True, "exclude": "b"}}
@@ -185,6 +186,7 @@ def two_cores(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FLUX_HWLOC_XMLFILE_NOT_THISSYSTEM", "1")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("two_cores")
 def test_what_is_configured_is_verified(start: Starter, tmp_path: Path) -> None:
     host = os.uname().nodename
@@ -197,6 +199,7 @@ def test_what_is_configured_is_verified(start: Starter, tmp_path: Path) -> None:
     assert f"rank 1 got hostname '{host}', expected 'other'" in reasons
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("two_cores")
 def test_how_strictly_resources_are_verified(start: Starter, tmp_path: Path) -> None:
     host = os.uname().nodename
@@ -279,6 +282,7 @@ def test_other_resources_while_it_runs(start: Starter, tmp_path: Path) -> None:
         instance.rpc("resource.reload", {"path": "/no-such-path", "xml": False, "force": False})
 
 
+@pytest.mark.slow
 def test_resources_are_remembered_although_nobody_asked(start: Starter, tmp_path: Path) -> None:
     attrs = {"statedir": str(tmp_path)}
     start(size=2, broker="embedded", attrs=attrs).stop()
@@ -336,6 +340,7 @@ def test_drained_nodes_are_found_by_their_names(start: Starter) -> None:
             instance.rpc("module.load", {"path": "resource", "args": []})
 
 
+@pytest.mark.slow
 def test_a_log_from_before_flux_core_0_62(start: Starter) -> None:
     instance = start(size=3, broker="embedded")
     instance.rpc("module.remove", {"name": "resource"})
@@ -358,6 +363,7 @@ def test_a_log_from_before_flux_core_0_62(start: Starter) -> None:
     assert log[0]["context"]["nodelist"] == instance.getattr("hostname")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("config", "text"),
     [

@@ -37,6 +37,7 @@ def _mock_of(test: object) -> dict[str, Any]:
     return spec
 
 
+@pytest.mark.slow
 def test_allocated_resources(instance: FluxInstance) -> None:
     jobs = instance.client.jobs
     job_id = jobs.submit(_mock(override=1))
@@ -188,6 +189,7 @@ def test_a_lost_rank_comes_back(is_used: bool) -> None:
         assert three.submit(["true"], nodes=3, num_tasks=3).result().success
 
 
+@pytest.mark.slow
 def test_the_log_has_the_times_of_the_events() -> None:
     """Not that of the first reader. They follow each other, as clients ask for what came after an event."""
     with pytest_flux.start(broker="embedded", clock="manual") as instance:

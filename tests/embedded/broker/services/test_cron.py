@@ -46,6 +46,7 @@ def utc(text: str) -> float:
     return datetime.fromisoformat(text).replace(tzinfo=timezone.utc).timestamp()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("zone", "dates", "expected"),
     [
@@ -91,6 +92,7 @@ def test_steps_go_forward(instance: FluxInstance, dates: dict[str, str]) -> None
     assert instance.rpc("cron.list")["entries"] == []
 
 
+@pytest.mark.slow
 def test_an_hour_that_comes_twice(local_zone: Callable[[str], None]) -> None:
     local_zone("Europe/Berlin")
     begin = utc("2000-10-29 00:40")

@@ -66,6 +66,7 @@ def test_kvs_that_nobody_has_used_leaves_a_checkpoint() -> None:
         assert instance.rpc("content.checkpoint-get")["value"]
 
 
+@pytest.mark.slow
 def test_jobs_wait_while_there_is_no_scheduler(instance: FluxInstance) -> None:
     jobs = instance.client.jobs
     _remove(instance, "sched-simple")
@@ -77,6 +78,7 @@ def test_jobs_wait_while_there_is_no_scheduler(instance: FluxInstance) -> None:
     assert jobs.result(job_id, timeout=DEADLINE).exit_code == 0
 
 
+@pytest.mark.slow
 def test_jobs_outlive_a_reload_of_the_job_manager(instance: FluxInstance) -> None:
     jobs = instance.client.jobs
     _remove(instance, "sched-simple")
@@ -89,6 +91,7 @@ def test_jobs_outlive_a_reload_of_the_job_manager(instance: FluxInstance) -> Non
     assert jobs.result(job_id, timeout=DEADLINE).exit_code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "note"),
     [("bulk-exec", "reattach to running job is not implemented: Function not implemented"), ("bgexec", "enough")],
@@ -108,6 +111,7 @@ def test_jobs_when_the_executor_is_loaded_again(instance: FluxInstance, method: 
     jobs.wait_event(job_id, "clean", timeout=DEADLINE)
 
 
+@pytest.mark.slow
 def test_arguments_of_modules(instance: FluxInstance) -> None:
     _remove(instance, "job-exec")
     _load(instance, "job-exec", "kill-timeout=1m", "kill-signal=SIGUSR2")
@@ -130,6 +134,7 @@ def test_arguments_of_modules(instance: FluxInstance) -> None:
     _load(instance, "sched-simple", "mode=unlimited")
 
 
+@pytest.mark.slow
 def test_validators_of_job_ingest(instance: FluxInstance) -> None:
     jobs = instance.client.jobs
     _remove(instance, "job-ingest")
@@ -149,6 +154,7 @@ def test_validators_of_job_ingest(instance: FluxInstance) -> None:
     _load(instance, "job-ingest")
 
 
+@pytest.mark.slow
 def test_configuration_is_checked_by_modules_that_are_loaded(instance: FluxInstance) -> None:
     wrong = {"job-list": {"max_comparisons": -1}}
     with pytest.raises(FluxError, match="max_comparisons must be >= 0"):
@@ -281,12 +287,14 @@ def test_rc1_begins_without_modules_and_loads_them() -> None:
     assert (ended.returncode, ended.stdout.splitlines()[0]) == (0, "1"), ended.stderr
 
 
+@pytest.mark.slow
 def test_empty_rc1_loads_nothing() -> None:
     ended = _run("flux kvs put a=1", "-Sbroker.rc1_path=")
     assert ended.returncode == 1
     assert "Function not implemented" in ended.stderr
 
 
+@pytest.mark.slow
 def test_module_that_rc3_leaves_behind() -> None:
     ended = _run("flux module load content", "-Sbroker.rc1_path=", "-Sbroker.rc3_path=")
     assert ended.returncode == 1
@@ -301,6 +309,7 @@ def test_jobs_under_an_rc1_of_ones_own() -> None:
     assert (ended.returncode, ended.stdout) == (0, "hello\n"), ended.stderr
 
 
+@pytest.mark.slow
 def test_wrong_arguments_leave_the_module_as_it_was() -> None:
     with pytest_flux.start(broker="embedded") as fresh:
         done = fresh.run("flux module load job-exec kill-timeout=nonsense")
@@ -309,6 +318,7 @@ def test_wrong_arguments_leave_the_module_as_it_was() -> None:
         assert fresh.submit(["true"]).result(timeout=DEADLINE).success
 
 
+@pytest.mark.slow
 def test_a_job_outlives_its_logs(instance: FluxInstance) -> None:
     """They are gone with the module that had them. Real Flux leaves such a job active."""
     job = instance.submit(["cat"])

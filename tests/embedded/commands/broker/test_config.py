@@ -74,6 +74,7 @@ def test_config_set(bed: ScriptedBroker, kind: str, text: str, value: object) ->
     assert bed.received[-1].json() == {**CONFIG, "kvs": {**CONFIG["kvs"], "new": value}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["integer", "real"])
 @pytest.mark.parametrize("text", ["", "x", "nan", "inf", "1_000", "1" + "0" * 400])
 def test_config_set_what_is_no_number(bed: ScriptedBroker, kind: str, text: str, capsys: Capture) -> None:

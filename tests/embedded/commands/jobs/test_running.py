@@ -218,6 +218,7 @@ def test_every_log_of_a_job_is_followed_to_its_end(flux: Commands) -> None:
         assert json.loads(result.out.splitlines()[-1])["name"] == last
 
 
+@pytest.mark.slow
 def test_a_key_that_is_no_eventlog(flux: Commands, request: pytest.FixtureRequest) -> None:
     job = flux.id("submit", "--wait", "true")
     lines: list[tuple[str, ...]] = [("eventlog", "-p", "jobspec", job)]
@@ -282,6 +283,7 @@ def test_alloc_and_proxy(flux: Commands) -> None:
     assert staying.communicate(b"still here", WAIT) == (b"still here", b"")
 
 
+@pytest.mark.slow
 def test_a_proxy_whose_command_has_exited_reports_no_lost_connection():
     """The thread that watches the connection may start only after the main thread has closed it."""
     messages = []
@@ -303,12 +305,14 @@ def test_a_proxy_that_is_killed_leaves_no_directory(flux: Commands, signum: int)
     proxy.communicate()
 
 
+@pytest.mark.slow
 def test_watch(flux: Commands) -> None:
     job = flux.id("submit", "sh", "-c", "echo out; exit 4")
     assert flux("watch", job).shown == (4, "out\n", "")
     assert flux("watch", "-l", job).out == f"{job}: 0: out\n"
 
 
+@pytest.mark.slow
 def test_watch_tells_where_output_goes(flux: Commands) -> None:
     result = flux("submit", "--quiet", "--watch", "-n2", "--output=file", "true")
     assert result.shown == (0, "", "0-1: stdout redirected to file\n0-1: stderr redirected to file\n")

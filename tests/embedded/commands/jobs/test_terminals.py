@@ -112,6 +112,7 @@ def test_the_window_changes(flux: Commands) -> None:
     assert screen.end() == 1
 
 
+@pytest.mark.slow
 def test_what_cannot_be(flux: Commands) -> None:
     job = flux.id("submit", "-o", "pty.interactive", "cat")
     assert flux("job", "attach", "--read-only", job).shown == (

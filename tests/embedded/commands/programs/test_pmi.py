@@ -148,6 +148,7 @@ def test_arguments_that_are_not_wanted(words: list[str], capsys: Capture) -> Non
     assert capsys.readouterr().err.startswith(f"Usage: flux pmi {words[0]} ")
 
 
+@pytest.mark.slow
 def test_tasks_exchange() -> None:
     results, aborts = run_tasks(3, ["exchange"])
     assert [(result.returncode, result.stderr) for result in results] == [(0, "")] * 3
