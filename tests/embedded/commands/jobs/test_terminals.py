@@ -102,7 +102,8 @@ def test_the_window_changes(flux: Commands) -> None:
         "pty.interactive",
         "sh",
         "-c",
-        "trap 'stty size' WINCH; read go; echo ready; while :; do sleep 0.05; done",
+        # Without a trap, bash ignores a SIGINT that arrives while its child is exiting normally.
+        "trap 'exit 1' INT; trap 'stty size' WINCH; read go; echo ready; while :; do sleep 0.05; done",
     )
     screen.after("go\r", "ready")
     fcntl.ioctl(screen.follower, termios.TIOCSWINSZ, struct.pack("HHHH", 5, 40, 0, 0))
