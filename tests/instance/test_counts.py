@@ -6,10 +6,13 @@ import pytest_flux
 from pytest_flux import SettingsError
 from pytest_flux.launcher.spec import MAX_TEST_CORES, MAX_TEST_GPUS
 from pytest_flux.protocol.hwloc import encode_topology
+from pytest_flux.protocol.release_features import SIMPLE_GPUS
 from pytest_flux.system.optional_features import allowed_cpus, use_cpus
 from tests.integration import FLUX_START, run
 from tests.integration.test_mpi import why_no_mpi
 from tests.shell import PYTHON
+
+NEEDS_GPUS = pytest.mark.since(SIMPLE_GPUS.since, "its sched-simple has no GPUs")
 
 FREE = "flux resource list -s free -no '{nnodes} {ncores} {ngpus}'"
 
@@ -40,6 +43,7 @@ def output(flux, command):
     ],
     ids=str,
 )
+@NEEDS_GPUS
 def test_jobs_use_all_of_them_and_no_more(engine, settings):
     with pytest_flux.start(2, broker=engine, cores=40, gpus=2, **settings) as flux:
         devices = output(flux, "flux run -n4 -c20 -g1 -o gpu-affinity=per-task printenv CUDA_VISIBLE_DEVICES")
@@ -50,6 +54,7 @@ def test_jobs_use_all_of_them_and_no_more(engine, settings):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("one_cpu")
+@NEEDS_GPUS
 def test_eight_mpi_ranks_and_a_gpu_job_on_one_cpu(engine, flux_instance_factory):
     if missing := why_no_mpi():
         pytest.skip(missing)
@@ -61,6 +66,7 @@ def test_eight_mpi_ranks_and_a_gpu_job_on_one_cpu(engine, flux_instance_factory)
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("one_cpu")
+@pytest.mark.since("0.88", "nested brokers of older releases may log that they have extra cores")
 def test_nested_instances(engine):
     step = "flux run -n3 -o cpu-affinity=per-task true"
     with pytest_flux.start(broker=engine, cores=5, gpus=1) as flux:
@@ -103,6 +109,7 @@ def test_they_replace_an_inherited_topology_and_leave_no_file(engine, tmp_path, 
 
 
 @pytest.mark.slow
+@NEEDS_GPUS
 def test_a_restart_needs_the_same_counts(engine, tmp_path):
     for _ in range(2):
         with pytest_flux.start(broker=engine, cores=37, gpus=1, statedir=tmp_path) as flux:

@@ -34,6 +34,7 @@ def link_parent(uri):
     return Path(uri.removeprefix("local://")).parent.parent
 
 
+@pytest.mark.since("0.78", "older brokers leave their database in the rundir")
 def test_a_long_rundir_contains_the_sockets(engine, rundir):
     with pytest_flux.start(broker=engine, size=2, rundir=rundir) as flux:
         assert flux.rundir == str(rundir)
