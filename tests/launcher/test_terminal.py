@@ -94,7 +94,8 @@ class OpenTerminals(list[Terminal]):
         script.chmod(0o755)
         command = [*FLUX_START, *options]
         # An interactive shell gives each of its jobs a process group, and the terminal to one of them at a time.
-        self.append(Terminal(directory, ["/bin/sh", "-i"] if shell else command))
+        # With line editing, bash would change the terminal's settings at each prompt.
+        self.append(Terminal(directory, ["/bin/sh", "+o", "emacs", "-i"] if shell else command))
         return self[-1]
 
 

@@ -17,6 +17,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import RUN
 from pytest_flux.reactor.reactor import Reactor
 from tests.embedded.broker.exec.conftest import Runner
+from tests.shell import WINDOW_WATCHER
 
 _WINDOW = {"rows": 30, "cols": 100}
 
@@ -126,7 +127,8 @@ def test_it_waits_longer_than_other_tasks_may(flux: Flux, runner: Runner) -> Non
 
 @pytest.mark.needs("signals of terminals")
 def test_interrupt_and_resize(flux: Flux) -> None:
-    job = Attached(flux, "sh", "-c", "trap 'stty size' WINCH; echo ready; while :; do sleep 0.05; done").attach()
+    job = Attached(flux, *WINDOW_WATCHER).attach()
+    job.request(type="data", data="go\r").get(30)
     job.read_until("ready")
     job.request(type="resize", winsize={"rows": 7, "cols": 8}).get(30)
     job.read_until("7 8\r\n")

@@ -15,6 +15,7 @@ import time
 import pytest
 
 from tests.embedded.commands.jobs.commands import WAIT, Commands
+from tests.shell import WINDOW_WATCHER
 
 
 class Screen:
@@ -95,16 +96,7 @@ def test_detaching_and_attaching(flux: Commands) -> None:
 
 @pytest.mark.needs("signals of terminals")
 def test_the_window_changes(flux: Commands) -> None:
-    screen = Screen(
-        flux,
-        "run",
-        "-o",
-        "pty.interactive",
-        "sh",
-        "-c",
-        # Without a trap, bash ignores a SIGINT that arrives while its child is exiting normally.
-        "trap 'exit 1' INT; trap 'stty size' WINCH; read go; echo ready; while :; do sleep 0.05; done",
-    )
+    screen = Screen(flux, "run", "-o", "pty.interactive", *WINDOW_WATCHER)
     screen.after("go\r", "ready")
     fcntl.ioctl(screen.follower, termios.TIOCSWINSZ, struct.pack("HHHH", 5, 40, 0, 0))
     screen.process.send_signal(signal.SIGWINCH)
