@@ -107,22 +107,31 @@ def test_the_lease_of_a_program_with_its_own_driver_is_seen(flux_instance):
 
 
 POLLING = """
-import dataclasses, os, time, pytest
+import dataclasses, time, pytest
 
-@pytest.mark.flux(clock="manual", stall_timeout=2)
-def test(flux_instance):
+@pytest.mark.flux(clock="manual", stall_timeout=3)
+def test(flux_instance, request):
     flux_instance.submit_mock("9000d")
     with flux_instance.clock.follow():
-        flux_instance.settings = dataclasses.replace(flux_instance.settings, timeout=2)
-        end = os.times().elapsed + 4
-        while os.times().elapsed < end:
+        flux_instance.settings = dataclasses.replace(flux_instance.settings, timeout=4)
+        while not hasattr(request.node, "is_explained"):
             time.sleep(1)
 """
 
 
 @pytest.mark.slow
 def test_a_slow_test_is_explained_and_passes(pytester):
+    # The explanation competes with the loop for the GIL, so there is no telling how long it takes.
+    pytester.makeconftest(
+        """
+        import pytest
+
+        @pytest.hookimpl(optionalhook=True)
+        def pytest_flux_stuck(item):
+            item.is_explained = True
+        """
+    )
     pytester.makepyfile(POLLING)
     result = pytester.runpytest_subprocess("--flux-broker=embedded", timeout=120)
     result.assert_outcomes(passed=1)
-    result.stderr.fnmatch_lines(["*clock-crawls*", "*goes on while virtual time approaches*fails after 20 s*"])
+    result.stderr.fnmatch_lines(["*clock-crawls*", "*goes on while virtual time approaches*fails after 30 s*"])
