@@ -145,7 +145,7 @@ def test_a_marker_that_reaches_no_instance(notices, engine):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("cleanup", ["flux.kvs.unlink('app.run.lock')", pytest.param("", marks=slow)])
+@pytest.mark.parametrize("cleanup", ["flux.kvs.unlink('app.run.lock')", ""])
 def test_only_the_changes_of_the_ended_fixture_are_undone(notices, cleanup):
     source = f"""
         @pytest.fixture(scope="session", autouse=True)
@@ -157,6 +157,7 @@ def test_only_the_changes_of_the_ended_fixture_are_undone(notices, cleanup):
             flux.kvs.unlink("app.old")
             flux.rpc("config.load", dict(flux.rpc("config.get"), app=dict(lock=1)))
             yield
+            flux.rpc("config.load", dict(flux.rpc("config.get"), app=dict(data=1)))
             {cleanup}
 
         @pytest.fixture(scope="module")
@@ -176,6 +177,47 @@ def test_only_the_changes_of_the_ended_fixture_are_undone(notices, cleanup):
             flux.kvs.unlink("app.run.tidy")
     """
     assert not notices(source, "--flux-strict", passed=4)
+
+
+SAME_VALUES = """
+    def configure(flux, **values):
+        for name, value in values.items():
+            flux.kvs.put(f"app.{name}", value)
+        flux.rpc("config.load", dict(flux.rpc("config.get"), app=values))
+        flux.submit(["sleep", "1h" if flux.settings.clock else "0"]).check()
+
+    @pytest.fixture(scope="class")
+    def first(flux): configure(flux, mode="fast", first="1")
+
+    @pytest.fixture(scope="module")
+    def second(flux): configure(flux, mode="fast", second="1")
+
+    @pytest.fixture(scope="module")
+    def third(flux): flux.kvs.put("app.third", "1")
+
+    @pytest.fixture(scope="module")
+    def skipping(flux): pytest.skip()
+
+    class TestFirst:
+        def test_first(self, first): pass
+        def test_skipped(self, skipping): pass
+        def test_all(self, second, third): pass
+
+    def test_second(flux, second):
+        assert list(flux.kvs.ls("app")) == ["mode", "second", "third"]
+        assert flux.rpc("config.get")["app"] == dict(mode="fast", second="1")
+"""
+
+
+@slow
+def test_a_value_that_two_fixtures_have_written_outlasts_the_first(notices):
+    assert not notices(SAME_VALUES, "--flux-strict", "-Werror", passed=3, skipped=1)
+
+
+@slow
+def test_listening_to_the_kvs_does_not_hold_the_clock(run):
+    source = HEADER.replace('scope="session"', 'scope="session", clock="auto"') + textwrap.dedent(SAME_VALUES)
+    run(source, "--flux-broker=embedded", "--flux-pedantic").assert_outcomes(passed=3, skipped=1)
 
 
 # -- teardowns on a replacement

@@ -38,6 +38,7 @@ from pytest_flux.client.releases import OTHER_NAMES, ask
 from pytest_flux.plugin.instances.sharing.lost_jobs import find_lost_jobs
 from pytest_flux.plugin.instances.sharing.reloads import read_loads, reloaded, request_log
 from pytest_flux.plugin.instances.sharing.state import Entries, Facts, State
+from pytest_flux.plugin.instances.sharing.written_keys import WrittenKeys
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.idset import decode_idset
@@ -49,6 +50,8 @@ from pytest_flux.system.unpatched import open, os, signal, time
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
+
+    import pytest
 
     from pytest_flux.client import Flux
     from pytest_flux.client.connection import Rpc
@@ -249,6 +252,7 @@ class Baseline:
         self._ended: list[State] = []
         # Modules that a fixture reloaded before it ended.
         self._stale: list[str] = []
+        self._writing: dict[pytest.FixtureRequest, WrittenKeys] = {}
 
     @property
     def state(self) -> State:
@@ -259,7 +263,15 @@ class Baseline:
         facts = self._inquiry.ask()
         return State(facts, {name: self._inquiry.entries(name) for name in facts.roots})
 
-    def adopt(self) -> Callable[[], None]:
+    def expect(self, request: pytest.FixtureRequest) -> None:
+        """Prepare for a wide fixture. If it writes another fixture's key again, the key must outlast that fixture."""
+        if self.state.entries != self._states[0].entries and not self._instance.is_suspended:
+            with suppress(OSError):
+                self._writing[request] = WrittenKeys(self._instance.uri, self._instance.settings.timeout)
+                # A fixture that fails is never adopted.
+                request.addfinalizer(self._writing[request].close)
+
+    def adopt(self, request: pytest.FixtureRequest) -> Callable[[], None]:
         """Make the present state the baseline, after the set-up of a fixture of wide scope.
 
         Return a function to call when the fixture has ended: it removes the fixture's changes from the baseline.
@@ -271,6 +283,8 @@ class Baseline:
             for name, root in facts.roots.items()
         }
         adopted = State(facts, entries)
+        if request in self._writing:
+            adopted.written = self._writing.pop(request).finish()
         self._states.append(adopted)
         changed = reloaded(known.facts.modules, known.facts.loads, facts.loads)
 
@@ -281,13 +295,16 @@ class Baseline:
 
         return go_back
 
-    def _remove_ended(self) -> None:
+    def _remove_ended(self, present: Facts) -> None:
         """Remove the changes of the fixtures that have ended. This may need requests, so it waits for a check."""
         while self._ended:
             position = self._states.index(self._ended.pop(0))
             ended = self._states.pop(position)
+            written: set[tuple[str, str]] = set()
             for later in self._states[position:]:
-                later.undo(self._states[position - 1], ended, self._instance.lifecycle.client)
+                written |= later.written
+                later.undo_keys(self._states[position - 1], ended, self._instance.lifecycle.client, written)
+                later.undo_facts(self._states[position - 1], ended, present)
 
     def save(self, path: str) -> None:
         """Write the state to a file, for another process that will use the instance."""
@@ -333,7 +350,7 @@ class Baseline:
 
     def _compare(self, verdict: Verdict, *, may_skip_keys: bool) -> None:
         facts = self._inquiry.ask()
-        self._remove_ended()
+        self._remove_ended(facts)
         before = self.state.facts
         if facts.health != before.health:
             verdict.broken = f"the overlay is {facts.health}"

@@ -439,7 +439,7 @@ class Pool:
                 held.instance.lifecycle.record_jobs(skip_existing=True)
             if held.baseline is not None:
                 with contextlib.suppress(FluxError, OSError):
-                    go_back = held.baseline.adopt()
+                    go_back = held.baseline.adopt(request)
                     # The work of the fixture that has started the instance stays, for example in its statedir.
                     request.addfinalizer(partial(self._go_back, held, None if held.request is request else go_back))
 
@@ -460,6 +460,8 @@ class Pool:
         self._attribute_stops(current_request(self.config))
         for held in [held for held in self.held if held.scope != "function"]:
             self._check_after_fixtures(held)
+            if held.baseline is not None and held.is_usable and not held.is_finished:
+                held.baseline.expect(request)
         self.marks.end_expired()
         self.marks.switch_to(request)
 

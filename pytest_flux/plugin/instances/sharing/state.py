@@ -8,7 +8,7 @@ descends into tables and KVS directories, because several fixtures may have writ
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -21,7 +21,9 @@ if TYPE_CHECKING:
     from pytest_flux.plugin.instances.sharing.reloads import Loads
 
 _ABSENT = object()
-_Merge = Callable[[Any, Any, Any], Any]
+# The keys that later fixtures have written, as nested dicts; None if they have written nothing here or below.
+_Written = dict[str, Any] | None
+_Merge = Callable[[Any, Any, Any, _Written], Any]
 
 # Entries of a directory: tree objects (RFC 11) as JSON, which can be compared.
 Entries = dict[str, dict[str, Any]]
@@ -52,6 +54,8 @@ class State:
     def __init__(self, facts: Facts, entries: dict[str, Entries]) -> None:
         self.facts = facts
         self.entries = entries
+        # The namespaces and keys that the fixture which made this state is known to have written.
+        self.written: set[tuple[str, str]] = set()
 
     def has_changed_since(self, earlier: State) -> bool:
         """Whether anything differs, apart from what changes by itself, such as jobs and processes."""
@@ -62,10 +66,13 @@ class State:
             or not self.facts.loads.keys() <= earlier.facts.loads.keys()
         )
 
-    def undo(self, before: State, after: State, client: Flux) -> None:
-        """Undo what has changed from ``before`` to ``after``. Keep the values that have changed again after that."""
+    def undo_keys(self, before: State, after: State, client: Flux, written: Iterable[tuple[str, str]]) -> None:
+        """Undo the change from ``before`` to ``after``. Keep what has changed, or been ``written``, after that."""
         merge_namespace = partial(_merge_tables, merge=partial(_merge_directories, client))
-        self.entries = _merge_tables(self.entries, before.entries, after.entries, merge_namespace)
+        self.entries = _merge_tables(self.entries, before.entries, after.entries, _as_tree(written), merge_namespace)
+
+    def undo_facts(self, before: State, after: State, present: Facts) -> None:
+        """Do the same for the facts. ``present`` are those that the fixture's teardown has left."""
         facts = Facts()
         for name, value in vars(self.facts).items():
             old, new = getattr(before.facts, name), getattr(after.facts, name)
@@ -74,6 +81,8 @@ class State:
                 setattr(facts, name, type(value)(kept))
             else:
                 kept = _undo(value, old, new)
+                if kept != getattr(present, name):
+                    kept = _undo(value, old, new, merge=_merge_outer_tables)
                 # Copy dicts: a check updates those of the baseline, and must not change those of earlier states.
                 setattr(facts, name, dict(kept) if isinstance(kept, dict) else kept)
         # The state of a job changes by itself, so recognize new jobs by their ids.
@@ -83,33 +92,49 @@ class State:
         self.facts = facts
 
 
-def _undo(value: Any, before: Any, after: Any, merge: _Merge | None = None) -> Any:
+def _as_tree(keys: Iterable[tuple[str, str]]) -> _Written:
+    tree: dict[str, Any] = {}
+    for namespace, key in keys:
+        branch = tree
+        for name in (namespace, *key.split(".")):
+            branch = branch.setdefault(name, {})
+    return tree
+
+
+def _undo(value: Any, before: Any, after: Any, written: _Written = None, merge: _Merge | None = None) -> Any:
     """``value`` without the change from ``before`` to ``after``. If it has changed again, ``merge`` decides."""
     if before == after:
         return value
-    if value == after:
+    if value == after and written is None:
         return before
-    return (merge or _merge_tables)(value, before, after)
+    return (merge or _merge_tables)(value, before, after, written)
 
 
-def _merge_tables(value: Any, before: Any, after: Any, merge: _Merge | None = None) -> Any:
+def _merge_tables(value: Any, before: Any, after: Any, written: _Written, merge: _Merge | None = None) -> Any:
     """Undo the change for each key of a dict. Any other value stays."""
     if not isinstance(value, dict):
         return value
-    before, after = (each if isinstance(each, dict) else {} for each in (before, after))
+    old, new, below = (each if isinstance(each, dict) else {} for each in (before, after, written))
     merged = {
-        name: _undo(value.get(name, _ABSENT), before.get(name, _ABSENT), after.get(name, _ABSENT), merge)
-        for name in {**before, **value}
+        name: _undo(value.get(name, _ABSENT), old.get(name, _ABSENT), new.get(name, _ABSENT), below.get(name), merge)
+        for name in {**old, **value}
     }
     return {name: inner for name, inner in merged.items() if inner is not _ABSENT}
 
 
-def _merge_directories(client: Flux, value: Any, before: Any, after: Any) -> Any:
+def _merge_outer_tables(value: Any, before: Any, after: Any, written: _Written, depth: int = 2) -> Any:
+    """Keep a new or inner table whole. The later fixture that has changed it may have loaded all of it."""
+    if not depth or not isinstance(before, dict) or not isinstance(after, dict):
+        return value
+    return _merge_tables(value, before, after, written, partial(_merge_outer_tables, depth=depth - 1))
+
+
+def _merge_directories(client: Flux, value: Any, before: Any, after: Any, written: _Written) -> Any:
     """Undo the change for each key of a KVS directory. Any other entry stays."""
     now, old, new = (_read_directory(client, each) for each in (value, before, after))
     if now is None:
         return value
-    merged = _merge_tables(now, old, new, partial(_merge_directories, client))
+    merged = _merge_tables(now, old, new, written, partial(_merge_directories, client))
     directory = treeobj.directory({name: treeobj.decode_treeobj(entry) for name, entry in merged.items()})
     # Store the directory as the KVS would, so that equal directories have equal references.
     digest = client.rpc("content.store", directory.encode()).get_bytes()

@@ -15,6 +15,6 @@ def state(jobs: dict[int, int], inactive: tuple[int, ...] = ()) -> State:
 def test_jobs_of_an_ended_fixture_are_forgotten_although_they_go_on() -> None:
     before, after = state({1: 8}), state({1: 8, 2: 8, 3: 8})
     now = state({1: 16, 2: 16, 4: 8}, inactive=(3, 5))
-    now.undo(before, after, client=None)
+    now.undo_facts(before, after, now.facts)
     assert list(now.facts.jobs) == [1, 4]
     assert now.facts.inactive == [5]
