@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pytest_flux.client.releases import ask
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
 from pytest_flux.system.unpatched import os
@@ -19,7 +20,7 @@ def check_restored(settings: Settings, flux: Flux) -> None:
     In recovery mode, flux-core continues after an error of rc1, so that damaged state can be inspected.
     """
     if _is_other_file(settings):
-        modules = flux.rpc("module.list", nodeid=0).get(settings.timeout)["mods"]
+        modules = ask(flux, "module.list", nodeid=0, timeout=settings.timeout)["mods"]
         if not any(module["name"] == "kvs" for module in modules):
             raise LaunchError("nothing was restored")
 

@@ -6,6 +6,7 @@ from contextlib import nullcontext
 import pytest
 
 import pytest_flux
+from pytest_flux.client.releases import ask
 from tests.findings.support import avoids, produces, recorded
 
 IDLE = """
@@ -50,11 +51,15 @@ def test_a_service_beyond_the_personality_is_reported(personality, use):
 
 @pytest.mark.parametrize(
     ("personality", "present", "absent"),
-    [("minimal", "rexec", "kvs"), ("kvs", "kvs", "job-ingest"), ("job", "sched", "cron")],
+    [
+        pytest.param("minimal", "rexec", "kvs", marks=pytest.mark.since("0.79", "rexec is not a module")),
+        ("kvs", "kvs", "job-ingest"),
+        ("job", "sched", "cron"),
+    ],
 )
 def test_pedantic_mode_has_the_services_of_flux_core(engine, personality, present, absent):
     with pytest_flux.start(broker=engine, personality=personality, pedantic=True) as flux:
-        services = {name for module in flux.rpc("module.list")["mods"] for name in module["services"]}
+        services = {name for module in ask(flux.client, "module.list")["mods"] for name in module["services"]}
         assert present in services
         with pytest.raises(pytest_flux.FluxError) as raised:
             flux.rpc(f"{absent}.ping", {})
