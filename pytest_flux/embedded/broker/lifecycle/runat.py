@@ -194,12 +194,13 @@ class Runat:
         index = phase.count - len(phase.commands)
         # Remove the command from the list now: while it runs, other commands may be inserted at the beginning.
         argv = phase.current = phase.commands.pop(0)
-        started = self._reactor.monotonic()
+        started = self._reactor.clock.monotonic()
 
         def ended(status: int) -> None:
             phase.process = None
             code, how = self._outcome(phase, status)
-            self._log(name, index, argv, code, how, self._reactor.monotonic() - started)
+            # A virtual clock can be set back a little: see VirtualClock.follow.
+            self._log(name, index, argv, code, how, max(0.0, self._reactor.clock.monotonic() - started))
             self._restore_foreground()
             self._settle(name, phase, code)
 

@@ -106,3 +106,8 @@ def test_a_users_own_flux_is_executed(instance, tmp_path):
     (tmp_path / "flux").write_text('#!/bin/sh\necho "mine: $1"\n')
     (tmp_path / "flux").chmod(0o755)
     assert instance.run(f"flux run {tmp_path}/flux broker", check=True).stdout == "mine: broker\n"
+
+
+def test_the_log_has_the_virtual_duration_of_a_failed_script(instance, tmp_path):
+    finish(instance, batch(instance, tmp_path, "sleep 2m; exit 3"))
+    assert "Exited (rc=3) 120.0s\n" in (tmp_path / "out").read_text()
