@@ -75,8 +75,11 @@ def _as_on_a_laptop() -> str:
         for session in _sessions()
     ],
 )
-def test_command_prints_what_it_says(command: str, output: str) -> None:
+def test_command_prints_what_it_says(command: str, output: str, request: pytest.FixtureRequest) -> None:
     program = command.split(maxsplit=1)[0]
+    if program == "mpiexec.hydra":
+        # As the page says, flux-core's brokers do not start under every version of Hydra.
+        request.getfixturevalue("no_flux_on_path")
     path = f"{os.path.dirname(sys.executable)}:{os.environ.get('PATH', os.defpath)}"
     if shutil.which(program, path=path) is None:
         pytest.skip(f"{program} is not installed")
