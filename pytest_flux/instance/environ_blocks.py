@@ -30,7 +30,7 @@ class _Block:
         self.lifecycle = lifecycle
         # Closing this stack ends the block. Closing it again does nothing.
         self.stack = stack
-        self.is_over = False
+        self.is_over = self.is_abandoned = False
         self.has_fake_hosts = HOSTS_FILE in inside
         self.original = {name: before.get(name) for name, _ in before.items() ^ inside.items()}
         self._lifecycles = {lifecycle}
@@ -89,18 +89,27 @@ class _Blocks:
             yield
 
     def make_finalizer(self, lifecycle: Lifecycle) -> Callable[[], None]:
-        """Return a function that ends the blocks of an instance which are opened from now on, and left open.
+        """Return a function that abandons the blocks of an instance which are opened from now on, and left open.
 
         A suspended generator would otherwise keep the instance's variables set until it is garbage collected.
         """
         earlier = list(self._open)
 
-        def end_blocks() -> None:
-            for block in self._open[::-1]:
+        def abandon() -> None:
+            for block in self._open[:]:
                 if block.lifecycle is lifecycle and block not in earlier:
-                    block.stack.close()
+                    block.is_abandoned = True
 
-        return end_blocks
+        return abandon
+
+    def end_abandoned(self) -> None:
+        """End the abandoned blocks. Call this only after all pending teardowns, one of which may own such a block.
+
+        Outside its block, a clean-up such as `flux cancel --all` would reach the user's own instance.
+        """
+        for block in self._open[::-1]:
+            if block.is_abandoned:
+                block.stack.close()
 
     def _leave(self, block: _Block) -> None:
         with self._lock:
@@ -126,3 +135,4 @@ class _Blocks:
 _blocks = _Blocks()
 entering = _blocks.entering
 make_finalizer = _blocks.make_finalizer
+end_abandoned = _blocks.end_abandoned

@@ -57,3 +57,43 @@ SOURCE = """
 @pytest.mark.parametrize("environ", ["no", "test"])
 def test_block_ends_with_the_fixture(run, environ):
     run(SOURCE, f"--flux-environ={environ}", "-Werror").assert_outcomes(passed=8)
+
+
+@pytest.mark.parametrize("body", ["pass", pytest.param("raise KeyboardInterrupt", marks=pytest.mark.slow)])
+def test_the_cleanup_of_another_fixture_stays_inside_its_block(run, pytester, body):
+    """Outside the block, a `flux cancel --all` would reach the user's own jobs."""
+    source = f"""
+        import contextlib, os, pathlib, pytest
+
+        @pytest.fixture
+        def stack():
+            with contextlib.ExitStack() as stack:
+                yield stack
+                pathlib.Path("in-cleanup").write_text(os.environ.get("FLUX_URI", ""))
+
+        def test(stack, flux_instance):
+            stack.enter_context(flux_instance.environ())
+            pathlib.Path("in-test").write_text(flux_instance.uri)
+            {body}
+    """
+    run(source)
+    assert (pytester.path / "in-cleanup").read_text() == (pytester.path / "in-test").read_text()
+
+
+@pytest.mark.slow
+def test_block_ends_before_the_next_parameter(run):
+    source = """
+        import os, pytest
+
+        blocks = []
+
+        @pytest.fixture(scope="module", params=[1, 2])
+        def flux(flux_instance_factory):
+            assert "FLUX_URI" not in os.environ
+            return flux_instance_factory()
+
+        def test(flux):
+            blocks.append(flux.environ())
+            blocks[-1].__enter__()
+    """
+    run(source).assert_outcomes(passed=2)

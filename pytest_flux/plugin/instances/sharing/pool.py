@@ -38,6 +38,7 @@ import pytest
 
 from pytest_flux import findings
 from pytest_flux.findings.codes import ERROR
+from pytest_flux.instance import environ_blocks
 from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
@@ -457,6 +458,7 @@ class Pool:
 
     def clear(self, request: pytest.FixtureRequest) -> None:
         """Restore instances after one fixture of wide scope has ended, before another one is set up in its place."""
+        environ_blocks.end_abandoned()
         self._attribute_stops(current_request(self.config))
         for held in [held for held in self.held if held.scope != "function"]:
             self._check_after_fixtures(held)
@@ -473,6 +475,7 @@ class Pool:
         try:
             return self._check_and_release(item)
         finally:
+            environ_blocks.end_abandoned()
             self.marks.expire(None)
             self.marks.end_expired()
 
@@ -661,6 +664,7 @@ class Pool:
 
     def close(self) -> None:
         """Kill all remaining instances: unused ones and, after ^C, those of tests."""
+        environ_blocks.end_abandoned()
         self.prestart([])
         for held in self.everything():
             self._kill(held)
