@@ -64,6 +64,7 @@ RECOVERY_WITHOUT_SCRIPTS = Feature(
     "Recovery without the site's ``[job-manager]`` table",
     "The scripts in that table may run, and a warning says so",
 )
+PYTHON_MODULES = Feature("0.84", "Broker modules in Python", "Use the embedded broker")
 SIMPLE_GPUS = Feature("0.84", "GPUs with sched-simple", "Such jobs are denied; ``--flux-verify`` does not check GPUs")
 FAKE_NODES = Feature("0.86", "Fake nodes, as with ``cluster=``", "The test needs the embedded broker")
 STATE_TIMES = Feature(

@@ -31,6 +31,8 @@ from pytest_flux.embedded.broker.overlay.peers import Pending
 from pytest_flux.environment.python_path import NO_FLUX
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import REQUEST, ROLE_OWNER, Message, encode_json, random_uuid
+from pytest_flux.protocol.release import parse_release
+from pytest_flux.protocol.release_features import PYTHON_MODULES
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR
 from pytest_flux.reactor.program import Program, find_program, spawn
 from pytest_flux.system.sockets import MSG_DONTWAIT, MSG_PEEK, socket, socketpair
@@ -78,15 +80,26 @@ def find_module(name: str, environ: Mapping[str, str]) -> str | None:
     return found
 
 
-@cache
 def _module_path_of(flux: str) -> str:
     """Ask flux-core's `flux` where its modules are. Only programs that it starts get FLUX_MODULE_PATH."""
+    return _output_of(flux, "config", "builtin", "module_path")
+
+
+def _loads_python(flux: str) -> bool:
+    """Whether flux-core's `flux` is new enough to have a loader for modules in Python."""
+    words = _output_of(flux, "version").split()
+    return len(words) < 2 or PYTHON_MODULES.is_in(parse_release(words[1]))
+
+
+@cache
+def _output_of(*command: str) -> str:
     import subprocess
 
-    command = [flux, "config", "builtin", "module_path"]
+    # `flux version` would also ask the broker at FLUX_URI.
+    environ = {name: value for name, value in os.environ.items() if name != "FLUX_URI"}
     try:
         return subprocess.check_output(
-            command, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL, text=True, timeout=_PATIENCE
+            command, env=environ, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL, text=True, timeout=_PATIENCE
         ).strip()
     except (OSError, ValueError, subprocess.SubprocessError):
         return ""
@@ -380,7 +393,7 @@ class ModuleProcesses:
 def _loader(ending: str, environ: Mapping[str, str], chosen: str | None) -> list[str]:
     """The command that loads a module: flux-core's or, for Python, our own. Raises FluxError ENOTSUP."""
     flux = find_flux(environ)
-    if flux is not None:
+    if flux is not None and (chosen or ending != ".py" or _loads_python(flux)):
         return [flux, chosen or _LOADERS[ending]]
     if chosen is not None:
         raise FluxError(errno.ENOTSUP, "a custom module loader needs an installed flux-core")

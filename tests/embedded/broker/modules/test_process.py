@@ -180,3 +180,14 @@ def test_instance_ends_with_a_module_that_fails_and_takes_its_modules_along(path
         done = outer.run(["flux", "start", "sh", "-c", f"{script}; sleep 1000"], timeout=DEADLINE)
     assert done.returncode != 0
     assert "example module runtime failure" in done.stderr
+
+
+@pytest.mark.usefixtures("flux_python")
+def test_module_loads_beside_a_flux_that_has_no_loader(path, tmp_path, monkeypatch):
+    (tmp_path / "flux").write_text('#!/bin/sh\n[ "$1" = version ] && echo "commands: 0.63.0"\n')
+    (tmp_path / "flux").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.rpc("module.load", {"path": path, "args": ["a"]}, timeout=DEADLINE)
+        assert flux.rpc("example.tell", {})["args"] == ["a"]
+        flux.rpc("module.remove", {"name": "example"}, timeout=DEADLINE)
