@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import LEFT_OUT
+from pytest_flux.protocol.release import FOLLOWED, parse_release
+from tests.conftest import LEFT_OUT, find_system_flux, system_version
 
 ROOT = Path(__file__).parent.parent
 README = ROOT / "README.rst"
@@ -77,8 +78,9 @@ def _as_on_a_laptop() -> str:
 )
 def test_command_prints_what_it_says(command: str, output: str, request: pytest.FixtureRequest) -> None:
     program = command.split(maxsplit=1)[0]
-    if program == "mpiexec.hydra":
-        # As the page says, flux-core's brokers do not start under every version of Hydra.
+    # The pages describe one release of flux-core, whose brokers do not start under every version of Hydra.
+    is_old = find_system_flux().path and parse_release(system_version()) < parse_release(FOLLOWED)
+    if is_old or program == "mpiexec.hydra":
         request.getfixturevalue("no_flux_on_path")
     path = f"{os.path.dirname(sys.executable)}:{os.environ.get('PATH', os.defpath)}"
     if shutil.which(program, path=path) is None:
