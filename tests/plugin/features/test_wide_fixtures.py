@@ -228,11 +228,12 @@ def test_listening_to_the_kvs_does_not_hold_the_clock(run):
     ("teardown", "errors"),
     [
         ("job.cancel()", 0),
-        pytest.param("flux.run('flux kvs unlink absent', check=True)", 0, marks=slow),
-        pytest.param("job.check()", 1, marks=slow),
-        pytest.param("os.remove('absent')", 1, marks=slow),
-        pytest.param("with ExitStack() as stack: stack.callback(job.cancel); assert False", 1, marks=slow),
-        pytest.param("request.addfinalizer(pytest.fail); job.cancel()", 1, marks=slow),
+        ("flux.run('flux kvs unlink absent', check=True)", 0),
+        ("job.check()", 1),
+        ("flux.submit(['true'], urgency=0).wait(timeout=0.1)", 1),
+        ("os.remove('absent')", 1),
+        ("with ExitStack() as stack: stack.callback(job.cancel); assert False", 1),
+        ("request.addfinalizer(pytest.fail); job.cancel()", 1),
     ],
 )
 def test_only_requests_and_commands_may_fail_on_a_replacement(notices, teardown, errors):
@@ -352,3 +353,21 @@ def test_jobs_may_finish_or_be_released_by_a_fixture(notices, options):
                 job.check()
     """
     assert not notices(source, "--flux-strict", *options, passed=3)
+
+
+@slow
+def test_a_suspended_broker_does_not_delay_a_wide_fixture(notices):
+    source = """
+        steps = pytest_flux.flux_instance(scope="module", size=2, restore=False)
+
+        @pytest.fixture(scope="module", autouse=True)
+        def inside(steps):
+            with steps.environ():
+                yield
+
+        def test_suspend(steps): steps.brokers[1].stop()
+
+        @pytest.mark.flux(stall_timeout=8)
+        def test_resume(steps, tmp_path_factory): steps.brokers[1].cont()
+    """
+    assert not notices(source, passed=2)

@@ -15,7 +15,7 @@ import pytest
 
 from pytest_flux import findings
 from pytest_flux.client.job_follow import JobFailed
-from pytest_flux.instance.job import Job
+from pytest_flux.instance.job import Job, JobTimeout
 from pytest_flux.plugin.features.wide_fixtures import notices
 from pytest_flux.plugin.features.wide_fixtures.work import by_fixture
 from pytest_flux.plugin.instances import run
@@ -112,4 +112,4 @@ def _is_of_cleanup(error: BaseException) -> bool:
 
 def _is_of_check(error: BaseException) -> bool:
     is_of_job = any(frame.f_code is Job.check.__code__ for frame, _ in walk_tb(error.__traceback__))
-    return is_of_job or isinstance(error, (AssertionError, JobFailed, pytest.fail.Exception))
+    return is_of_job or isinstance(error, (AssertionError, JobFailed, JobTimeout, pytest.fail.Exception))

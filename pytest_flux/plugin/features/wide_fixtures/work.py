@@ -113,7 +113,9 @@ def _jobs_of(held: Held) -> set[int]:
 def _state_of(held: Held, *, is_at_baseline: bool) -> State | None:
     if held.baseline is not None and is_at_baseline:
         return held.baseline.state
+    lifecycle = held.instance.lifecycle
     with suppress(Exception):
-        if held.instance.lifecycle.can_be_restored:
+        # This waits for every broker. With restore=False, an earlier test may have left one hanging in any way.
+        if lifecycle.can_be_restored and not (held.keeps_state or lifecycle.suspended):
             return Baseline(held.instance).state
     return None

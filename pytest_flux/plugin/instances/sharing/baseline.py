@@ -284,7 +284,7 @@ class Baseline:
         }
         adopted = State(facts, entries)
         if request in self._writing:
-            adopted.written = self._writing.pop(request).finish()
+            adopted.written = self._writing.pop(request).collect()
         self._states.append(adopted)
         changed = reloaded(known.facts.modules, known.facts.loads, facts.loads)
 

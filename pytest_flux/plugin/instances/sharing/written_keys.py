@@ -19,7 +19,7 @@ class WrittenKeys:
             self.close()
             raise
 
-    def finish(self) -> set[tuple[str, str]]:
+    def collect(self) -> set[tuple[str, str]]:
         """Disconnect, and return each key with its namespace."""
         # The response follows the announcements of all earlier commits.
         with closing(self), suppress(OSError):
