@@ -24,7 +24,7 @@ class WrittenKeys:
         # The response follows the announcements of all earlier commits.
         with closing(self), suppress(OSError):
             Kvs(self._flux, PRIMARY).root()
-        commits = [event.json() for event in self._flux.events if event.topic.endswith("-setroot")]
+        commits = [event.json() for event in self._flux.events if str(event.topic).endswith("-setroot")]
         return {(commit["namespace"], key) for commit in commits for key in commit.get("keys") or ()}
 
     def close(self) -> None:
