@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -26,7 +27,7 @@ def main() -> int:
     flux_start = os.path.join(os.path.dirname(sys.executable), "flux-start")
     with tempfile.TemporaryDirectory() as directory:
         program = Path(directory, "flux-broker")
-        program.write_text(f"#!/bin/sh\nexec {sys.executable} -I -S {_CLIENT}\n")
+        program.write_text(f"#!/bin/sh\nexec {shlex.quote(sys.executable)} -I -S {shlex.quote(str(_CLIENT))}\n")
         program.chmod(0o755)
         sides = {"flux-start": [flux_start, f"--broker={program}", f"-s{arguments.clients}", "true"]}
         if arguments.hydra:
