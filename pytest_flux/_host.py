@@ -86,3 +86,8 @@ def install(host: Host) -> Callable[[], None]:
     """Make ``host`` the current one. Return a function that removes it."""
     _hosts.append(host)
     return lambda: _hosts.remove(host)
+
+
+def is_nested() -> bool:
+    """Whether the innermost session runs inside another one."""
+    return len(_hosts) > 2

@@ -1,0 +1,17 @@
+"""Whether the process ends with this session, or continues in a program that has called ``pytest.main()``."""
+
+from __future__ import annotations
+
+from traceback import walk_stack
+
+import pytest
+
+from pytest_flux import _host
+
+
+def is_pytest_the_program() -> bool:
+    """Whether this is the ``pytest`` command or a worker of pytest-xdist. Call it from a hook, in the main thread."""
+    # Before pytest 9.1, the command calls main() too, through console_main().
+    callers = [frame.f_back for frame, _ in walk_stack(None) if frame.f_code is pytest.main.__code__]
+    is_called = any(each is None or each.f_globals is not pytest.main.__globals__ for each in callers)
+    return not is_called and not _host.is_nested()
