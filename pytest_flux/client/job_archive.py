@@ -10,10 +10,11 @@ from pytest_flux.client.job_follow import MAIN, OutputLog
 from pytest_flux.client.jobs import Jobs
 from pytest_flux.client.kvs import Kvs
 from pytest_flux.client.releases import require_journal
+from pytest_flux.environment import scratch
 from pytest_flux.protocol import job_archive
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
-from pytest_flux.protocol.job_spool import find_directory, spool_path
+from pytest_flux.protocol.job_spool import spool_path
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.system.unpatched import os
 
@@ -89,7 +90,7 @@ def archive_own_jobs(uri: str) -> None:
             parent_uri, namespace = flux.getattr("parent-uri"), flux.getattr("parent-kvs-namespace")
             lines = (job_archive.encode_job(jobid, partial(read_key, flux, jobid)) for jobid in submit_times(flux))
             store(parent_uri, namespace, job_archive.compress(lines))
-            os.unlink(spool_path(find_directory(os.environ, parent_uri), flux.getattr("local-uri")))
+            os.unlink(spool_path(scratch.find_spools(os.environ, parent_uri), flux.getattr("local-uri")))
     except (OSError, ProtocolError):
         # The instance is not a job, has no spool, or has lost its parent. None of this may fail the job.
         return

@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 
 from pytest_flux.client.connection import Connection
-from pytest_flux.environment import login_node
+from pytest_flux.environment import login_node, scratch
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import SUBMISSION_FLAGS
@@ -28,7 +28,7 @@ def is_guest(flux: Connection) -> bool:
 
 def guest_path(flux: Connection) -> str:
     """The directory with the instance's own `flux`; ours for PATH if that is on another host."""
-    directory = f"{_read_attribute(flux, 'rundir')}/bin"
+    directory = f"{scratch.bin_parent(_read_attribute(flux, 'rundir'))}/bin"
     is_here = flux.uri.startswith("local://") and os.access(f"{directory}/flux", os.X_OK)
     return directory if is_here else os.environ.get("PATH", os.defpath)
 

@@ -1,13 +1,13 @@
 """The environment in which Python processes join the virtual clock (``clock.follow(processes=True)``).
 
-During the block there is a directory beside the clock socket (``simtime/following/board.py``). ``PYTEST_FLUX_FOLLOW``
+During the block there is a directory among the scratch files (``simtime/following/board.py``). ``PYTEST_FLUX_FOLLOW``
 names it, and PYTHONPATH has a ``sitecustomize`` that joins there. Brokers add both to a job's environment if the
 directory exists, so it does not matter when or how the job was submitted.
 """
 
 from __future__ import annotations
 
-from pytest_flux.environment import site_environ
+from pytest_flux.environment import scratch, site_environ
 from pytest_flux.environment.child_environment import STARTUP, contribute, withdraw
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.system.unpatched import open, os
@@ -26,12 +26,14 @@ _SUFFIX = ".d"
 
 def directory_of(clock_socket: str) -> str:
     """The directory at which processes join the clock whose socket is at ``clock_socket``."""
-    return clock_socket + _SUFFIX
+    rundir, name = os.path.split(clock_socket)
+    return os.path.join(scratch.directory_of(rundir), name + _SUFFIX)
 
 
 def driver_socket(directory: str) -> str:
     """The socket through which the test wakes processes. Its path is no longer than that of a broker's socket."""
-    return f"{directory.removesuffix(_SUFFIX)}.s"
+    parent, name = os.path.split(directory)
+    return os.path.join(scratch.rundir_of(parent), f"{name.removesuffix(_SUFFIX)}.s")
 
 
 def file_log(directory: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import stat
 
+from pytest_flux.environment import scratch
 from pytest_flux.environment.site_environ import HOSTS_FILE, RUNDIR_PREFIX
 from pytest_flux.system.directories import make_directory
 from pytest_flux.system.unpatched import os
@@ -40,6 +41,15 @@ def temporary_parent(environ: Mapping[str, str], spare: int = 0) -> str:
     place = os.path.abspath(environ.get("TMPDIR") or "/tmp")
     has_room = len(os.fsencode(place)) + max(spare, _NESTED_ROOM) <= longest
     return place if has_room or not os.access("/tmp", os.W_OK) else "/tmp"
+
+
+def record_nested(path: str, environ: Mapping[str, str]) -> None:
+    """Have a new directory in :func:`temporary_parent` removed with an enclosing instance whose rundir stays."""
+    parent, job = os.path.dirname(path), environ.get("FLUX_JOB_TMPDIR", "")
+    if parent in _enclosing(environ):
+        scratch.record(parent, path)
+    elif os.path.isabs(job):
+        scratch.record(os.path.dirname(job), path)
 
 
 def _prefix(environ: Mapping[str, str]) -> str:

@@ -10,8 +10,8 @@ import json
 import shlex
 from contextlib import suppress
 
+from pytest_flux.environment import scratch
 from pytest_flux.environment.login_node import instance_uri
-from pytest_flux.protocol import job_spool
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.record import NamedTuple
@@ -63,7 +63,7 @@ def record_command(name: str, arguments: Sequence[str], message: str) -> None:
     if (uri := instance_uri(os.environ)) and "--dry-run" not in arguments:
         reason = "; ".join(line for line in message.splitlines() if not line.startswith("usage: "))
         command = shlex.join(["flux", name, *arguments])
-        record(job_spool.find_directory(os.environ, uri), command, reason, job_of(os.environ), time.time())
+        record(scratch.find_spools(os.environ, uri), command, reason, job_of(os.environ), time.time())
 
 
 def read(directory: str) -> list[Rejection]:

@@ -9,9 +9,9 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 
+from pytest_flux.environment import scratch
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.findings import Finding, report
-from pytest_flux.protocol import job_spool
 from pytest_flux.system.unpatched import _thread, open, os
 
 TYPE_CHECKING = False
@@ -25,7 +25,7 @@ _MAX_FACT = 2000
 
 def path_of(environ: Mapping[str, str], uri: str) -> str:
     """Return the file for a process that has the environment ``environ`` and runs in the instance at ``uri``."""
-    return f"{os.path.dirname(job_spool.find_directory(environ, uri))}/{_FILE}"
+    return f"{os.path.dirname(scratch.find_spools(environ, uri))}/{_FILE}"
 
 
 def append(path: str, finding: Finding, *, create: bool = False) -> bool:

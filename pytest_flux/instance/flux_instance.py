@@ -269,8 +269,9 @@ class FluxInstance(Hinting):
 
     @property
     def rundir(self) -> str:
-        """The directory that contains the instance's sockets."""
-        return self.lifecycle.long_rundir
+        """The directory that contains the instance's sockets. A path from ``rundir=`` is returned as given."""
+        path, given = self.lifecycle.long_rundir, self.settings.rundir
+        return path if given is None or self.lifecycle.pid is None else os.fspath(given)
 
     @property
     def uri(self) -> str:

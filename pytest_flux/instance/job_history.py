@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.handle import own_time
 from pytest_flux.client.system_instance import is_guest
+from pytest_flux.environment import scratch
 from pytest_flux.environment.site_environ import ASCII_ONLY_MARK
 from pytest_flux.feature_support import rejection_log
 from pytest_flux.instance.history import own_jobs
@@ -56,7 +57,8 @@ class History(JobSource):
         if self.is_foreign and self._own is None and is_guest(self.connect()):
             self._own = OwnJobs()
         rundir = os.path.dirname(uri.removeprefix("local://"))
-        self.has_ascii_ids = engine != "system" and os.path.exists(f"{rundir}/{ASCII_ONLY_MARK}")
+        directory = scratch.directory_of(rundir)
+        self.has_ascii_ids = engine != "system" and os.path.exists(f"{directory}/{ASCII_ONLY_MARK}")
         if engine is None:
             return
         # Tests that break the instance or fill its disk must still be able to run.
@@ -65,10 +67,10 @@ class History(JobSource):
                 self._purged = PurgedFile(rundir).create(exclusive=exclusive)
             else:
                 self._purged = PurgedRoots(uri, self.timeout)
-            os.makedirs(f"{rundir}/{job_spool.DIRECTORY}", mode=0o700, exist_ok=True)
-            self.spools = f"{rundir}/{job_spool.DIRECTORY}"
+            os.makedirs(f"{directory}/{job_spool.DIRECTORY}", mode=0o700, exist_ok=True)
+            self.spools = f"{directory}/{job_spool.DIRECTORY}"
             # The link to a long rundir may disappear before we close.
-            self._own_spools = f"{os.path.realpath(rundir)}/{job_spool.DIRECTORY}" if exclusive else ""
+            self._own_spools = f"{os.path.realpath(directory)}/{job_spool.DIRECTORY}" if exclusive else ""
             self._earlier_rejections = len(rejection_log.read(self.spools))
 
     def close(self) -> None:

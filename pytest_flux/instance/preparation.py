@@ -106,9 +106,9 @@ def prepare(
         spec = _with_attributes(spec, {"hostlist": spec.hosts})
     if trace:
         spec = spec._replace(verbose=2)
-    if settings.rundir is None and (keep or parent or settings.personality in ("job", "system")):
+    if settings.rundir is None and (keep or parent or settings.personality == "system"):
         directory = make_temporary_directory(parent) if parent else make_socket_directory()
-        spec = spec._replace(rundir=directory, rundir_create=False, rundir_cleanup=not keep)
+        spec = spec._replace(rundir=directory, rundir_create=False, rundir_cleanup=not keep, rundir_is_ours=True)
     elif keep:
         # The user chose the run directory, so create another directory for state and log.
         directory = make_socket_directory()
@@ -117,7 +117,7 @@ def prepare(
             assert directory is not None
             spec = _bootstrap_from_file(settings, spec, directory, environ)
         elif settings.personality != "full":
-            spec = _with_services(settings, spec, directory or os.fspath(settings.rundir or ""), environ)
+            spec = _with_services(settings, spec, environ)
         if keep and directory is not None and not settings.recovery:
             spec = _with_statedir(spec, directory)
         if settings.sandbox:
@@ -176,13 +176,13 @@ def _with_attributes(spec: LaunchSpec, attributes: Mapping[str, str]) -> LaunchS
     return spec._replace(setattrs=(*added, *spec.setattrs))
 
 
-def _with_services(settings: Settings, spec: LaunchSpec, rundir: str, environ: dict[str, str]) -> LaunchSpec:
+def _with_services(settings: Settings, spec: LaunchSpec, environ: dict[str, str]) -> LaunchSpec:
     engine = find_engine(settings.broker, environ, dry_run=True)
     has_fake_cores = settings.personality == "job" and not spec.has_counts
     if engine.kind == "embedded":
         if not settings.recovery:
             spec = _with_attributes(spec, {"broker.personality": settings.personality})
-        return _with_fake_cores(settings, spec, rundir) if has_fake_cores else spec
+        return _with_fake_cores(settings, spec) if has_fake_cores else spec
     if settings.personality == "minimal":
         return _with_attributes(spec, {"broker.rc1_path": "", "broker.rc3_path": ""})
     if os.path.isfile(spec.recovery_target or ""):
@@ -202,15 +202,9 @@ def _with_services(settings: Settings, spec: LaunchSpec, rundir: str, environ: d
     return _with_attributes(spec, paths)
 
 
-def _with_fake_cores(settings: Settings, spec: LaunchSpec, rundir: str) -> LaunchSpec:
-    """Make the instance read R from a file, because a configuration cannot list the same host for several ranks."""
+def _with_fake_cores(settings: Settings, spec: LaunchSpec) -> LaunchSpec:
     hosts = settings.hosts or ",".join([gethostname()] * settings.size)
-    os.makedirs(rundir, mode=0o700, exist_ok=True)
-    # The rundir may be the user's, with an R of its own.
-    file = f"{rundir}/pytest-flux.R"
-    _write(file, json.dumps(_resources(hosts, settings.size, CORES_OF_PERSONALITY["job"])))
-    path = json.dumps(file)
-    return spec._replace(conf=("resource.noverify=true", f"resource.path={path}", *spec.conf))
+    return spec._replace(resources=json.dumps(_resources(hosts, settings.size, CORES_OF_PERSONALITY["job"])))
 
 
 def _bootstrap_from_file(settings: Settings, spec: LaunchSpec, rundir: str, environ: dict[str, str]) -> LaunchSpec:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import stat
 
+from pytest_flux.environment import scratch
 from pytest_flux.environment.login_node import unblock
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.launcher.spec import LaunchError, hostnames
@@ -18,7 +19,9 @@ if TYPE_CHECKING:
     from pytest_flux.launcher.spec import LaunchSpec
 
 CONF_FILE = "start-conf.json"
-"""The file in the rundir with the values of ``--conf``, for brokers that do not have this option."""
+"""The scratch file with the values of ``--conf``, for brokers that do not have this option."""
+
+_RESOURCE_FILE = "pytest-flux.R"
 
 
 def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str) -> list[str]:
@@ -70,10 +73,16 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
 
 
 def with_conf_file(spec: LaunchSpec, engine: Engine, rundir: str | None) -> LaunchSpec:
-    """Replace ``--conf`` by a configuration file in ``rundir`` if the broker does not have the option.
+    """Write the scratch files of the configuration: ``resources``, and ``--conf`` if the broker lacks that option.
 
     Raises LaunchError if a file cannot express the same settings.
     """
+    if spec.resources is not None and rundir is not None:
+        import json
+
+        # A configuration cannot list the same host for several ranks, so R must be in a file.
+        path = json.dumps(_write_scratch(spec, rundir, _RESOURCE_FILE, spec.resources))
+        spec = spec._replace(conf=("resource.noverify=true", f"resource.path={path}", *spec.conf))
     if not spec.conf or engine.kind == "embedded":
         return spec
     import json
@@ -84,13 +93,20 @@ def with_conf_file(spec: LaunchSpec, engine: Engine, rundir: str | None) -> Laun
     if not engine.lacks(CONF, os.environ):
         return spec
     tables = conf_as_tables(spec, engine, has_rundir=rundir is not None)
-    path = f"{rundir}/{CONF_FILE}"
+    assert rundir is not None
+    return spec._replace(conf=(), config_path=_write_scratch(spec, rundir, CONF_FILE, json.dumps(tables)))
+
+
+def _write_scratch(spec: LaunchSpec, rundir: str, name: str, text: str) -> str:
+    path = f"{scratch.directory_of(rundir)}/{name}"
     try:
-        with open(path, "w", encoding="utf-8") as file:
-            json.dump(tables, file)
+        # A dry run has no scratch directory.
+        if not spec.noexec:
+            with open(path, "w", encoding="utf-8") as file:
+                file.write(text)
     except OSError as error:
         raise LaunchError(f"{path}: {error.strerror}") from None
-    return spec._replace(conf=(), config_path=path)
+    return path
 
 
 def broker_environ(
@@ -146,7 +162,7 @@ def broker_environ(
         if spec.has_counts:
             from pytest_flux.environment import topology
 
-            environ |= topology.variables_for(os.path.abspath(f"{rundir}/{topology.FILE}"))
+            environ |= topology.variables_for(os.path.abspath(f"{scratch.directory_of(rundir)}/{topology.FILE}"))
     return environ
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 
 from pytest_flux.embedded.broker.resource import discovery
-from pytest_flux.environment import topology
+from pytest_flux.environment import scratch, topology
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.hwloc import encode_topology
 from pytest_flux.protocol.json_value import value_at
@@ -44,9 +44,9 @@ class Source(NamedTuple):
 
 
 def write_topology(spec: LaunchSpec, engine: Engine, rundir: str) -> None:
-    """Write the topology for the counts of a spec into the rundir. Raises OSError."""
+    """Write the topology for the counts of a spec into the scratch directory of ``rundir``. Raises OSError."""
     cores = _cores_of(spec, is_embedded=engine.kind == "embedded")
-    with open(f"{rundir}/{topology.FILE}", "w", encoding="utf-8") as file:
+    with open(f"{scratch.directory_of(rundir)}/{topology.FILE}", "w", encoding="utf-8") as file:
         file.write(encode_topology(cores, spec.gpus or 0))
 
 

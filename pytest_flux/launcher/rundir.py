@@ -9,13 +9,18 @@ from __future__ import annotations
 
 import stat
 
-from pytest_flux.environment import topology
-from pytest_flux.environment.temporary_rundir import MAX_RUNDIR, make_temporary_directory, temporary_parent
-from pytest_flux.launcher.command import CONF_FILE
+from pytest_flux.environment.temporary_rundir import (
+    MAX_RUNDIR,
+    make_temporary_directory,
+    record_nested,
+    temporary_parent,
+)
+from pytest_flux.launcher import leftovers
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.directories import make_directory, remove_tree
+from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -31,7 +36,8 @@ class Rundir(NamedTuple):
 
     ``path`` is the path as the user wrote it; ``location`` is absolute and without links. ``identity`` is the device
     and inode number, so that another directory at the same path is not removed. The value can be sent to another
-    process, which may then remove the directory for us. If it ``had_bin`` before we came, that is the user's.
+    process, which may then remove the directory for us. A directory that the user has chosen has a ``token``,
+    which identifies the files of this session in it (see ``leftovers.py``).
 
     If ``path`` is our link instead, ``link_parent`` is the location and identity of the directory that contains it.
     """
@@ -40,7 +46,7 @@ class Rundir(NamedTuple):
     cleanup: bool
     location: str
     identity: tuple[int, int]
-    had_bin: bool = False
+    token: str = ""
     link_parent: tuple[str, tuple[int, int]] | None = None
 
     def trees(self) -> list[tuple[str, tuple[int, int]]]:
@@ -49,7 +55,16 @@ class Rundir(NamedTuple):
         return [*trees, (self.location, self.identity)] if self.cleanup else trees
 
     def remove(self) -> None:
-        """Remove the :meth:`trees`. LaunchError if something cannot be removed."""
+        """Remove the session's files and the :meth:`trees`. LaunchError if something cannot be removed."""
+        try:
+            if self.token:
+                leftovers.remove_scratch(self.location, self.token)
+        except OSError as error:
+            raise LaunchError(f"cannot remove {error.filename}: {error.strerror}") from None
+        finally:
+            self._remove_trees()
+
+    def _remove_trees(self) -> None:
         for location, identity in self.trees():
             try:
                 remove_tree(location, identity)
@@ -57,7 +72,16 @@ class Rundir(NamedTuple):
                 raise LaunchError(f"cannot remove {location}: {error.strerror}") from None
 
     def claim(self) -> None:
-        """Lock the directory for this session until this process ends. LaunchError if another session uses it."""
+        """Lock the directory for this session until this process ends, and create the scratch directory.
+
+        Raises LaunchError if another session uses the directory, and OSError.
+        """
+        if not self._lock():
+            raise LaunchError(f"{self.path}: another instance is running in this directory")
+        if self.token:
+            leftovers.make_scratch(self.location, self.token)
+
+    def _lock(self) -> bool:
         from pytest_flux.system.unpatched import fcntl
 
         descriptor = os.open(self.location, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -65,10 +89,14 @@ class Rundir(NamedTuple):
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             os.close(descriptor)
-            raise LaunchError(f"{self.path}: another instance is running in this directory") from None
+            return False
         except OSError:
-            # The file system does not support locks: continue without one.
+            # The file system does not support locks, so look for the other session's socket.
+            is_short = len(os.fsencode(self.path)) <= MAX_RUNDIR
+            is_used = is_served(f"{self.path if is_short else f'/proc/self/fd/{descriptor}'}/start")
             os.close(descriptor)
+            return not is_used
+        return True
 
 
 def prepare_rundir(spec: LaunchSpec) -> Rundir:
@@ -88,16 +116,18 @@ def prepare_rundir(spec: LaunchSpec) -> Rundir:
         raise LaunchError(f"{path}: symlink owned by another user (uid {link.st_uid})")
     _check(path, status)
     cleanup = created or spec.rundir_cleanup
-    return Rundir(
-        path, cleanup, os.path.realpath(path), (status.st_dev, status.st_ino), os.path.lexists(f"{path}/bin")
-    )
+    token = "" if spec.rundir is None or spec.rundir_is_ours else os.urandom(8).hex()
+    return Rundir(path, cleanup, os.path.realpath(path), (status.st_dev, status.st_ino), token)
 
 
 def with_short_path(rundir: Rundir) -> Rundir:
-    """Replace a path that is too long for sockets by a new link. Raises LaunchError or OSError, after cleaning up."""
-    if len(os.fsencode(rundir.path)) <= MAX_RUNDIR:
-        return rundir
-    target = rundir.path if os.path.isabs(rundir.path) else rundir.location
+    """Make the path absolute, and replace it by a new link if it is too long for sockets.
+
+    Raises LaunchError or OSError, after cleaning up.
+    """
+    target = _absolute(rundir.path)
+    if len(os.fsencode(target)) <= MAX_RUNDIR:
+        return rundir._replace(path=target)
     try:
         parent = _make_temporary(spare=len(f"/{LINK}"))
         status = os.stat(parent)
@@ -108,6 +138,15 @@ def with_short_path(rundir: Rundir) -> Rundir:
         rundir.remove()
         raise
     return rundir
+
+
+def _absolute(path: str) -> str:
+    """Make a path absolute. Follow only the links before a ``..``, which leads to the parent of their target."""
+    names = path.split("/")
+    if ".." in names:
+        end = len(names) - names[::-1].index("..")
+        return os.path.normpath(os.path.join(os.path.realpath("/".join(names[:end])), *names[end:]))
+    return path if os.path.isabs(path) else os.path.abspath(path)
 
 
 def link_target(path: str) -> str | None:
@@ -136,9 +175,11 @@ def _make_temporary(spare: int = 0) -> str:
         # A fixture may have started us beside a test's instance, whose directory is removed while we still run.
         environ.pop("FLUX_START_URI", None)
     try:
-        return make_temporary_directory(temporary_parent(environ, spare))
+        path = make_temporary_directory(temporary_parent(environ, spare))
     except OSError as error:
         raise LaunchError(f"mkdtemp {error.filename}: {error.strerror}") from None
+    record_nested(path, environ)
+    return path
 
 
 def _check(path: str, status: os.stat_result) -> None:
@@ -151,33 +192,14 @@ def _check(path: str, status: os.stat_result) -> None:
 
 
 def remove_leftovers(directories: Iterable[Rundir]) -> None:
-    """Remove the directories whose ``cleanup`` is set. In other directories, remove only the files of brokers.
-
-    Brokers remove their files themselves, unless they are killed. Real brokers always leave the socket of the overlay
-    network.
-    """
+    """Remove the directories whose ``cleanup`` is set. In other directories, remove only the instance's files."""
     for directory in directories:
         try:
             directory.remove()
+            if not directory.cleanup and not directory.token:
+                # The directory was made to be kept.
+                leftovers.remove_files_of_brokers(directory.location)
         except LaunchError as error:
             report(str(error))
-        if not directory.cleanup:
-            _remove_files_of_brokers(directory)
-
-
-def _remove_files_of_brokers(directory: Rundir) -> None:
-    rundir = directory.location
-    try:
-        for name in os.listdir(rundir):
-            path = f"{rundir}/{name}"
-            kind, _, rank = name.partition("-")
-            is_named_by_us = name == "start" or kind == "tbon" or (kind == "local" and rank[:1].isdecimal())
-            if (is_named_by_us and stat.S_ISSOCK(os.lstat(path).st_mode)) or name in (CONF_FILE, topology.FILE):
-                os.unlink(path)
-        # Remove the directory bin, which brokers create for a link to the flux command.
-        if not directory.had_bin and os.path.islink(f"{rundir}/bin/flux"):
-            os.unlink(f"{rundir}/bin/flux")
-            os.rmdir(f"{rundir}/bin")
-    except OSError:
-        # The user may have removed the directory.
-        return
+        except OSError as error:
+            report(f"cannot remove {error.filename}: {error.strerror}")

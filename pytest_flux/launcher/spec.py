@@ -33,7 +33,7 @@ class LaunchSpec(NamedTuple):
 
     If ``rundir`` is None, a temporary directory is used. Otherwise the directory must exist, and is kept. With
     ``rundir_create``, a missing directory is created and later removed. With ``rundir_cleanup``, the directory is
-    always removed.
+    always removed. ``rundir_is_ours`` says that it was made for this launch, so that it has no files of the user.
 
     ``clock`` selects a clock that stops and jumps (see CLOCK_MODES); None means the system's time.
     ``scheduler`` is one of SCHEDULERS; None leaves the choice to the broker.
@@ -42,6 +42,7 @@ class LaunchSpec(NamedTuple):
     ``notes`` name the parts of the site's files that the instance does not use.
     ``sandbox`` has the fields of a ``sandbox/policy.py:Policy``. It is empty until the launch has been prepared.
     ``cores`` and ``gpus`` are the counts that each broker offers. If both are None, it offers those of the machine.
+    ``resources`` is an R (RFC 20) in JSON, which the brokers use instead of discovering theirs.
 
     ``test_options`` names the given options that need a ``size``, in Flux's order. Without a ``size``, these
     options are rejected, even if they repeat a default.
@@ -79,6 +80,8 @@ class LaunchSpec(NamedTuple):
     sandbox: tuple[tuple[str, ...], ...] | None = None
     cores: int | None = None
     gpus: int | None = None
+    rundir_is_ours: bool = False
+    resources: str | None = None
 
     @property
     def has_counts(self) -> bool:

@@ -19,7 +19,8 @@ Invariants:
   waits a moment, because surviving brokers clean up faster and better.
 * It kills only processes whose environment names the instance, in a variable that users do not set: FLUX_START_URI or
   FLUX_JOB_TMPDIR. FLUX_URI does not count, because users export it in their shells.
-* It removes a directory only if that has the expected inode number.
+* It removes a directory only if that has the expected inode number, and spares a run directory that the next instance
+  has taken.
 * Nothing depends on it. If it cannot be started or is killed, everything else works.
 """
 
@@ -27,6 +28,7 @@ from __future__ import annotations
 
 import sys
 
+from pytest_flux.launcher.leftovers import is_superseded
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
 from pytest_flux.system.posix_spawn import posix_spawn
 from pytest_flux.system.unpatched import os
@@ -91,7 +93,9 @@ class Sweeper:
             self._tell(b"mark " + os.fsencode(rundir))
 
     def remove(self, directory: Rundir) -> None:
-        """Tell the sweeper to remove this directory, unless it must be kept."""
+        """Tell the sweeper to remove this directory, or the session's files in it if it must be kept."""
+        if directory.token:
+            self._tell(b"clear %s " % directory.token.encode() + os.fsencode(directory.location))
         for location, identity in directory.trees():
             self._tell(b"remove %d %d " % identity + os.fsencode(location))
 
@@ -143,10 +147,15 @@ def main(instructions: Sequence[str]) -> None:
     from pytest_flux.system.unpatched import time
 
     time.sleep(_PATIENCE)
+    shared = [each.split(" ", 2)[1:] for each in instructions if each.startswith("clear ")]
+    # The next instance in the same directory has the same marks.
+    taken = [path for token, path in shared if is_superseded(path, token)]
     for instruction in instructions:
-        if instruction.startswith("mark "):
-            kill_marked(instruction.removeprefix("mark "))
+        if instruction.startswith("mark ") and os.path.realpath(path := instruction[len("mark ") :]) not in taken:
+            kill_marked(path)
+    remove_leftovers(Rundir(path, False, path, (0, 0), token) for token, path in shared)
     for instruction in instructions:
         if instruction.startswith("remove "):
             _, device, inode, path = instruction.split(" ", 3)
-            remove_leftovers([Rundir(path, True, path, (int(device), int(inode)))])
+            if path not in taken:
+                remove_leftovers([Rundir(path, True, path, (int(device), int(inode)))])

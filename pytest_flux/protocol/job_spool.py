@@ -14,12 +14,8 @@ import json
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.job_archive import LOST_OUTPUT, MAX_OUTPUT, OUTPUT, TRUNCATED, Record
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
 DIRECTORY = "nested-jobs"
-"""The directory for spools in a rundir. Nested instances write spools only if a test has created it."""
+"""The directory for spools among the scratch files. Nested instances write spools only if a test has created it."""
 
 VARIABLE = "PYTEST_FLUX_SPOOL"
 """The environment variable that names this directory to instances at any depth."""
@@ -36,11 +32,6 @@ ENVIRONMENT = "environment"
 def spool_path(directory: str, local_uri: str) -> str:
     """Return the path of the spool of the instance whose rank 0 listens at ``local_uri``."""
     return f"{directory}/{local_uri.removeprefix('local://').replace('/', '%')}"
-
-
-def find_directory(environ: Mapping[str, str], parent_uri: str) -> str:
-    """Return the directory for the spool of a nested instance. Its job may have been submitted with ``--env=-*``."""
-    return environ.get(VARIABLE) or f"{parent_uri.removeprefix('local://').rpartition('/')[0]}/{DIRECTORY}"
 
 
 class SpoolEncoder:

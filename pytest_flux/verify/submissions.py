@@ -7,6 +7,7 @@ import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, BinaryIO
 
+from pytest_flux.environment import scratch
 from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.job_spool import SUBMISSIONS
 from pytest_flux.protocol.jobspec import Jobspec, decode_jobspec, system_attributes
@@ -122,7 +123,7 @@ class Recorder:
 
     def watch(self, lifecycle: Lifecycle) -> None:
         """Record the submissions to an embedded instance from now on, until it stops."""
-        path = f"{lifecycle.long_rundir}/{SUBMISSIONS}"
+        path = f"{scratch.directory_of(lifecycle.long_rundir)}/{SUBMISSIONS}"
         if path in self._logs:
             with self._logs.pop(path)[1] as file:
                 self._read(file)

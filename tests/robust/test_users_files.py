@@ -1,45 +1,12 @@
 """Files that were there before us survive, even in the places that the user has told us to use."""
 
 import os
-import socket
 import subprocess
-import tempfile
-from pathlib import Path
 
 import pytest
 
-import pytest_flux
-from pytest_flux.launcher.rundir import prepare_rundir, remove_leftovers
-from pytest_flux.launcher.spec import LaunchSpec
 from pytest_flux.launcher.statedir import remove_untold_statedir
 from pytest_flux.report import page
-
-
-@pytest.fixture
-def rundir():
-    """A directory with a ``bin``, whose path is short enough for sockets."""
-    with tempfile.TemporaryDirectory() as directory:
-        os.mkdir(f"{directory}/bin")
-        yield Path(directory)
-
-
-def test_only_the_sockets_of_brokers_are_removed(rundir):
-    (rundir / "bin" / "flux").symlink_to("/opt/flux")
-    prepared = prepare_rundir(LaunchSpec(size=1, rundir=str(rundir)))
-    for name in ("startup.sock", "local-db", "start", "local-0", "tbon-0"):
-        with socket.socket(socket.AF_UNIX) as server:
-            server.bind(str(rundir / name))
-    remove_leftovers([prepared])
-    assert sorted(os.listdir(rundir)) == ["bin", "local-db", "startup.sock"]
-
-
-def test_files_in_a_rundir_are_not_overwritten(rundir):
-    files = [rundir / "R", rundir / "bin" / "flux"]
-    for file in files:
-        file.write_text("mine")
-    with pytest.raises(pytest_flux.InstanceError, match="bin/flux: File exists"):
-        pytest_flux.start(broker="embedded", rundir=rundir, personality="job").stop()
-    assert [file.read_text() for file in files] == ["mine", "mine"]
 
 
 def test_a_report_replaces_no_link_or_pipe(tmp_path):

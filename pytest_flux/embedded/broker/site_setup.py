@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from pytest_flux import pedantic
-from pytest_flux.environment import fake_node, site_environ
+from pytest_flux.environment import fake_node, scratch, site_environ
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ def publish_id_style(attributes: Attributes) -> None:
     """Tell the fixture whether the site writes job ids in ASCII. An earlier instance may have left its mark."""
     if attributes.get("rank") != "0":
         return
-    path = f"{attributes.get('rundir')}/{site_environ.ASCII_ONLY_MARK}"
+    path = f"{scratch.directory_of(attributes.get('rundir') or '')}/{site_environ.ASCII_ONLY_MARK}"
     if site_environ.ASCII_ONLY in os.environ:
         open(path, "wb").close()
     elif os.path.exists(path):
@@ -75,7 +75,7 @@ def publish_hosts(attributes: Attributes, config: dict[str, Any]) -> None:
     from pytest_flux.embedded.broker.resource.config import decode_config
 
     resources = decode_config(config).resources
-    path = os.path.abspath(f"{attributes.get('rundir')}/hosts-{attributes.get('rank')}")
+    path = os.path.abspath(f"{scratch.directory_of(attributes.get('rundir') or '')}/hosts-{attributes.get('rank')}")
     with open(path, "w", encoding="utf-8") as file:
         print(site_environ.UNLISTED_LOGIN, *(resources.hosts if resources else ()), sep="\n", file=file)
     os.environ[site_environ.HOSTS_FILE] = path

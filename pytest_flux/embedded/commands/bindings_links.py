@@ -11,7 +11,7 @@ import os
 from contextlib import suppress
 
 from pytest_flux.embedded.flux_script import is_flux_script
-from pytest_flux.environment import login_node, python_path
+from pytest_flux.environment import login_node, python_path, scratch
 
 
 def bindings_directory() -> str:
@@ -19,10 +19,10 @@ def bindings_directory() -> str:
     installed = f"{python_path.installed_files(os.environ)}/flux"
     package = installed if os.path.isdir(installed) else python_path.own_package()
     scheme, _, socket = login_node.instance_uri(os.environ).partition("://")
-    commands = f"{os.path.dirname(socket)}/bin"
+    commands = f"{scratch.bin_parent(os.path.dirname(socket))}/bin"
     with suppress(OSError):
         if package is not None and scheme == "local" and is_flux_script(f"{commands}/flux"):
-            directory = f"{commands}/.flux-bindings"
+            directory = f"{commands}/{scratch.BINDINGS_LINKS}"
             os.makedirs(directory, exist_ok=True)
             for name, target in (("flux", package), ("_flux", f"{python_path.STAND_IN}/_flux")):
                 with suppress(FileExistsError):

@@ -74,7 +74,7 @@ unset -f _flux_find_functions
         unset _flux_functions _flux_path _flux_name _flux_call _flux_body
         # Watch the scripts of jobs. A task has a job id, and a batch script has an instance of its own.
         if [[ -d ${PYTEST_FLUX_SPOOL-} && ! ${PYTEST_FLUX_UNWATCHED-} &&
-            (${FLUX_JOB_ID-} || ${FLUX_URI-} == ?* && $FLUX_URI != "local://${PYTEST_FLUX_SPOOL%/*}"/local-*) ]]; then
+            (${FLUX_JOB_ID-} || ${FLUX_URI-} == ?* && local://$PYTEST_FLUX_SPOOL != "${FLUX_URI%/local-*}"/*) ]]; then
             eval "$(. "${BASH_SOURCE%/*}/watch.bash" "$-$_flux_flags" "$(trap -p ERR DEBUG RETURN CHLD)" || :)"
         fi
         eval "unset _flux_file _flux_flags; ${_flux_flags:+set -$_flux_flags}"

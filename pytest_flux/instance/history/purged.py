@@ -13,6 +13,7 @@ from contextlib import suppress
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.kvs import PRIMARY, Kvs
+from pytest_flux.environment import scratch
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import kvs_key
 from pytest_flux.protocol.job_archive import KEYS, PURGED_FILE, Record, decode_jobs
@@ -39,7 +40,7 @@ class PurgedFile(PurgedJobs):
 
     def __init__(self, rundir: str) -> None:
         # The link to a long rundir may disappear before we close.
-        self._path = f"{os.path.realpath(rundir)}/{PURGED_FILE}"
+        self._path = f"{scratch.directory_of(os.path.realpath(rundir))}/{PURGED_FILE}"
         self._is_ours = False
         self._position = 0
         self._records: dict[int, Record] = {}

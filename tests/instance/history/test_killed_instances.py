@@ -7,10 +7,11 @@ from datetime import timedelta
 import pytest
 
 import pytest_flux
+from pytest_flux.environment.scratch import find_spools
 from pytest_flux.faults import kill, lose, time_out
 from pytest_flux.protocol import job_archive
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.job_spool import SpoolEncoder, decode_spool, find_directory
+from pytest_flux.protocol.job_spool import SpoolEncoder, decode_spool
 
 SITE = {"broker": "embedded", "clock": "manual", "conf": {"fake-resources": {"nnodes": 4, "cores-per-node": 2}}}
 
@@ -44,7 +45,7 @@ def test_two_levels_and_a_cleared_environment(tmp_path):
         assert [(job.name, job.wait().fatal_exception) for job in killed.jobs] == [("solver", "instance-lost")]
         with pytest.raises(pytest_flux.FluxError, match="output was lost"):
             killed.jobs[0].output()
-    assert find_directory({}, "local:///run/dir/local-3") == "/run/dir/nested-jobs"
+    assert find_spools({}, "local:///run/dir/local-3") == "/run/dir/nested-jobs"
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ import pytest
 from pytest_flux import FluxError
 from pytest_flux.client import job_spool as follower
 from pytest_flux.embedded.broker.jobs.spool import Spool, is_wanted
+from pytest_flux.environment.scratch import find_spools
 from pytest_flux.protocol import job_archive, job_spool
 from pytest_flux.protocol.eventlog import decode_eventlog, make_event
 from pytest_flux.protocol.signed_jobspec import sign_none
@@ -98,4 +99,4 @@ def test_only_output_beyond_the_limit_is_cut(monkeypatch):
 
 
 def test_the_variable_names_the_directory_for_instances_at_any_depth():
-    assert job_spool.find_directory({job_spool.VARIABLE: "/outermost"}, "local:///parent/local-0") == "/outermost"
+    assert find_spools({job_spool.VARIABLE: "/outermost"}, "local:///parent/local-0") == "/outermost"

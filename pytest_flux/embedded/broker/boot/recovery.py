@@ -16,6 +16,7 @@ import os
 
 from pytest_flux.embedded.broker.boot.rundir import Cleanup, create_directory
 from pytest_flux.embedded.broker.core.log import BrokerLog
+from pytest_flux.environment import scratch
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 
 _RESTORE = "content.restore"
 _DATABASE = "content.sqlite"
+_STATE = ".state"
 _SKIPPED_SHOWN = 10
 
 
@@ -50,7 +52,7 @@ def discards_changes(attributes: Attributes) -> bool:
 def place(attributes: Attributes) -> tuple[str, bool]:
     """The directory of the content store, and whether it will be removed when the broker ends."""
     if _uses_copy(attributes):
-        return f"{attributes.get('rundir')}/.recovery", True
+        return f"{scratch.directory_of(attributes.get('rundir') or '')}/.recovery", True
     return attributes.get("statedir") or ".", attributes.get("statedir-cleanup") == "1"
 
 
@@ -63,11 +65,41 @@ def provide_state(attributes: Attributes, rundir: str, log: BrokerLog) -> list[C
         # Do not remove the original statedir at the end: only the copy is temporary.
         attributes.setdefault("statedir-cleanup", "0")
         return [_copy_state(attributes, log)]
-    # Put the statedir into the rundir: whoever removes the rundir of a killed broker then removes both. (flux-core
-    # creates a separate temporary directory.)
-    attributes.setdefault("statedir", f"{rundir}/.state")
+    if "statedir" not in attributes:
+        attributes.set("statedir", _default_statedir(attributes, rundir))
     made = [create_directory(attributes, "statedir", rundir)]
     return [*made, _copy_state(attributes, log)] if _uses_copy(attributes) else made
+
+
+def _default_statedir(attributes: Attributes, rundir: str) -> str:
+    """A statedir that no earlier instance has used. A rank 0 that its session restarts gets the same one again.
+
+    It is in the rundir: whoever cleans up after a killed broker then removes it too. (flux-core creates a separate
+    temporary directory.)
+    """
+    unused = f"{rundir}/{_STATE}"
+    if os.path.lexists(unused):
+        unused += f"-{os.urandom(4).hex()}"
+    path = _state_of_session(rundir)
+    if path is None:
+        return unused
+    if scratch.directory_of(rundir) != rundir and attributes.get("statedir-cleanup") == "0":
+        # The state must outlast the scratch directory.
+        try:
+            if not os.path.islink(path):
+                os.symlink(unused, path)
+            return os.readlink(path)
+        except OSError as error:
+            raise _because(error, path) from None
+    return path
+
+
+def _state_of_session(rundir: str) -> str | None:
+    """The temporary statedir, if the rundir is that of a session. Its scratch directory is new with each session."""
+    is_of_session = (
+        os.path.normpath(os.environ.get("FLUX_START_URI", "").removeprefix("local://")) == f"{rundir}/start"
+    )
+    return f"{scratch.directory_of(rundir)}/{_STATE}" if is_of_session else None
 
 
 def _copy_state(attributes: Attributes, log: BrokerLog) -> Cleanup:
@@ -136,8 +168,10 @@ def _archive(attributes: Attributes) -> tuple[str | None, str | None]:
 
 def state_directory(attributes: Attributes) -> str:
     """The default directory for archives: the statedir, or if that is temporary, the current directory."""
-    kept = attributes.get("statedir-cleanup") in (None, "0")
-    return (attributes.get("statedir") or "." if kept else None) or "."
+    statedir = attributes.get("statedir")
+    # A restarted rank 0 leaves the removal of a temporary statedir to its session.
+    is_temporary = statedir == _state_of_session(attributes.get("rundir") or "")
+    return statedir if statedir and attributes.get("statedir-cleanup") in (None, "0") and not is_temporary else "."
 
 
 def banner(attributes: Attributes) -> str:

@@ -11,8 +11,11 @@ from __future__ import annotations
 import errno
 import os
 import stat
+from contextlib import suppress
 
 from pytest_flux.embedded.broker.core.attributes import Attributes
+from pytest_flux.embedded.flux_script import is_flux_script
+from pytest_flux.environment import scratch
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR, make_temporary_directory
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.record import NamedTuple
@@ -131,6 +134,23 @@ def check_directory(path: str) -> None:
         raise FluxError(errno.ENOTDIR, f"{path}: {os.strerror(errno.ENOTDIR)}")
     if status.st_mode & stat.S_IRWXU != stat.S_IRWXU:
         raise FluxError(errno.EPERM, f"{path} does not have owner=rwx permissions")
+
+
+def remove_command(directory: str, *, with_directory: bool) -> None:
+    """Remove the `flux` that a broker has put into ``directory``. Files that tests and jobs have added stay."""
+    command = f"{directory}/flux"
+    with suppress(OSError):
+        if os.path.islink(command) or (os.path.isfile(command) and is_flux_script(command)):
+            os.unlink(command)
+    with suppress(OSError):
+        for name in os.listdir(directory):
+            if name == scratch.BINDINGS_LINKS and not os.path.islink(f"{directory}/{name}"):
+                Cleanup.of(f"{directory}/{name}").remove()
+            elif name.startswith(".flux-") and name.split("-")[1].isdecimal():
+                # A broker was killed while it was writing the command.
+                os.unlink(f"{directory}/{name}")
+        if with_directory:
+            os.rmdir(directory)
 
 
 def _check_length(path: str) -> None:

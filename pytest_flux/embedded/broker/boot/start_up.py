@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 from collections.abc import Callable
 
 from pytest_flux.embedded.broker.boot import recovery
 from pytest_flux.embedded.broker.boot.boot import Boot, interface_hint, mapping
-from pytest_flux.embedded.broker.boot.rundir import Cleanup, check_directory, create_directory
+from pytest_flux.embedded.broker.boot.rundir import check_directory, create_directory, remove_command
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.flux_script import write_flux_script
-from pytest_flux.environment import fake_node, following
-from pytest_flux.environment.temporary_rundir import temporary_parent
+from pytest_flux.environment import fake_node, following, scratch
+from pytest_flux.environment.temporary_rundir import record_nested, temporary_parent
 from pytest_flux.feature_support import clock_socket
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Options
@@ -123,16 +124,18 @@ def create_directories(attributes: Attributes, rank: int, log: BrokerLog, cleanu
 
     Raises StartError or FluxError.
     """
-    made = [create_directory(attributes, "rundir", temporary_parent(os.environ))]
+    is_named = "rundir" in attributes
+    made = create_directory(attributes, "rundir", temporary_parent(os.environ))
     rundir = attributes.get("rundir") or ""
-    made.append(_provide_flux(rundir, rank, _system_uri(attributes)))
+    if made is not None:
+        cleanup.append(made.remove)
+        if not is_named:
+            record_nested(rundir, os.environ)
+    _provide_flux(rundir, rank, _system_uri(attributes), cleanup)
     if rank == 0:
-        made += recovery.provide_state(attributes, rundir, log)
+        cleanup.extend(each.remove for each in recovery.provide_state(attributes, rundir, log) if each is not None)
     elif "statedir" in attributes:
         attributes.delete("statedir")
-    for directory in made:
-        if directory is not None:
-            cleanup.append(directory.remove)
     uri = attributes.get("local-uri")
     if uri is None:
         attributes.set("local-uri", f"local://{rundir}/local-{rank}")
@@ -162,11 +165,14 @@ def _system_uri(attributes: Attributes) -> str | None:
     return attributes.get("local-uri") or f"local://{attributes.get('rundir')}/local-0"
 
 
-def _provide_flux(rundir: str, rank: int, system_uri: str | None) -> Cleanup | None:
+def _provide_flux(rundir: str, rank: int, system_uri: str | None, cleanup: Cleanups) -> None:
     """Write the ``flux`` command into the rundir. Rank 0 removes it, because rank 0 is the last to run programs."""
-    write_flux_script(rundir, sys.executable, system_uri)
-    if rank:
-        return None
-    directory = f"{rundir}/bin"
-    alone = all(name == "flux" or name.startswith(".flux-") for name in os.listdir(directory))
-    return Cleanup.of(directory) if alone else None
+    parent = scratch.bin_parent(rundir)
+    directory, command = f"{parent}/bin", f"{parent}/bin/flux"
+    # Without a scratch directory, as with -Srundir, `bin` may be the user's, or the work of another rank.
+    if os.path.islink(command) and not os.readlink(command).startswith(defaults.LIBEXEC):
+        raise FluxError(errno.EEXIST, f"rundir cannot write {command}: {os.strerror(errno.EEXIST)}")
+    is_ours = parent == rundir and (not os.path.lexists(directory) or os.path.lexists(command))
+    write_flux_script(parent, sys.executable, system_uri)
+    if rank == 0:
+        cleanup.append(lambda: remove_command(directory, with_directory=is_ours))

@@ -6,7 +6,7 @@ import os
 from functools import lru_cache
 
 from pytest_flux.embedded.broker.core import defaults
-from pytest_flux.environment import child_environment, login_node
+from pytest_flux.environment import child_environment, login_node, scratch
 from pytest_flux.environment.login_shell import keep_directories, keep_our_commands, kept_directories
 from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.protocol import job_spool
@@ -18,7 +18,7 @@ def with_our_flux(environ: dict[str, str], rundir: str) -> dict[str, str]:
     if "PATH" not in environ:
         return environ
     found = first_on_path("flux", environ["PATH"])
-    if found is not None and found != f"{rundir}/bin/flux" and _is_temporary(found, rundir):
+    if found is not None and found != f"{scratch.bin_parent(rundir)}/bin/flux" and _is_temporary(found, rundir):
         # The job comes from another instance, as with `flux --parent`, and may outlive that instance's `flux`.
         environ = defaults.environ(rundir, environ)
         child_environment.withdraw(environ, "flux", os.path.dirname(found))
@@ -45,7 +45,7 @@ def _is_temporary(flux: str, rundir: str) -> bool:
     """Whether a `flux` command lies in the rundir of a broker, or has already been removed with it."""
     if flux.startswith(f"{rundir}/jobtmp-"):
         return True
-    names = _names_in(flux.removesuffix("bin/flux"))
+    names = _names_in(scratch.rundir_of(flux.removesuffix("/bin/flux")) + "/")
     return any(name.startswith("local-") and name[6:].isdecimal() for name in names) or not os.path.exists(flux)
 
 
@@ -60,8 +60,9 @@ def keep_in_login_shells(environ: dict[str, str], rundir: str) -> None:
     """Record our commands and the stand-ins in a job's environment, so that they survive changes of PATH."""
     if job_spool.VARIABLE not in environ and not kept_directories(environ):
         # The job has not inherited the test's environment. A nested broker has; the outermost holds the files.
-        names = sorted(_names_in(rundir), reverse=True)
-        own = [f"{rundir}/{name}/bin" for name in names if name.startswith("program-")]
+        directory = scratch.directory_of(rundir)
+        names = sorted(_names_in(directory), reverse=True)
+        own = [f"{directory}/{name}/bin" for name in names if name.startswith("program-")]
         keep_directories(environ, list(filter(_stand_in_of, [*own, *kept_directories(os.environ)])))
     if "PATH" in environ:
         keep_our_commands(environ, defaults.command_directory(rundir))

@@ -7,6 +7,7 @@ import os
 from pytest_flux.embedded.broker.exec.options import (
     ShellFailure,
 )
+from pytest_flux.environment import scratch
 
 _MAX_SPARE = 64
 
@@ -16,6 +17,7 @@ class Directories:
 
     def __init__(self, rundir: str, rank: int) -> None:
         self._rundir = rundir
+        self._scratch = scratch.directory_of(rundir)
         self._rank = rank
         self._untouched: dict[str, tuple[int, int]] = {}
         self._spare: list[str] = []
@@ -56,7 +58,7 @@ class Directories:
                 _remove_tree(path)
             elif path.startswith(self._rundir) and len(self._spare) < _MAX_SPARE:
                 self._made += 1
-                spare = f"{self._rundir}/.jobtmp-{self._rank}-{self._made}"
+                spare = f"{self._scratch}/.jobtmp-{self._rank}-{self._made}"
                 os.rename(path, spare)
                 self._spare.append(spare)
             else:

@@ -11,6 +11,7 @@ import os
 from functools import lru_cache
 
 from pytest_flux.embedded.broker.exec.job_path import first_on_path
+from pytest_flux.environment import scratch
 from pytest_flux.feature_support import open_mpi
 
 TYPE_CHECKING = False
@@ -60,7 +61,7 @@ def _library(rundir: str, search_path: str) -> str:
     If the user's cache is not writable, the library goes into ``rundir``. ``search_path`` is the PATH of the job.
     """
     cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
-    for directory in (os.path.join(cache, "pytest-flux"), rundir):
+    for directory in (os.path.join(cache, "pytest-flux"), scratch.directory_of(rundir)):
         path = os.path.abspath(os.path.join(directory, _library_name()))
         if os.path.exists(path):
             return path

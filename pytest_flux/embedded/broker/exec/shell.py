@@ -48,6 +48,7 @@ from pytest_flux.embedded.broker.exec.task import Task
 from pytest_flux.embedded.broker.exec.task_setup import TaskSetup, find_tmpdir, job_text
 from pytest_flux.embedded.broker.exec.terminal import Terminal, TerminalOptions, adds_first_task, terminal_options
 from pytest_flux.embedded.broker.lifecycle.runat import program_environ
+from pytest_flux.environment import scratch
 from pytest_flux.pedantic.stdio import shell_may_open
 from pytest_flux.protocol.limits import MAX_CONDENSED_TASKS
 from pytest_flux.protocol.resource_set import ResourceSet
@@ -192,7 +193,7 @@ class Shell:
         if wanted is None:
             self._open_files(None)
             return
-        flux = f"{self.attributes.get('rundir')}/bin/flux"
+        flux = f"{scratch.bin_parent(self.attributes.get('rundir') or '')}/bin/flux"
         self._staging = Staging(
             self.reactor,
             self._take_process(),

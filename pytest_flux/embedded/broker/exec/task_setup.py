@@ -38,7 +38,7 @@ from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.embedded.broker.exec.task_command import with_path_stand_in
 from pytest_flux.embedded.broker.resource import discovery
-from pytest_flux.environment import following, topology
+from pytest_flux.environment import following, scratch, topology
 from pytest_flux.environment.fake_node import CONDENSED_HOSTS, node_environ
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.environment.login_shell import lmod_hook
@@ -48,7 +48,6 @@ from pytest_flux.feature_support.stderr_copy import StderrCopy
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58_for, f58plain, parse_fluid
 from pytest_flux.protocol.hostlist import encode_hostlist
-from pytest_flux.protocol.job_spool import find_directory
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.resource_set import ids_of, text_of
 from pytest_flux.reactor.clock import Clock
@@ -120,7 +119,9 @@ class TaskSetup:
 
     def _stderr_copy(self) -> StderrCopy | None:
         parent = self._attributes.get("parent-uri")
-        directory = find_directory(os.environ if parent else {}, parent or self._attributes.get("local-uri") or "")
+        directory = scratch.find_spools(
+            os.environ if parent else {}, parent or self._attributes.get("local-uri") or ""
+        )
         enclosing = filter(None, (self._attributes.get("jobid-path") or "").split("/"))
         try:
             return StderrCopy(directory, [*map(parse_fluid, enclosing), self._job_id])

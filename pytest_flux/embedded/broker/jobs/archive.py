@@ -8,6 +8,7 @@ from functools import partial
 from itertools import chain
 
 from pytest_flux.embedded.broker.jobs.spool import Spool, is_wanted, own_spool
+from pytest_flux.environment import scratch
 from pytest_flux.protocol import job_archive
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import kvs_key
@@ -63,7 +64,7 @@ def archive_in_parent(kvs: Kvs | None, attributes: Attributes, log: BrokerLog, j
 
 
 def _purged_file(attributes: Attributes) -> str:
-    return f"{attributes.get('rundir')}/{job_archive.PURGED_FILE}"
+    return f"{scratch.directory_of(attributes.get('rundir') or '')}/{job_archive.PURGED_FILE}"
 
 
 def _lines(kvs: Kvs, jobids: Iterable[int]) -> Iterator[bytes]:

@@ -6,8 +6,8 @@ import os
 import shlex
 from contextlib import suppress
 
+from pytest_flux.environment import scratch
 from pytest_flux.feature_support import rejection_log
-from pytest_flux.protocol import job_spool
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_request import command_of, name_of, script_of
@@ -36,5 +36,5 @@ def record_rejection(attributes: Attributes, request: Request, reason: str, when
     if submitter is None and (jobid := attributes.get("jobid")):
         submitter = parse_fluid(jobid)
     parent = attributes.get("parent-uri")
-    directory = job_spool.find_directory(os.environ if parent else {}, parent or attributes.get("local-uri") or "")
+    directory = scratch.find_spools(os.environ if parent else {}, parent or attributes.get("local-uri") or "")
     rejection_log.record(directory, command, reason, submitter, when)

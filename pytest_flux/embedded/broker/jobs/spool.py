@@ -6,6 +6,7 @@ import json
 import os
 from contextlib import suppress
 
+from pytest_flux.environment import scratch
 from pytest_flux.protocol import job_archive, job_spool
 from pytest_flux.protocol.eventlog import encode_event
 from pytest_flux.protocol.jobspec import system_attributes
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
 def own_spool(attributes: Attributes) -> str:
     """Return the path of this nested instance's spool."""
-    directory = job_spool.find_directory(os.environ, attributes.get("parent-uri") or "")
+    directory = scratch.find_spools(os.environ, attributes.get("parent-uri") or "")
     return job_spool.spool_path(directory, attributes.get("local-uri") or "")
 
 

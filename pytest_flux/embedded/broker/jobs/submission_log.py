@@ -10,6 +10,7 @@ import math
 import os
 
 from pytest_flux import pedantic
+from pytest_flux.environment import scratch
 from pytest_flux.protocol import job_spool
 from pytest_flux.protocol.message import ROLE_WATCHED
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
@@ -31,9 +32,7 @@ class SubmissionLog:
         self._manager = manager
         self._attributes = attributes
         parent = attributes.get("parent-uri")
-        directory = job_spool.find_directory(
-            os.environ if parent else {}, parent or attributes.get("local-uri") or ""
-        )
+        directory = scratch.find_spools(os.environ if parent else {}, parent or attributes.get("local-uri") or "")
         self._path = f"{os.path.dirname(directory)}/{job_spool.SUBMISSIONS}"
         self._encoded: tuple[ResourceSet | None, dict[str, Any] | None] = None, None
         self._site: dict[str, Any] = {}
