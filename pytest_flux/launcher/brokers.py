@@ -15,6 +15,7 @@ from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.statedir import StatedirWatch
 from pytest_flux.launcher.stderr import report, write_error
 from pytest_flux.launcher.stopping import ExitReaper, Stopping
+from pytest_flux.launcher.witness import Witness
 from pytest_flux.reactor.listener import listen
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.sockets import socket, socketpair
@@ -42,11 +43,12 @@ class _Broker:
 class Brokers:
     """All brokers of one session.
 
-    ``rundir`` is their directory, and ``group`` their process group. ``lifeline`` tells the brokers when front and
-    supervisor are dead. ``ended`` is called when no broker is left. ``found`` is called with directories outside of
-    ``rundir`` that the session must remove. ``notify`` is called with ``booted RANK`` when a rank has finished its
-    conversation with the PMI server and so accepts clients, with ``ended RANK CODE``, and with ``started RANK`` when
-    a client has started a rank. Raises LaunchError.
+    ``rundir`` is their directory, and ``group`` the process group of rank 0; ``watches_group`` says that others may
+    signal this group. ``lifeline`` tells the brokers when front and supervisor are dead. ``ended`` is called when no
+    broker is left. ``found`` is called with directories outside of ``rundir`` that the session must remove.
+    ``notify`` is called with ``booted RANK`` when a rank has finished its conversation with the PMI server and so
+    accepts clients, with ``ended RANK CODE``, and with ``started RANK`` when a client has started a rank. Raises
+    LaunchError.
     """
 
     def __init__(
@@ -61,6 +63,7 @@ class Brokers:
         ended: Callable[[], None],
         found: Callable[[Rundir], None],
         notify: Callable[[str], object],
+        watches_group: bool = False,
     ) -> None:
         spec = with_conf_file(spec, engine, rundir)
         if spec.has_counts:
@@ -84,6 +87,9 @@ class Brokers:
         self._found = found
         self._rundir = rundir
         self._group = group
+        self._watches_group = watches_group
+        self._witness: Witness | None = None
+        self._suspended: list[_Broker] = []
         self._ended = ended
         self._notify = notify
         self._running: dict[int, _Broker] = {}
@@ -97,8 +103,7 @@ class Brokers:
             write_error(announcement(spec, argv, rank))
         leader = f"{rundir}/local-0"
         self._statedir = StatedirWatch(reactor, leader, found)
-        asked = leader if engine.kind == "system" else None
-        self._stopping = Stopping(reactor, self, spec.exit_timeout, asked, rundir)
+        self._stopping = Stopping(reactor, self, spec.exit_timeout, rundir, is_real=engine.kind == "system")
         self._reaper = ExitReaper(reactor, size, spec.exit_mode, spec.exit_timeout, self._expire)
         self._pmi: PmiService | None = None
         self._control: ControlService | None = None
@@ -142,6 +147,8 @@ class Brokers:
         except LaunchError as error:
             self._fail(str(error))
             self.signal(signal.SIGTERM)
+        if self._watches_group and self._running:
+            self._start_witness()
         # Import this while the brokers are preparing their first message, so that the import delays nothing.
         from pytest_flux.launcher.pmi_service import PmiService
 
@@ -156,6 +163,15 @@ class Brokers:
         )
         for rank, connection in self._connections.items():
             self._pmi.serve(rank, connection)
+
+    def _start_witness(self) -> None:
+        """Start the witness. It comes after rank 0, so that rank 0 has received every signal that it sees."""
+        try:
+            self._witness = Witness(self._reactor, self._group, self._suspend_followers)
+        except OSError:
+            # Without a witness, rank 0 may get a signal twice. That is better than no instance.
+            return
+        self._reactor.on_signal(signal.SIGCONT, self._resume_followers)
 
     def _serve_control(self) -> None:
         """Start the control service only when its first client connects, because most sessions have no client."""
@@ -214,14 +230,34 @@ class Brokers:
             self._reactor.on_readable(self._listener.fileno(), None)
             self._listener.close()
 
-    def _continue_uncontrolled(self, status: int) -> None:
-        """Resume brokers after ^Z if their process group leads the session, because then no shell resumes them.
+    # -- job control
 
-        ^Z suspends every process group that is not orphaned. The group of the brokers is not orphaned, because their
-        parent, this process, is in another group of the same session.
+    def _is_uncontrolled(self, signum: int) -> bool:
+        """Whether ^Z has suspended the process group of rank 0, which leads the session, so no shell resumes it.
+
+        ^Z suspends every process group that is not orphaned. This group is not orphaned, because the parent of
+        rank 0, this process, is in another group of the same session.
         """
-        if os.WSTOPSIG(status) != signal.SIGSTOP and os.getsid(0) == self._group:
+        return signum != signal.SIGSTOP and os.getsid(0) == self._group
+
+    def _continue_uncontrolled(self, status: int) -> None:
+        if self._is_uncontrolled(os.WSTOPSIG(status)):
             os.killpg(self._group, signal.SIGCONT)
+
+    def _suspend_followers(self, signum: int) -> None:
+        """Pass ^Z on to the other ranks, which would otherwise give up on their silent parent."""
+        if self._is_uncontrolled(signum):
+            os.killpg(self._group, signal.SIGCONT)
+            return
+        self._suspended = [broker for broker in self._running.values() if broker.rank]
+        for broker in self._suspended:
+            os.kill(broker.pid, signum)
+
+    def _resume_followers(self, signum: int) -> None:
+        """Handle SIGCONT, which the front passes on when its group is resumed."""
+        while self._suspended:
+            if (pid := self._suspended.pop().pid) >= 0:
+                os.kill(pid, signum)
 
     # -- when brokers end
 
@@ -248,6 +284,8 @@ class Brokers:
         self._reaper.update(self._running)
         self._stopping.broker_ended(broker.rank, code)
         if not self._running:
+            if self._witness is not None:
+                self._witness.dismiss()
             self._ended()
 
     def _expire(self) -> None:
@@ -281,9 +319,9 @@ class Brokers:
 
     # -- stopping
 
-    def stop(self, signum: int, *, delivered: bool) -> None:
+    def stop(self, signum: int) -> None:
         """Shut the instance down in an orderly way. The second call kills the instance (see Stopping)."""
-        self._stopping.request(signum, delivered=delivered)
+        self._stopping.request(signum, self._witness)
 
     def signal(self, signum: int) -> list[int]:
         """Send a signal to all running brokers, and return their ranks."""

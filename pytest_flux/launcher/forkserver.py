@@ -272,7 +272,9 @@ def serve(descriptor: int, guardian: str) -> NoReturn:
         if LaunchSpec(*fields).clock:
             warm_python.preload_clock()
         # Block SIGCHLD: otherwise our handler could run in the child, and reap the children of the session.
-        signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGCHLD,))
+        # SIGTERM stays blocked in the child. A request to stop may arrive before the front waits for signals, or when
+        # the instance has just ended by itself. It must not kill the front, whose exit code would then be missing.
+        signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGCHLD, signal.SIGTERM))
         try:
             pid = os.fork()
         except OSError as error:
@@ -283,7 +285,7 @@ def serve(descriptor: int, guardian: str) -> NoReturn:
         elif pid > 0:
             # Record the front before it can be reaped, or its id would stay in the set and might be reused.
             _sessions.add(pid)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, (signal.SIGCHLD,))
+        signal.pthread_sigmask(signal.SIG_SETMASK, (signal.SIGTERM,) if pid == 0 else ())
         if pid == 0:
             _run(fields, *environment, *descriptors)
         for each in descriptors:

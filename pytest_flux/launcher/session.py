@@ -5,8 +5,9 @@ the supervisor dies; the supervisor cleans up if the front dies (:mod:`pytest_fl
 
     flux-start            the front: the process id that the user knows
      └─ flux-supervisor   sockets, timers, the PMI server; in a separate process group
-         ├─ broker 0      the brokers: in the process group of the front. If flux-start is in the
-         └─ broker ...    foreground of the terminal, the brokers are, too
+         ├─ broker 0      in the process group of the front, so that it can use the terminal
+         ├─ witness       beside rank 0: shows whether that group has received a signal
+         └─ broker ...    in the group of the supervisor: rank 0 stops them, not the terminal
 
 Both are subreapers (Linux), so no process of the instance can escape them. If both are killed, the brokers clean up
 (:mod:`pytest_flux.launcher.lifeline`), else the sweeper (:mod:`pytest_flux.launcher.sweeper`).
@@ -20,7 +21,7 @@ import marshal
 from pytest_flux.launcher.descendants import end_descendants, kill_marked
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
-from pytest_flux.launcher.signal_pipe import Debounce, Links, encode_signal
+from pytest_flux.launcher.signal_pipe import Debounce, Links
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
 from pytest_flux.launcher.sweeper import Sweeper
@@ -41,10 +42,10 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
     """Start ``spec.size`` brokers, wait until all have ended, remove everything, and return the exit code.
 
     The exit code is computed from those of the brokers, by the exit mode; it is 1 if the session fails, and 128 + n
-    if signal n stops it. SIGTERM, SIGINT and SIGHUP begin an orderly shutdown of the instance. A second signal kills
-    the instance. During the shutdown, the instance is also killed if no broker exits for ``spec.exit_timeout``
-    seconds, or for 20 seconds if that timeout is infinite. If this process is killed, or the descriptor ``lifeline``
-    is closed, the whole session is killed immediately. For ``status`` see Links.
+    if signal n stops it. SIGTERM, SIGINT and SIGHUP begin an orderly shutdown of the instance. A second signal
+    kills the instance, unless it is SIGHUP. During the shutdown, the instance is also killed if no broker exits for
+    ``spec.exit_timeout`` seconds, or for 20 seconds if that timeout is infinite. If this process is killed, or the
+    descriptor ``lifeline`` is closed, the whole session is killed immediately. For ``status`` see Links.
 
     Call this in the main thread of a process without other threads. Raises LaunchError if nothing can be started.
     After Ctrl-C, raises TerminalInterrupt when everything has been removed.
@@ -143,7 +144,7 @@ class _Front:
             if debounce.is_new(signum):
                 given += 1
                 try:
-                    os.write(self._signal_writer, encode_signal(signum, from_terminal))
+                    os.write(self._signal_writer, bytes([signum]))
                 except BrokenPipeError:
                     continue
                 if given >= _MAX_SIGNALS:

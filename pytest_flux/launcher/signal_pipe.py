@@ -13,10 +13,9 @@ if TYPE_CHECKING:
 #: Signals that shut an instance down.
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
-_DELIVERED = 0x80
-# A signal that is repeated within this many seconds is a copy: timeout(1) signals its child, and then the whole
-# group.
-_DEBOUNCE = 0.1
+#: A signal that is repeated within this many seconds is a copy: timeout(1) signals its child, and then the whole
+#: group.
+COPY_INTERVAL = 0.1
 
 
 class Links(NamedTuple):
@@ -25,8 +24,8 @@ class Links(NamedTuple):
     ``signals`` forwards stop signals, and is a lifeline: closing it kills the whole session. ``lifeline``, if
     given, is a second lifeline. To ``notes`` the supervisor writes what the front must remove if the supervisor dies.
     To ``status``, if given, it writes lines for waiting programs: ``rundir PATH``, ``booted RANK``, ``ended RANK
-    CODE``. Brokers join the process group ``group``. If that is 0, because the group is outside of our container and
-    so has no number, they join the supervisor's group. ``watch`` is the reading end of the brokers' lifeline; its
+    CODE``. ``group`` is the process group of the front. If that is 0, because the group is outside of our container
+    and so has no number, the supervisor stays in it. ``watch`` is the reading end of the brokers' lifeline; its
     writing end is inherited, too.
     """
 
@@ -40,27 +39,22 @@ class Links(NamedTuple):
     sweeper: Sweeper
 
 
-def encode_signal(signum: int, delivered: bool) -> bytes:
-    """Encode a signal. ``delivered`` says that the terminal has already sent the signal to the brokers."""
-    return bytes([signum | (_DELIVERED if delivered else 0)])
-
-
-def decode_signals(data: bytes) -> list[tuple[int, bool]]:
-    """Decode signals as pairs: a signal's number, and whether the terminal has already sent it to the brokers."""
-    return [(byte & ~_DELIVERED, bool(byte & _DELIVERED)) for byte in data]
-
-
 class Debounce:
-    """Recognizes copies of a signal, which arrive within _DEBOUNCE seconds of each other."""
+    """Tells new requests to stop from copies of the last one."""
 
-    __slots__ = ("_last",)
+    __slots__ = ("_signum", "_time")
 
     def __init__(self) -> None:
-        self._last: dict[int, float] = {}
+        self._signum = 0
+        self._time = 0.0
 
     def is_new(self, signum: int) -> bool:
         """Whether a signal that arrives now is new, not a copy."""
-        now = time.monotonic()
-        last = self._last.get(signum)
-        self._last[signum] = now
-        return last is None or now - last >= _DEBOUNCE
+        # A closing terminal causes SIGHUP from the kernel and from each shell, at any intervals.
+        if self._signum and signum == signal.SIGHUP:
+            return False
+        last, since = self._signum, self._time
+        self._signum, self._time = signum, time.monotonic()
+        # systemd sends SIGTERM together with SIGHUP, which we receive first because its number is lower.
+        is_same = signum == last or (last, signum) == (signal.SIGHUP, signal.SIGTERM)
+        return not is_same or self._time - since >= COPY_INTERVAL

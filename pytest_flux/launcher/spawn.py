@@ -71,14 +71,15 @@ class Launch:
 class Spawner:
     """Starts the brokers of one engine. Raises LaunchError if the limit of open files is too low for them.
 
-    ``size`` is the number of all brokers, ``at_once`` the number of those that start together. Brokers join the
-    process group ``group``, or the supervisor's if it is 0. Forked brokers get ``lifeline``.
+    ``size`` is the number of all brokers, ``at_once`` the number of those that start together. Rank 0 joins the
+    process group ``group``, unless that is 0. Forked brokers get ``lifeline``.
     """
 
     def __init__(
         self, engine: Engine, size: int, group: int, lifeline: Lifeline, *, wrap: bool, at_once: int
     ) -> None:
         self._group = group
+        self._wrap = wrap
         self._lifeline = lifeline
         self._limits = _raise_open_files(size, at_once)
         self._main: BrokerMain | None = None
@@ -99,16 +100,25 @@ class Spawner:
             self._fork(launches, self._main)
         else:
             for launch in launches:
-                launch.pid = self._execute(launch.argv, launch.environ, launch.channel)
+                launch.pid = self._execute(launch)
 
-    def _execute(self, argv: list[str], environ: dict[str, str], channel: int) -> int:
-        os.set_inheritable(channel, True)
+    def _group_of(self, launch: Launch) -> int:
+        """The process group that a broker joins; 0 if it stays in ours.
+
+        The other ranks must not get the signals of the user's group: they would leave before rank 0 has ended the
+        jobs. But a wrapper may be a debugger, which needs the terminal.
+        """
+        return self._group if launch.rank == 0 or self._wrap else 0
+
+    def _execute(self, launch: Launch) -> int:
+        argv = launch.argv
+        os.set_inheritable(launch.channel, True)
         self._limits.lower()
         try:
             spawn = partial(os.posix_spawnp, setsigmask=(), setsigdef=_SETTABLE)
-            if self._group:
-                spawn = partial(spawn, setpgroup=self._group)
-            return spawn(argv[0], argv, environ)
+            if group := self._group_of(launch):
+                spawn = partial(spawn, setpgroup=group)
+            return spawn(argv[0], argv, launch.environ)
         except OSError as error:
             raise LaunchError(_describe(argv[0], error)) from None
         finally:
@@ -127,6 +137,9 @@ class Spawner:
                 launch.pid = os.fork()
                 if launch.pid == 0:
                     exit_after(partial(self._become, launch, main, signals, descriptors, environ))
+                if group := self._group_of(launch):
+                    # As in a shell, both processes do this: either may run first.
+                    os.setpgid(launch.pid, group)
         except OSError as error:
             raise LaunchError(f"cannot fork broker {launch.rank}: {error.strerror} {PROCESS_LIMITS}") from None
         finally:
@@ -140,8 +153,8 @@ class Spawner:
         descriptors: int,
         environ: Mapping[str, str | None],
     ) -> int:
-        if self._group:
-            os.setpgid(0, self._group)
+        if group := self._group_of(launch):
+            os.setpgid(0, group)
         name_process(f"flux-broker-{launch.rank}")
         self._lifeline.attach()
         first, second = sorted((launch.channel, self._lifeline.descriptor))
@@ -151,7 +164,8 @@ class Spawner:
         signal.set_wakeup_fd(-1)
         for number, action in signals.items():
             _signal.signal(number, action)
-        _signal.pthread_sigmask(_signal.SIG_SETMASK, ())
+        # Our group is in the background, where `stty tostop` would suspend a broker that prints an error.
+        _signal.pthread_sigmask(_signal.SIG_SETMASK, () if group == self._group else (_signal.SIGTTOU,))
         self._limits.lower()
         for name, value in environ.items():
             if value is None:

@@ -7,6 +7,8 @@ from collections.abc import Callable, Collection
 from functools import partial
 
 from pytest_flux.launcher.descendants import kill_job_shells, kill_jobs
+from pytest_flux.launcher.leader_signal import LeaderSignal
+from pytest_flux.launcher.signal_pipe import COPY_INTERVAL
 from pytest_flux.launcher.stderr import report
 from pytest_flux.reactor.clock import Timer
 from pytest_flux.reactor.reactor import Reactor
@@ -17,6 +19,7 @@ if TYPE_CHECKING:
     from typing import Any, Protocol
 
     from pytest_flux.launcher.query import BrokerQuery
+    from pytest_flux.launcher.witness import Witness
     from pytest_flux.protocol.message import Message
 
     class Brokers(Protocol):
@@ -45,12 +48,9 @@ _JOB_GRACE, _JOB_INTERVAL = 3.5, 0.1
 _SHELL_GRACE = 4.5
 # The signal that stops the instance is also sent to ranks that still run this many seconds after the end of rank 0.
 _FOLLOW_GRACE = 1.0
-# A real rank 0 may ignore a signal while it starts. So its state is requested every _INTERVAL seconds until it runs
-# or stops, and the signal is repeated in each state of _SIGNALED. In the states of _BEFORE_START, signals have no
-# effect at all.
-_INTERVAL = 0.01
-_BEFORE_START = ("none", "load-builtins")
-_SIGNALED = ("join", "config-sync", "init", "quorum", "run")
+# A real rank 0 waits longer than we do for a job that has lost a node. So the shells are killed this many seconds
+# after another rank has left.
+_LOSS_GRACE = 5.0
 # The interval, in seconds, between requests that keep real brokers from waiting for a dead neighbour.
 _PROBE_INTERVAL = 0.1
 _PUBLISH = "event.publish"
@@ -59,39 +59,35 @@ _PUBLISH = "event.publish"
 class Stopping:
     """Stops ``brokers``. Kills them if no broker exits for ``patience`` seconds (20 if that is infinite).
 
-    ``path`` is the socket of an installed Flux's rank 0; None means embedded brokers. If jobs delay the end of
-    embedded brokers, the processes of these jobs are killed. ``rundir`` identifies them. An installed Flux itself
-    decides when to kill its jobs.
+    If jobs delay the end of embedded brokers, the processes of these jobs are killed. ``rundir`` identifies them. An
+    installed Flux (``is_real``) itself decides when to kill its jobs, unless it has lost a rank.
     """
 
-    def __init__(self, reactor: Reactor, brokers: Brokers, patience: float, path: str | None, rundir: str) -> None:
+    def __init__(self, reactor: Reactor, brokers: Brokers, patience: float, rundir: str, *, is_real: bool) -> None:
         self._reactor = reactor
         self._brokers = brokers
         self._patience = patience if math.isfinite(patience) else _DEFAULT_PATIENCE
-        self._path = path
         self._rundir = rundir
+        self._is_real = is_real
+        self._leader = LeaderSignal(reactor, f"{rundir}/local-0", self._forward)
         self._timer: Timer | None = None
         self._job_timer: Timer | None = None
         self._shell_timer: Timer | None = None
-        self._query: BrokerQuery | None = None
-        self._is_starting = False
-        self._state = ""
         self._has_lost_rank = False
-        self._orphans: dict[int, BrokerQuery] = {}
+        self._departed: set[int] = set()
+        self._queries: dict[int, BrokerQuery] = {}
         self.signum = 0
         """The signal that is stopping the instance; 0 if there was none."""
 
     def leader_started(self) -> None:
-        """Handle the start of rank 0. Ask a real broker to report when it runs: until then, it may ignore signals."""
-        if self._path is not None:
-            self._is_starting = True
-            self._ask("state-machine.wait", self._take_start)
+        """Handle the start of rank 0."""
+        if self._is_real:
+            self._leader.watch_start()
 
-    def request(self, signum: int, *, delivered: bool) -> None:
+    def request(self, signum: int, witness: Witness | None = None) -> None:
         """Stop the brokers with ``signum``. The second call kills everything.
 
-        ``delivered`` says that the brokers have already received the signal, because a terminal sends it to the whole
-        group.
+        ``witness`` knows whether rank 0 has received the signal, too. Without one, assume that it has not.
         """
         if self.signum:
             ranks = _encode(self._brokers.running())
@@ -99,31 +95,33 @@ class Stopping:
             self._brokers.kill()
             return
         self.signum = signum
-        if not delivered:
-            self._forward()
         # Resume suspended brokers and programs, because they cannot shut down while they are suspended.
         self._brokers.resume()
-        self._wait()
-        if self._path is None:
+        self._wait(0 if witness is None else COPY_INTERVAL)
+        if not self._is_real:
             # Kill jobs after a while: they may trap SIGTERM, keep forking, or hold output pipes outside of their
             # process group.
             self._job_timer = self._reactor.call_later(_JOB_GRACE, self._kill_jobs)
             self._shell_timer = self._reactor.call_later(_SHELL_GRACE, kill_job_shells)
-        if self._is_starting:
-            self._ask("state-machine.get", self._repeat)
-        self._probe()
+        self._handle_losses()
+        if witness is None:
+            self._deliver(False)
+        else:
+            witness.ask(self._deliver)
 
     def broker_ended(self, rank: int, code: int) -> None:
         """Handle the end of a broker. ``code`` is its exit code, or a negative signal number."""
         if rank == 0:
-            self._is_starting = False
-            self._cancel_query()
-        elif code:
-            self._has_lost_rank = True
+            self._leader.cancel()
+            if (probe := self._queries.pop(0, None)) is not None:
+                probe.cancel()
+        else:
+            self._departed.add(rank)
+            self._has_lost_rank |= code != 0
         if not self.signum:
             return
         self._wait()
-        self._probe()
+        self._handle_losses()
         if rank == 0:
             # After an orderly end of rank 0, the other ranks end by themselves, so give them time. If rank 0 was
             # killed, signal the other ranks immediately.
@@ -134,14 +132,15 @@ class Stopping:
         for timer in (self._job_timer, self._shell_timer):
             if timer is not None:
                 timer.cancel()
-        for query in self._orphans.values():
+        for query in self._queries.values():
             query.cancel()
-        self._cancel_query()
+        self._leader.cancel()
 
-    def _cancel_query(self) -> None:
-        if self._query is not None:
-            self._query.cancel()
-            self._query = None
+    def _deliver(self, has_signal: bool) -> None:
+        if self._brokers.pid(0) >= 0:
+            self._leader.deliver(has_signal=has_signal)
+        else:
+            self._forward()
 
     def _forward(self) -> None:
         """Signal rank 0, which then shuts down the other ranks. If rank 0 has ended, signal the other ranks."""
@@ -150,7 +149,7 @@ class Stopping:
             os.kill(leader, self.signum)
         else:
             for rank in self._brokers.signal(self.signum):
-                if self._path is not None and rank not in self._orphans:
+                if self._is_real and rank not in self._queries:
                     self._dismiss(rank, [])
 
     def _dismiss(self, rank: int, answers: list[dict[str, Any]]) -> None:
@@ -165,62 +164,45 @@ class Stopping:
             query = BrokerQuery(self._reactor, path, (), lambda _: None, interval=_PROBE_INTERVAL, posts=_goodbyes())
         else:
             query = BrokerQuery(self._reactor, path, (("state-machine.get", {}),), again, interval=_PROBE_INTERVAL)
-        self._orphans[rank] = query
+        self._queries[rank] = query
 
-    def _probe(self, _: object = None, topic: str = _PUBLISH) -> None:
-        """Publish events until a real rank 0 has exited, if another rank has died.
+    def _handle_losses(self) -> None:
+        """Keep a real rank 0 from waiting for ranks that have left, and for their jobs."""
+        if not self._is_real or self._brokers.pid(0) < 0:
+            return
+        if self._shell_timer is None and self._departed.difference(self._brokers.running()):
+            self._shell_timer = self._reactor.call_later(_LOSS_GRACE, kill_job_shells)
+        if self._has_lost_rank and 0 not in self._queries:
+            self._probe(_PUBLISH)
+
+    def _probe(self, topic: str, _: object = None) -> None:
+        """Publish events until rank 0 has exited.
 
         A real broker notices a dead child only when it sends to it. Without heartbeats, it would wait for the child
         to shut down until we kill it.
         """
-        if self._path is not None and self._has_lost_rank and not self._is_starting and self._brokers.pid(0) >= 0:
-            from pytest_flux.client.releases import OTHER_NAMES
+        from pytest_flux.client.releases import OTHER_NAMES
+        from pytest_flux.launcher.query import BrokerQuery
 
-            # Alternate between the names that the method has in different releases.
-            again = partial(self._probe, topic=OTHER_NAMES.get(topic, _PUBLISH))
-            self._ask(topic, again, {"topic": "flux-start.probe", "flags": 0}, _PROBE_INTERVAL)
+        # Alternate between the names that the method has in different releases.
+        again = partial(self._probe, OTHER_NAMES.get(topic, _PUBLISH))
+        requests = ((topic, {"topic": "flux-start.probe", "flags": 0}),)
+        path = f"{self._rundir}/local-0"
+        self._queries[0] = BrokerQuery(self._reactor, path, requests, again, interval=_PROBE_INTERVAL)
 
     def _kill_jobs(self) -> None:
         kill_jobs(self._rundir)
         self._job_timer = self._reactor.call_later(_JOB_INTERVAL, self._kill_jobs)
 
-    def _wait(self) -> None:
+    def _wait(self, delay: float = 0) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._reactor.call_later(self._patience, self._lose_patience)
+        self._timer = self._reactor.call_later(delay + self._patience, self._lose_patience)
 
     def _lose_patience(self) -> None:
         name, ranks = signal.Signals(self.signum).name, _encode(self._brokers.running())
         report(f"No broker exited in time after {name}: killed rank {ranks}")
         self._brokers.kill()
-
-    def _ask(
-        self,
-        topic: str,
-        answered: Callable[[list[dict[str, Any]]], None],
-        payload: dict[str, Any] | None = None,
-        interval: float = _INTERVAL,
-    ) -> None:
-        from pytest_flux.launcher.query import BrokerQuery
-
-        assert self._path is not None
-        self._cancel_query()
-        self._query = BrokerQuery(self._reactor, self._path, ((topic, payload or {}),), answered, interval=interval)
-
-    def _take_start(self, _: list[dict[str, Any]]) -> None:
-        self._is_starting = False
-
-    def _repeat(self, answers: list[dict[str, Any]]) -> None:
-        """Repeat the signal in each state of rank 0 until it runs or stops: a starting broker may ignore signals."""
-        state = answers[0].get("state") if answers else None
-        if state in _SIGNALED and state != self._state:
-            self._state = state
-            self._forward()
-        if state in _BEFORE_START or (state in _SIGNALED and state != "run"):
-            self._ask("state-machine.get", self._repeat)
-        else:
-            self._is_starting = False
-            self._probe()
 
 
 class ExitReaper:

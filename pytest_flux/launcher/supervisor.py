@@ -16,7 +16,7 @@ removes everything. If both are killed at the same moment, the brokers do this (
 
 Invariants:
 
-* The supervisor is in a separate process group: a signal to the group of the brokers, from a terminal or a test
+* The supervisor is in a separate process group: a signal to the group of the front, from a terminal or a test
   runner, does not reach it.
 * It is a subreaper (Linux): processes of the instance that daemonize become its children, and are found at the end.
 * Only the supervisor and the front hold the ends of ``signals``, and the writing ends of the lifeline of the brokers
@@ -38,7 +38,7 @@ from pytest_flux.launcher.descendants import end_descendants, end_orphans, kill_
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
 from pytest_flux.launcher.rundir import Rundir, prepare_rundir, remove_leftovers, with_short_path
-from pytest_flux.launcher.signal_pipe import STOP_SIGNALS, Debounce, Links, decode_signals
+from pytest_flux.launcher.signal_pipe import STOP_SIGNALS, Debounce, Links
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
 from pytest_flux.reactor.reactor import Reactor
@@ -58,6 +58,8 @@ class Supervisor:
         self._engine = engine
         self._links = links
         self._debounce = Debounce()
+        # A signal to every process reaches us twice, so count the two ways separately.
+        self._requests = {"front": 0, "direct": 0}
         self._reactor = Reactor()
         self._directories: list[Rundir] = []
         self._brokers: Brokers | None = None
@@ -81,7 +83,7 @@ class Supervisor:
             if not self._notify(f"rundir {rundir.path}"):
                 # The process that started us is gone, so exit: this instance would never be stopped.
                 return 128 + signal.SIGTERM
-            brokers = self._brokers = Brokers(
+            brokers = Brokers(
                 self._reactor,
                 self._spec,
                 self._engine,
@@ -91,7 +93,14 @@ class Supervisor:
                 ended=self._reactor.stop,
                 found=self._remember,
                 notify=self._notify,
+                # The group of a detached session is its own, and nobody signals it.
+                watches_group=self._links.status is None,
             )
+            # The preparations take long enough for a signal to arrive.
+            self._read_signals()
+            if self._stopped:
+                return 128 + self._stopped
+            self._brokers = brokers
             brokers.start_all()
             gc.enable()
             self._reactor.run()
@@ -110,14 +119,14 @@ class Supervisor:
             self._leave(end_descendants(_SWEEP_GRACE))
 
     def _settle(self) -> None:
-        # Leave the process group of the brokers, which a terminal or a test runner signals as a whole.
+        # Leave the process group of the front, which a terminal or a test runner signals as a whole.
         if self._links.group:
             os.setpgid(0, 0)
         name_process("flux-supervisor")
         self._adopts = become_subreaper()
         wake_with_parent()
         for signum in STOP_SIGNALS:
-            self._reactor.on_signal(signum, self._stop)
+            self._reactor.on_signal(signum, self._take_signal)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         os.set_blocking(self._links.signals, False)
         os.set_blocking(self._links.notes, False)
@@ -154,14 +163,20 @@ class Supervisor:
             return
         if not data:
             self._perish()
-        for signum, delivered in decode_signals(data):
-            self._stop(signum, delivered=delivered)
+        for signum in data:
+            self._stop(signum, "front")
 
-    def _stop(self, signum: int, *, delivered: bool = False) -> None:
-        if not self._debounce.is_new(signum):
+    def _take_signal(self, signum: int) -> None:
+        if self._debounce.is_new(signum):
+            self._stop(signum, "direct")
+
+    def _stop(self, signum: int, way: str) -> None:
+        is_new = self._requests[way] == max(self._requests.values())
+        self._requests[way] += 1
+        if not is_new:
             return
         if self._brokers is not None:
-            self._brokers.stop(signum, delivered=delivered)
+            self._brokers.stop(signum)
         else:
             self._stopped = self._stopped or signum
 

@@ -63,6 +63,25 @@ class Pipe:
         return bool(data)
 
 
+def brokers_of(supervisor: int) -> list[int]:
+    """The process ids of a supervisor's children, except for the witness."""
+    return [child.pid for child in psutil.Process(supervisor).children() if not is_witness(child)]
+
+
+def is_witness(process: psutil.Process) -> bool:
+    with contextlib.suppress(psutil.Error):
+        return process.cmdline()[-1:] == ["flux-witness"]
+    return False
+
+
+def wait_for_witness(supervisor: psutil.Process) -> psutil.Process:
+    """The witness, which starts after the brokers. A script can be faster."""
+    deadline = time.monotonic() + DEADLINE
+    while (witness := next(filter(is_witness, supervisor.children()), None)) is None:
+        assert time.monotonic() < deadline
+    return witness
+
+
 class Session:
     """A flux-start that runs. Each of its processes holds the pipes, so their end is the end of them all."""
 
@@ -81,7 +100,7 @@ class Session:
 
     def brokers(self) -> list[int]:
         """The process ids of the brokers."""
-        return [process.pid for process in psutil.Process(self.supervisor).children()]
+        return brokers_of(self.supervisor)
 
     def signal(self, signum: int) -> None:
         self.process.send_signal(signum)

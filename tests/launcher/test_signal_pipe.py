@@ -6,21 +6,27 @@ import signal
 
 import pytest
 
-from pytest_flux.launcher.signal_pipe import STOP_SIGNALS, Debounce, decode_signals, encode_signal
+from pytest_flux.launcher.signal_pipe import Debounce
 
 
-def test_signals_arrive_as_they_were_given() -> None:
-    signals = [(signum, delivered) for signum in STOP_SIGNALS for delivered in (False, True)]
-    assert decode_signals(b"".join(encode_signal(*pair) for pair in signals)) == signals
-
-
-def test_copy_is_told_from_a_second_signal(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("first", "delay", "second", "is_new"),
+    [
+        ("SIGTERM", 0.05, "SIGTERM", False),
+        ("SIGTERM", 0.11, "SIGTERM", True),
+        ("SIGTERM", 0.0, "SIGINT", True),
+        ("SIGHUP", 60.0, "SIGHUP", False),
+        ("SIGINT", 60.0, "SIGHUP", False),
+        ("SIGHUP", 0.05, "SIGTERM", False),
+        ("SIGHUP", 0.11, "SIGTERM", True),
+    ],
+)
+def test_copy_is_told_from_a_second_signal(
+    monkeypatch: pytest.MonkeyPatch, first: str, delay: float, second: str, is_new: bool
+) -> None:
     now = 0.0
     monkeypatch.setattr("pytest_flux.system.unpatched.time.monotonic", lambda: now)
     debounce = Debounce()
-    assert debounce.is_new(signal.SIGTERM)
-    now = 0.05
-    assert not debounce.is_new(signal.SIGTERM)
-    assert debounce.is_new(signal.SIGINT)
-    now = 0.16
-    assert debounce.is_new(signal.SIGTERM)
+    assert debounce.is_new(signal.Signals[first])
+    now = delay
+    assert debounce.is_new(signal.Signals[second]) == is_new

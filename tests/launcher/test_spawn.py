@@ -78,8 +78,8 @@ def main(argv, lifeline):
 run(main)
 """
     ignored = sorted([signal.SIGPIPE, signal.SIGXFSZ])
-    # Python ignores these two in every program.
-    assert run(code) == (f"True\n{ignored}\n[]\n-1 set()\n(100, 4096) True\n0\n", "")
+    # Python ignores these two in every program. Ranks other than 0 may write to the terminal from the background.
+    assert run(code) == (f"True\n{ignored}\n[]\n-1 {{{signal.SIGTTOU!r}}}\n(100, 4096) True\n0\n", "")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a process change its name")

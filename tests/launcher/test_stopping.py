@@ -1,15 +1,16 @@
-"""When the exit timer runs, and which signals a real rank 0 gets that is starting."""
+"""When the exit timer runs, and which signals rank 0 gets in each of its states."""
 
 from __future__ import annotations
 
+import errno
 import math
-import os
-import signal
 from collections.abc import Iterator
 
 import pytest
 
-from pytest_flux.launcher.stopping import ExitReaper, Stopping
+from pytest_flux.launcher import leader_signal
+from pytest_flux.launcher.leader_signal import LeaderSignal
+from pytest_flux.launcher.stopping import ExitReaper
 from pytest_flux.protocol.message import Message, encode_json
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.reactor.usock import Connection, UsockServer
@@ -100,57 +101,70 @@ def test_cancel_disarms(reactor: Reactor) -> None:
     assert watched.expirations() == 0
 
 
-class StartingBroker:
-    """Rank 0 of a real Flux that is starting: it is in the next state whenever it is asked. Signals reach us."""
+class ScriptedLeader:
+    """A rank 0 that is in the next state whenever it is asked. ``refusing`` and ``silent`` tell no state."""
 
-    def __init__(self, path: str, states: list[str]) -> None:
-        self.reactor = Reactor()
+    def __init__(self, reactor: Reactor, path: str, states: list[str]) -> None:
+        self.reactor = reactor
         self.states = states
-        self.signals = 0
-        self.server = UsockServer(self.reactor, path, self._receive, lambda _: None, lambda _: 1)
-        self.reactor.on_signal(signal.SIGUSR1, self._count)
-
-    def _count(self, _: int) -> None:
-        self.signals += 1
+        self.server = UsockServer(reactor, path, self._receive, lambda _: None, lambda _: 1)
 
     def _receive(self, connection: Connection, message: Message) -> None:
-        if message.topic == "state-machine.get":
-            connection.send(message.response(encode_json({"state": self.states.pop(0)})))
-            if not self.states:
-                self.reactor.call_later(0.1, self.reactor.stop)
-
-    def running(self) -> list[int]:
-        return [0]
-
-    def pid(self, rank: int) -> int:
-        return os.getpid() if rank == 0 else -1
-
-    def signal(self, signum: int) -> list[int]:
-        raise AssertionError(f"only rank 0 is to get signal {signum}")
-
-    def kill(self) -> None:
-        raise AssertionError("killed")
-
-    def resume(self) -> None: ...
+        if message.topic != "state-machine.get":
+            return
+        state = self.states.pop(0)
+        if state == "refusing":
+            connection.send(message.response(errnum=errno.EPERM))
+        elif state == "silent":
+            return
+        else:
+            connection.send(message.response(encode_json({"state": state})))
+        if not self.states:
+            self.reactor.call_later(0.03, self.reactor.stop)
 
 
+@pytest.mark.parametrize("has_signal", [False, True])
 @pytest.mark.parametrize(
     ("states", "signals"),
     [
-        (["none", "init", "init", "quorum", "run"], 4),
-        (["load-builtins", "load-builtins", "run"], 2),
-        (["init", "shutdown"], 2),
-        (["shutdown"], 1),
+        (["none", "init", "init", "quorum", "run"], 3),
+        (["load-builtins", "load-builtins", "run"], 1),
+        (["init", "shutdown"], 1),
+        (["shutdown"], 0),
     ],
 )
-def test_signal_is_repeated_until_rank_0_has_taken_it(private_tmpdir: str, states: list[str], signals: int) -> None:
-    path = f"{private_tmpdir}/local-0"
-    broker = StartingBroker(path, states)
-    stopping = Stopping(broker.reactor, broker, DEADLINE, path, private_tmpdir)
-    stopping.leader_started()
-    stopping.request(signal.SIGUSR1, delivered=False)
-    broker.reactor.run()
-    stopping.close()
-    broker.server.close()
-    broker.reactor.close()
-    assert broker.signals == signals
+def test_signal_is_repeated_until_a_starting_rank_0_has_taken_it(
+    reactor: Reactor, private_tmpdir: str, states: list[str], signals: int, has_signal: bool
+) -> None:
+    assert count_signals(reactor, private_tmpdir, states, is_starting=True, has_signal=has_signal) == signals
+
+
+@pytest.mark.parametrize(
+    ("state", "signals"), [("run", 1), ("cleanup", 0), ("finalize", 0), ("refusing", 1), ("silent", 1)]
+)
+def test_rank_0_gets_a_signal_unless_it_is_known_to_stop(
+    reactor: Reactor, private_tmpdir: str, monkeypatch: pytest.MonkeyPatch, state: str, signals: int
+) -> None:
+    if state == "silent":
+        monkeypatch.setattr(leader_signal, "_ANSWER_LIMIT", 0.01)
+    assert count_signals(reactor, private_tmpdir, [state], is_starting=False, has_signal=False) == signals
+
+
+def count_signals(reactor: Reactor, directory: str, states: list[str], *, is_starting: bool, has_signal: bool) -> int:
+    path = f"{directory}/local-0"
+    leader, sent = ScriptedLeader(reactor, path, list(states)), []
+
+    def send() -> None:
+        sent.append(1)
+        if states == ["silent"]:
+            reactor.stop()
+
+    delivery = LeaderSignal(reactor, path, send)
+    if is_starting:
+        delivery.watch_start()
+    delivery.deliver(has_signal=has_signal)
+    reactor.call_later(DEADLINE, reactor.stop)
+    reactor.run()
+    delivery.cancel()
+    leader.server.close()
+    return len(sent)

@@ -17,7 +17,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.launcher.sessions import DEADLINE, PROMPT
+from tests.launcher.sessions import DEADLINE, PROMPT, brokers_of, wait_for_witness
 from tests.leaks import wait_for_end
 from tests.shell import PYTHON_SHEBANG
 
@@ -80,6 +80,10 @@ def only_child(pid: int) -> int:
     return child.pid
 
 
+def leader_of(front: int) -> int:
+    return next(pid for pid in brokers_of(only_child(front)) if os.getpgid(pid) == os.getpgid(front))
+
+
 def wait_until_stopped(pid: int) -> None:
     process = psutil.Process(pid)
     deadline = time.monotonic() + DEADLINE
@@ -123,10 +127,11 @@ while True:
 """
     terminal = on_terminal(tmp_path, broker, "-s1")
     terminal.expect("ready")
+    wait_for_witness(psutil.Process(only_child(terminal.pid)))
     terminal.type("\x03")
     terminal.expect("got INT")
     # Had the launcher passed it on, it would come before the next one. That one ends the broker.
-    os.kill(only_child(only_child(terminal.pid)), signal.SIGTERM)
+    os.kill(leader_of(terminal.pid), signal.SIGTERM)
     terminal.expect("got TERM")
     assert b"INT" not in terminal.output
     terminal.expect("exited with rc=3")
@@ -175,7 +180,7 @@ def test_terminal_is_taken_back(on_terminal: OpenTerminals, tmp_path: Path, vict
     terminal.expect("taken")
     assert terminal.settings() != before
     front = only_child(terminal.pid)
-    broker = only_child(only_child(front))
+    broker = leader_of(front)
     program = psutil.Process(only_child(broker))
     if victim == "nobody":
         terminal.type("x")
@@ -202,12 +207,43 @@ def test_session_stops_and_continues_with_its_group(on_terminal: OpenTerminals, 
     terminal.type("\x1a")
     terminal.expect("Stopped|suspended")
     # The shell has noticed that the front has stopped. The broker, a bit later, may still take what is typed.
-    wait_until_stopped(only_child(only_child(only_child(terminal.pid))))
+    wait_until_stopped(leader_of(only_child(terminal.pid)))
     terminal.type("fg\n")
     terminal.type("keys\n")
     terminal.expect("got keys")
     terminal.type("exit\n")
     terminal.wait()
+
+
+@pytest.mark.needs("signals of terminals")
+def test_all_ranks_stop_and_continue_together(on_terminal: OpenTerminals, tmp_path: Path) -> None:
+    # Each rank holds the FIFO open, so that no line is lost.
+    os.mkfifo(tmp_path / "fifo")
+    broker = "#!/bin/sh\nexec 3<> fifo; echo ready; read x <&3; echo got $x\n"
+    terminal = on_terminal(tmp_path, broker, shell=True)
+    terminal.type(f"{shlex.join(FLUX_START)} -s2\n")
+    terminal.expect("ready\r\nready")
+    supervisor = psutil.Process(only_child(only_child(terminal.pid)))
+    wait_for_witness(supervisor)
+    terminal.type("\x1a")
+    terminal.expect("Stopped|suspended")
+    for broker_pid in brokers_of(supervisor.pid):
+        wait_until_stopped(broker_pid)
+    (tmp_path / "fifo").write_text("\n\n")
+    terminal.type("fg; echo code $?\n")
+    terminal.expect("(?s)got.*got.*code 0")
+    terminal.type("exit\n")
+    terminal.wait()
+
+
+@pytest.mark.slow
+@pytest.mark.needs("signals of terminals")
+def test_every_wrapper_can_read_the_terminal(on_terminal: OpenTerminals, tmp_path: Path) -> None:
+    broker = "#!/bin/sh\n[ $PMI_RANK = 0 ] || { read x; echo got $x; }\n"
+    terminal = on_terminal(tmp_path, broker, "-s2", "--wrap=env")
+    terminal.type("keys\n")
+    terminal.expect("got keys")
+    assert terminal.wait() == 0
 
 
 @pytest.mark.needs("signals of terminals")

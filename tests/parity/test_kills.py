@@ -15,7 +15,7 @@ from typing import NamedTuple
 import psutil
 import pytest
 
-from tests.launcher.sessions import DEADLINE, PROMPT, remove_if_empty
+from tests.launcher.sessions import DEADLINE, PROMPT, brokers_of, remove_if_empty
 from tests.parity.differences import differs
 from tests.parity.instances import Engine
 
@@ -56,7 +56,7 @@ def find(target: str, front: int) -> int:
     """The process id of a target; that of flux-start where there is no such broker (yet)."""
     with contextlib.suppress(psutil.Error, ValueError):
         (supervisor,) = psutil.Process(front).children()
-        ranks = sorted(child.pid for child in supervisor.children())
+        ranks = sorted(brokers_of(supervisor.pid))
         if target == "rank 0" and ranks:
             return ranks[0]
         if target == "another rank" and len(ranks) > 1:

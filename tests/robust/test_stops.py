@@ -36,6 +36,14 @@ def test_suspended_broker_is_stopped_in_order(rank: int) -> None:
         os.kill(flux.brokers[rank].pid, signal.SIGSTOP)
 
 
+def test_stop_that_the_front_is_not_waiting_for() -> None:
+    """As early as this, or just after `flux shutdown`, SIGTERM must not kill the front."""
+    lifecycle = pytest_flux.FluxInstance(pytest_flux.Settings(broker="embedded")).lifecycle
+    for _ in range(3):
+        lifecycle.begin()
+        lifecycle.stop()
+
+
 @pytest.mark.slow
 def test_report_does_not_ask_a_suspended_rank_0(run: Run, pytester: pytest.Pytester) -> None:
     result = run(
