@@ -1,4 +1,4 @@
-# A tag vX.Y.Z is built, checked, published to PyPI and made a release. PyPI knows this workflow as a trusted publisher
+# A tag vX.Y.Z is tested, built, published to PyPI and made a release. PyPI knows this workflow as a trusted publisher
 # (https://docs.pypi.org/trusted-publishers/): project pytest-flux, workflow release.yml, environment pypi. So there is
 # no token. The steps before a tag are in CONTRIBUTING.rst.
 name: release
@@ -11,6 +11,9 @@ permissions:
   contents: read
 
 jobs:
+  tests:
+    uses: ./.github/workflows/ci.yml
+
   build:
     runs-on: ubuntu-latest
     timeout-minutes: 20
@@ -45,7 +48,7 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: build
+    needs: [tests, build]
     runs-on: ubuntu-latest
     timeout-minutes: 10
     environment:

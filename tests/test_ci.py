@@ -1,0 +1,99 @@
+"""``.ci/run`` reports each gate that fails or cannot run. Every program that it starts is a stub here."""
+
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parent.parent
+
+pytestmark = pytest.mark.skipif(not (ROOT / ".ci").exists(), reason="the sdist has no files for CI")
+
+README = """
+    python3 -m venv .venv && .venv/bin/flux-start
+    python3 -m venv .venv && .venv/bin/pytest -m readme
+"""
+STUB = r"""#!/bin/sh
+call="${0##*/} $*"
+case $call in
+"python3 -c "*) echo 11 ;;
+"python3.13 -c "*) [ -z "$ONE_PYTHON" ] || exit 1 ;;
+"python3.13 --version") echo Python 3.13 ;;
+python3.*" -c "*) exit 1 ;;
+*" -m venv "*)
+    mkdir -p "$3/bin"
+    for name in flux-start lint-imports mypy pip pytest python ruff; do ln -sf "$0" "$3/bin/$name"; done ;;
+flux-start*) printf 'local://%s\n' $URIS ;;
+*" tests.lanes gvisor "*) echo "lane gvisor: skipped, no runsc on PATH" ;;
+*" tests.lanes elsewhere "*) echo "lane elsewhere: exit code 0" ;;
+esac
+case $call in $FAILING) exit 1 ;; esac
+"""
+
+
+@pytest.fixture
+def run_ci(tmp_path):
+    """Run a copy of the script, and return its exit code with the lines about failures and omissions."""
+    checkout, stubs = tmp_path / "checkout", tmp_path / "bin"
+    (checkout / ".ci").mkdir(parents=True)
+    shutil.copy(ROOT / ".ci" / "run", checkout / ".ci")
+    (checkout / ".ci" / "install-packages").write_text('exit "$INSTALL_STATUS"\n')
+    (checkout / "README.rst").write_text(README)
+    stubs.mkdir()
+    (stubs / "python3").write_text(STUB)
+    (stubs / "git").write_text("#!/bin/sh\nprintf 'README.rst\\0deleted.py\\0'\n")
+    for stub in stubs.iterdir():
+        stub.chmod(0o755)
+    for minor in range(10, 16):
+        (stubs / f"python3.{minor}").symlink_to("python3")
+
+    def run(*arguments, **variables):
+        environ = {"PATH": f"{stubs}:{os.environ['PATH']}", "HOME": str(tmp_path), "TMPDIR": str(tmp_path)}
+        environ |= {"FAILING": "", "INSTALL_STATUS": "0", "URIS": "a b c d", **variables}
+        argv = ["bash", checkout / ".ci" / "run", *arguments]
+        done = subprocess.run(argv, env=environ, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60)
+        print(done.stdout, done.stderr)
+        assert list(tmp_path.glob("ci-*")) == []
+        return done.returncode, [line for line in done.stdout.splitlines() if line.startswith(("FAILED", "not run"))]
+
+    return run
+
+
+GVISOR = "not run: lane gvisor: skipped, no runsc on PATH"
+FLUX = "not run: 0 quick and 0 slow tests that need a real Flux (PYTEST_FLUX_SYSTEM is not set)"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("variables", "gate"),
+    [
+        ({"FAILING": "flux-start*"}, "README: an instance"),
+        ({"URIS": "a b c c"}, "README: an instance"),
+        ({"FAILING": "pytest -m readme"}, "README: the tests"),
+        ({"FAILING": "*tests.lanes elsewhere *"}, "lane elsewhere"),
+        ({"FAILING": "pip *hatchling"}, "install all extras"),
+        ({"FAILING": "mypy*"}, "types"),
+        ({"FAILING": "*compileall*"}, "quick tests of Python 3.13"),
+        ({"FAILING": "pytest *slow and not soak"}, "slow tests"),
+    ],
+)
+def test_a_failure_fails_the_run(run_ci, variables, gate):
+    assert run_ci(**variables) == (1, [GVISOR, FLUX, f"FAILED: {gate} (exit 1)"])
+
+
+@pytest.mark.slow
+def test_the_summary_names_what_did_not_run(run_ci):
+    packages = "not run: the tests that need a missing package of .ci/packages (the installation failed)"
+    python = "not run: quick tests of a second Python (no other supported version is installed)"
+    others = "not run: the lanes, a second Python, the linters and the site (.ci/run tests)"
+    assert run_ci(INSTALL_STATUS="1", ONE_PYTHON="1") == (0, [packages, GVISOR, python, FLUX])
+    assert run_ci("tests", FAILING="mypy*") == (0, [others, FLUX])
+
+
+def test_a_tag_is_published_only_after_the_tests():
+    yaml = pytest.importorskip("yaml")
+    jobs = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text(encoding="utf-8"))["jobs"]
+    assert "tests" in jobs["publish"]["needs"]
+    assert "\n  workflow_call:\n" in (ROOT / jobs["tests"]["uses"]).read_text(encoding="utf-8")
