@@ -6,9 +6,10 @@ from pytest_flux._version import __version__ as __version__
 from pytest_flux.client.aio import AsyncFlux
 from pytest_flux.client.connection import Connection, Rpc
 from pytest_flux.client.handle import Flux
-from pytest_flux.client.job_follow import JobFailed, JobOutput, JobResult
+from pytest_flux.client.job_follow import JobFailed, JobOutput, JobResult, JobText
 from pytest_flux.client.jobs import Jobs
-from pytest_flux.client.kvs import Kvs
+from pytest_flux.client.kvs import Kvs, Root, Transaction
+from pytest_flux.fault_injection.base import Fault
 from pytest_flux.faults import BadDay, Broken, Faults, ImpossibleFault, NothingDue, bad_day, bad_days
 from pytest_flux.feature_support.rejection_log import Rejection
 from pytest_flux.instance.async_instance import AsyncFluxInstance, AsyncJob
@@ -19,7 +20,9 @@ from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.history.details import Dependency
 from pytest_flux.instance.history.summary import Summary
 from pytest_flux.instance.job import Job, JobList, JobLookupError, JobTimeout
+from pytest_flux.instance.log import LogText
 from pytest_flux.instance.other_users.users import OtherUsers
+from pytest_flux.instance.programs.outcome import ProgramKeywords, RankKeywords
 from pytest_flux.instance.programs.program import Call, Program
 from pytest_flux.instance.settings import Settings, SettingsError
 from pytest_flux.instance.standalone import start
@@ -27,10 +30,14 @@ from pytest_flux.instance.submission import SubmitKeywords
 from pytest_flux.plugin.declarations import define as flux_instance
 from pytest_flux.plugin.declarations import mark
 from pytest_flux.plugin.instances.fixture_setup import FluxInstanceFactory
-from pytest_flux.postmortem.dump import Dump, DumpJob, DumpKvs, open_dump
+from pytest_flux.postmortem.dump import Dump, DumpJob, DumpKvs, DumpOutput, open_dump
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.ioencode import StreamData
 from pytest_flux.protocol.literals import JobState, JobStatus
+from pytest_flux.protocol.message import Message
+from pytest_flux.protocol.treeobj import TreeObject
+from pytest_flux.settings.generated import FixtureKeywords, MarkerKeywords, SettingsKeywords
 from pytest_flux.simtime.clock import ClockError, InstanceClock
 from pytest_flux.simtime.holds import Hold
 from pytest_flux.traces.api import replay
@@ -52,8 +59,11 @@ __all__ = [
     "Dump",
     "DumpJob",
     "DumpKvs",
+    "DumpOutput",
     "Events",
+    "Fault",
     "Faults",
+    "FixtureKeywords",
     "Flux",
     "FluxError",
     "FluxInstance",
@@ -70,25 +80,36 @@ __all__ = [
     "JobResult",
     "JobState",
     "JobStatus",
+    "JobText",
     "JobTimeout",
     "Jobs",
     "Kvs",
+    "LogText",
+    "MarkerKeywords",
+    "Message",
     "NothingDue",
     "OtherUsers",
     "Program",
     "ProgramFailed",
+    "ProgramKeywords",
     "ProgramTimeout",
     "ProtocolError",
     "PytestFluxError",
+    "RankKeywords",
     "Rejection",
     "Replay",
     "ReplayedJob",
+    "Root",
     "Rpc",
     "Settings",
     "SettingsError",
+    "SettingsKeywords",
+    "StreamData",
     "SubmitKeywords",
     "Summary",
     "TraceJob",
+    "Transaction",
+    "TreeObject",
     "bad_day",
     "bad_days",
     "flux_instance",

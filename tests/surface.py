@@ -1,7 +1,7 @@
 """The names that users of the package may rely on, one a line, as a program would write them.
 
-``python -m tests.surface > tests/releases/NAME.txt`` keeps those of a release; ``tests/test_earlier_names.py`` then
-sees to it that programs written for it keep running. ``tests/test_public_names.py`` compares them with the manual.
+``python -m tests.surface`` adds this release's to ``tests/releases/names.txt``. ``tests/test_earlier_names.py``
+checks that they keep working, and ``tests/test_public_names.py`` compares them with the manual.
 """
 
 from __future__ import annotations
@@ -12,8 +12,11 @@ import re
 import textwrap
 from collections.abc import Iterable, Iterator
 from dis import opmap
+from pathlib import Path
 from types import FunctionType
 from typing import Any
+
+from packaging.version import Version
 
 import pytest_flux
 from pytest_flux import bindings, faults
@@ -30,27 +33,23 @@ MODULES = {
 }
 """The public modules, and their public names."""
 
+RECORD = Path(__file__).parent / "releases" / "names.txt"
+"""Each name and signature that was ever released, below a line ``# VERSION`` for the first release that had it."""
+
 _STORES = {opmap["STORE_ATTR"]}
 
 
-def classes() -> Iterator[type]:
-    """The classes of all that users get."""
-    from pytest_flux.client.connection import Rpc
-    from pytest_flux.client.jobs import Jobs
-    from pytest_flux.client.kvs import Root, Transaction
-    from pytest_flux.instance.brokers import BrokerHandle
-    from pytest_flux.postmortem.dump import Dump, DumpJob, DumpKvs
-    from pytest_flux.protocol.ioencode import StreamData
-    from pytest_flux.protocol.message import Message
-    from pytest_flux.protocol.treeobj import TreeObject
-    from pytest_flux.simtime.clock import InstanceClock
-    from pytest_flux.traces.formats import TraceJob
-    from pytest_flux.traces.on_instance import Replay, ReplayedJob
+def released_names(before: str | None = None) -> list[str]:
+    """The lines of the record, or only those that are older than a release."""
+    lines = RECORD.read_text(encoding="utf-8").splitlines()
+    end = lines.index(f"# {before}") if before else None
+    return [line for line in lines[:end] if not line.startswith("#")]
 
+
+def classes() -> Iterator[type]:
+    """The classes whose attributes are public. Only the injector calls the methods of a fault."""
     public = (getattr(pytest_flux, name) for name in pytest_flux.__all__)
-    yield from (each for each in public if inspect.isclass(each))
-    yield from (BrokerHandle, Dump, DumpJob, DumpKvs, InstanceClock, Jobs, Message, Replay, ReplayedJob, Root, Rpc)
-    yield from (StreamData, TraceJob, Transaction, TreeObject)
+    yield from (each for each in public if inspect.isclass(each) and each is not pytest_flux.Fault)
 
 
 def surface() -> Iterator[str]:
@@ -153,4 +152,8 @@ if __name__ == "__main__":
     import sys
 
     said = subprocess.run([sys.executable, "-m", "pytest", "--help"], capture_output=True, text=True, check=True)
-    print(*sorted({*surface(), *of_help(said.stdout)}), sep="\n")
+    # A second run for the same version replaces the lines of the first.
+    heading = f"# {Version(pytest_flux.__version__).base_version}\n"
+    earlier = RECORD.read_text(encoding="utf-8").partition(heading)[0]
+    added = sorted({*surface(), *of_help(said.stdout)} - set(earlier.splitlines()))
+    RECORD.write_text(earlier + heading + "".join(f"{line}\n" for line in added), encoding="utf-8")

@@ -15,10 +15,7 @@ import pytest
 
 import pytest_flux
 from tests.shell import PYTHON_SHEBANG
-from tests.surface import of_help, surface
-
-RELEASES = sorted((Path(__file__).parent / "releases").glob("*.txt"))
-"""What each release has offered, in files that ``tests/surface.py`` writes."""
+from tests.surface import of_help, released_names, surface
 
 PACKAGE = os.path.dirname(pytest_flux.__file__)
 
@@ -136,15 +133,14 @@ def _still_works(then: str, now: str) -> bool:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.stem)
-def test_what_a_release_offered_is_there(release: Path, run_pytest: Callable[..., pytest.RunResult]) -> None:
+def test_all_released_names_still_work(run_pytest: Callable[..., pytest.RunResult]) -> None:
     lines = {*surface(), *of_help(str(run_pytest("--help").stdout))}
     present = {line.partition("(")[0]: line for line in lines}
-    offered = release.read_text(encoding="utf-8").splitlines()
+    offered = released_names()
     missing = [
         line for line in offered if not _still_works(line, present.get(line.partition("(")[0], "(*, nothing)"))
     ]
-    assert len(offered) > 100
+    assert len(offered) > 900
     assert missing == []
 
 

@@ -1,13 +1,19 @@
 """The manual and the record of public names (``tests/surface.py``) agree, apart from ``older_names.txt``."""
 
+import inspect
 import re
 import subprocess
 import sys
 from pathlib import Path
+from typing import Protocol
 
 import pytest
 
-from tests.surface import MODULES, classes, of_classes, of_help, of_package, surface
+import pytest_flux
+from pytest_flux import faults, plugin
+from pytest_flux.plugin import hooks
+from tests.signatures import classes_of_function, classes_of_member
+from tests.surface import MODULES, classes, of_classes, of_help, of_package, released_names, surface
 
 TESTS = Path(__file__).parent
 DOCS = TESTS.parent / "docs"
@@ -20,6 +26,9 @@ PAGES = {
 """The page for each kind of line in the record. Ini keys follow from options, and keywords from SubmitKeywords."""
 
 OLDER_OPTIONS = {"flux-start --killer-timeout"}
+
+DICTS_OF_SETTINGS = (pytest_flux.SettingsKeywords, pytest_flux.MarkerKeywords, pytest_flux.FixtureKeywords)
+"""Their keys are generated from the same table as the list of settings in the reference."""
 
 LIST_OBJECTS = """
 import sys
@@ -55,9 +64,8 @@ def test_the_api_page_has_the_names_of_the_public_modules():
 
 
 def test_guides_and_examples_use_only_public_names():
-    # The steps for upgrading also name what users should stop using.
-    pages = [page for page in DOCS.glob("*.rst") if not page.name.startswith("upgrading")]
-    text = "\n".join(map(read, [*pages, DOCS.parent / "README.rst", *DOCS.parent.glob("examples/*/*.py")]))
+    pages = [*DOCS.glob("*.rst"), DOCS.parent / "README.rst", *DOCS.parent.glob("examples/*/*.py")]
+    text = "\n".join(map(read, pages))
     modules = sorted((module.__name__ for module in MODULES), reverse=True)
     used = set(re.findall(rf"\b(?:{'|'.join(map(re.escape, modules))})\.[A-Za-z]\w*", text))
     for module, names in re.findall(r"from (pytest_flux[\w.]*) import (\w+(?:, \w+)*)", text):
@@ -86,11 +94,40 @@ def test_each_attribute_is_on_the_api_page_or_is_an_older_name(tmp_path):
     undocumented = {
         name
         for kind in classes()
+        if kind not in DICTS_OF_SETTINGS
         for name in names_in(of_classes([kind])) - shown
         if not is_documented(kind, name.partition(".")[2])
     }
     assert undocumented - older_names() == set(), "document these, or start their names with an underscore"
 
 
+def classes_in_signatures():
+    """Yield the name of each documented function or attribute, with the classes that its annotations name."""
+    public = [getattr(module, name) for module, names in MODULES.items() for name in names]
+    fixtures = [inspect.unwrap(getattr(plugin, name)) for name in plugin.__all__]
+    specs = [hook for name, hook in vars(hooks).items() if name.startswith("pytest_flux_")]
+    for function in filter(inspect.isfunction, [*public, *fixtures, *specs]):
+        yield function.__name__, classes_of_function(function)
+    # The manual hides the constructor of a class by giving it parentheses.
+    constructed = re.findall(r"(?m)^\.\. auto(?:class|exception):: pytest_flux\.(\w+)$", read(DOCS / "api.rst"))
+    for kind in classes():
+        members = {name.partition(".")[2] for name in names_in(of_classes([kind])) - older_names()} - {""}
+        members |= {name for name in dir(kind) if name.endswith("__") and name != "__init__"}
+        for name in members | ({"__init__"} if kind.__name__ in constructed else set()):
+            yield f"{kind.__name__}.{name}", classes_of_member(kind, name)
+    for kind in faults.KINDS:
+        for name in inspect.signature(kind).parameters:
+            yield f"{kind.__name__}.{name}", classes_of_member(kind, name)
+
+
+@pytest.mark.slow
+def test_each_class_in_a_public_signature_has_a_public_name():
+    public = [getattr(module, name) for module, names in MODULES.items() for name in names]
+    used = {(place, kind) for place, kinds in classes_in_signatures() for kind in kinds}
+    assert {("Events.next", pytest_flux.Message), ("start", pytest_flux.SettingsKeywords)} <= used
+    # A protocol stands for any object with its attributes, so nobody needs to import it.
+    assert {(place, kind) for place, kind in used if kind not in public and Protocol not in kind.__bases__} == set()
+
+
 def test_the_older_names_are_not_new():
-    assert older_names() - names_in(read(TESTS / "releases" / "0.5.0.txt").splitlines()) == set()
+    assert older_names() - names_in(released_names(before="0.6.0")) == set()

@@ -1,0 +1,83 @@
+"""The classes of the package that annotations name, also through aliases and imports for type checkers."""
+
+import ast
+import functools
+import importlib
+import inspect
+import re
+import sys
+import typing
+
+
+def classes_of_function(function):
+    """Yield our classes in the annotations of a function."""
+    function = inspect.unwrap(function)
+    yield from _classes_in(list(function.__annotations__.values()), function.__module__)
+
+
+def classes_of_member(kind, name):
+    """Yield our classes in the annotations of a method, property or attribute."""
+    for base in filter(_is_ours, kind.__mro__):
+        if name in (declared := inspect.get_annotations(base)):
+            yield from _classes_in(declared[name], _home(base))
+            break
+        if name in vars(base):
+            member = vars(base)[name]
+            for wrapped in ("fget", "func", "__func__"):
+                member = getattr(member, wrapped, member)
+            # A generated constructor only repeats the annotations of the fields.
+            if inspect.isfunction(member) and not member.__code__.co_filename.startswith("<"):
+                yield from classes_of_function(member)
+            break
+
+
+def _is_ours(kind):
+    return inspect.isclass(kind) and kind.__module__.startswith("pytest_flux")
+
+
+def _classes_in(annotation, module_name):
+    if isinstance(annotation, typing.ForwardRef):
+        module_name = annotation.__forward_module__ or module_name
+        annotation = annotation.__forward_arg__
+    if isinstance(annotation, str):
+        yield from _classes_in(eval(annotation, _namespace(module_name)), module_name)
+    elif isinstance(annotation, list):
+        for each in annotation:
+            yield from _classes_in(each, module_name)
+    elif (origin := typing.get_origin(annotation)) not in (None, typing.Literal):
+        yield from _classes_in([origin, *typing.get_args(annotation)], module_name)
+    elif _is_ours(annotation):
+        yield annotation
+
+
+@functools.cache
+def _home(kind):
+    """The module that defines a class. Some classes have their public module in ``__module__`` instead."""
+    ours = [module for name, module in sys.modules.items() if name.startswith("pytest_flux.")]
+    holders = [module for module in ours if vars(module).get(kind.__name__) is kind]
+    definition = re.compile(rf"(?m)^class {kind.__name__}\b")
+    return next(module.__name__ for module in holders if definition.search(inspect.getsource(module)))
+
+
+@functools.cache
+def _namespace(module_name):
+    """The globals of a module as a type checker sees them."""
+    module = importlib.import_module(module_name)
+    names = dict(vars(module))
+    # An alias in quotes cannot take arguments.
+    for name, annotation in inspect.get_annotations(module).items():
+        if annotation == "TypeAlias" and isinstance(names.get(name), str):
+            names[name] = eval(names[name], names)
+    for block in ast.parse(inspect.getsource(module)).body:
+        if isinstance(block, ast.If) and ast.unparse(block.test) == "TYPE_CHECKING":
+            for node in block.body:
+                if isinstance(node, ast.ImportFrom) and node.module.startswith("pytest_flux"):
+                    names.update({each.asname or each.name: _import(node.module, each.name) for each in node.names})
+                else:
+                    exec(f"from __future__ import annotations\n{ast.unparse(node)}", names)
+    return names
+
+
+def _import(module_name, name):
+    names = _namespace(module_name)
+    return names[name] if name in names else importlib.import_module(f"{module_name}.{name}")
