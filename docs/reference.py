@@ -133,15 +133,16 @@ filters in the ini file:
         ignore:output-omitted
         error:rejected-submission
 
-The actions are ``error``, ``ignore`` and ``default``. Without a code, a filter applies to all notices. If several
-filters match a code, the last one wins. Filters on the command line override those in the ini file.
+The actions are ``error``, ``ignore`` and ``default``. Without a code, ``ignore`` and ``default`` apply to all
+notices, and ``error`` to all that are not marked otherwise below. If several filters match a code, the last one wins.
+Filters on the command line override those in the ini file.
 
 To filter for one test, class or module, use the marker, as in
 ``@pytest.mark.flux(findings="default:rejected-submission")``. It takes one filter or a list of them. The filters from
 the ini file and the command line apply first, then those of the module, the class and the test.
 
-So that an upgrade cannot fail your suite, ``error`` without a code skips the notices that were added after version
-0.3.1. They are marked below. To make one of them an error, name it: ``error:table-replaced``.
+So that an upgrade cannot fail your suite, ``error`` without a code never covers a notice that a new release adds. To
+make such a notice an error, name it: ``error:table-replaced``.
 
 Notices
 -------
@@ -222,9 +223,8 @@ A test that runs into one of these differences fails on the embedded broker, alt
 Compatible test suites
 ----------------------
 
-The embedded broker of pytest-flux 0.5.1 passes {passed:,} of the {tests:,} tests in {files} files of
-flux-core 0.88's suite. For this figure, only the broker is replaced. The tests use flux-core's own commands, so the
-figure says nothing about our ``flux`` command.
+Most tests of flux-core 0.88's suite pass if its broker is replaced by the embedded one. They use flux-core's own
+commands, so this says nothing about our ``flux`` command.
 
 The following suites run unmodified on the embedded broker with the ``bindings`` extra. Every test has the same
 outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too.
@@ -349,9 +349,6 @@ def _embedded() -> str:
         return ".. list-table::\n   :header-rows: 1\n\n" + "".join(cells)
 
     return EMBEDDED.format(
-        files=known["FILES"],
-        tests=known["TESTS"],
-        passed=known["PASSED"],
         supported=_supported(),
         undetected=table("undetected"),
         lenient=table("lenient"),

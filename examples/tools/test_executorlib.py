@@ -1,4 +1,4 @@
-"""executorlib, unmodified: ``pip install executorlib 'pytest-flux[bindings,clock]'``."""
+"""executorlib, unmodified: ``pip install executorlib '.[bindings,clock]'``."""
 
 import sys
 

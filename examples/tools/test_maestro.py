@@ -1,4 +1,4 @@
-"""Maestro with its detached conductor, unmodified: ``pip install maestrowf 'pytest-flux[bindings,clock]'``."""
+"""Maestro with its detached conductor, unmodified: ``pip install maestrowf '.[bindings,clock]'``."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""Maestro, unmodified, as an ordinary user: ``pip install maestrowf 'pytest-flux[bindings]'``.
+"""Maestro, unmodified, as an ordinary user: ``pip install maestrowf '.[bindings]'``.
 
 The two mistakes would go unnoticed if the test ran as the owner of an instance without banks.
 """

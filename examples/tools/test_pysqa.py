@@ -1,4 +1,4 @@
-"""pysqa, unmodified: ``pip install pysqa 'pytest-flux[bindings]'``."""
+"""pysqa, unmodified: ``pip install pysqa '.[bindings]'``."""
 
 from datetime import timedelta
 

@@ -1,4 +1,4 @@
-"""ReFrame inside a batch job, unmodified: ``pip install reframe-hpc 'pytest-flux[bindings,clock]'``."""
+"""ReFrame inside a batch job, unmodified: ``pip install reframe-hpc '.[bindings,clock]'``."""
 
 import pytest
 

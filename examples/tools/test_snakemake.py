@@ -1,4 +1,4 @@
-"""Snakemake, unmodified: ``pip install snakemake snakemake-executor-plugin-flux 'pytest-flux[bindings,clock]'``.
+"""Snakemake, unmodified: ``pip install snakemake snakemake-executor-plugin-flux '.[bindings,clock]'``.
 
 Add the fault ``lose(job=1, at="5m")`` to see a bug: version 0.1.1 of the plugin does not catch ``JobException``, so
 Snakemake aborts in spite of ``--retries``.

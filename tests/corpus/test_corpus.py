@@ -61,7 +61,7 @@ def test_only_the_right_failure_counts(verdict, failure, exit_code, problem):
 def test_the_manual_shows_the_outcomes():
     def row_of(kind):
         [recommended] = {expected_outcome(bug, "no-flux") for bug in kind.bugs}
-        return [kind.title, recommended, *kind.row]
+        return [kind.title, *(each.replace("missed", "**missed**") for each in (recommended, *kind.row))]
 
     _before, _header, table, _after = re.split(r"(?m)^=+(?: +=+)+\n", PAGE.read_text(encoding="utf-8"))
     assert [re.split(r"  +", line) for line in table.splitlines()] == list(map(row_of, KINDS))

@@ -12,11 +12,6 @@ from typing import NamedTuple
 
 from pytest_flux.protocol.idset import decode_idset
 
-FILES, TESTS = 163, 5_524
-"""The size of flux-core 0.88's own test suite. Each script in its ``issues`` directory counts as a file."""
-PASSED = 5_260
-"""The tests that embedded brokers passed at the last measurement, counting for no file more than flux-core did."""
-
 LENIENT = "lenient"
 """A test can pass here and fail on flux-core. Reported by default (``pytest_flux.pedantic``), gone when pedantic."""
 RACE = "race"
@@ -539,8 +534,8 @@ DIFFERENCES = {
     ),
     "jobs start in no virtual time": Difference(
         UNDETECTED,
-        "On a virtual clock, starting a job or a nested instance takes no time, so a limit of 1 ms can suffice. "
-        "On the real clock, one second can suffice for a nested instance.",
+        "On a virtual clock, starting a job or a nested instance takes no time, so a job can finish within a "
+        "time limit of 1 ms. On the real clock, a nested instance can start and finish within a limit of one second.",
         "The start counts against the time limit, and the job times out.",
     ),
     "jobs are scheduled at once": Difference(RACE, "A job has R as soon as it is submitted."),
