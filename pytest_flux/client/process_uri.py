@@ -27,7 +27,7 @@ def uri_of_process(pid: str) -> str:
         raise ValueError(f"pid:{pid}: expected a process id")
     try:
         process = psutil.Process(int(pid))
-        started = time.monotonic() - max(time.time() - process.create_time(), 0)
+        started = time.monotonic() - max(time.time() - (process_table.start_time(process.pid) or 0.0), 0)
         while (uri := _look(process, age=time.monotonic() - started)) is None:
             time.sleep(_INTERVAL)
     except (psutil.NoSuchProcess, OverflowError):

@@ -59,8 +59,6 @@ class Owner(NamedTuple):
 
     def reason_to_spare(self, rundir: str) -> str:
         """Explain why the session may still be using ``rundir``; '' if it has provably ended."""
-        import psutil
-
         here = identify(os.getpid())
         if not here.created:
             return "cannot be checked without /proc"
@@ -72,7 +70,7 @@ class Owner(NamedTuple):
             return f"belongs to host {self.host}; sweep there"
         if is_served(f"{rundir}/start"):
             return "in use by a running instance"
-        if self.host and (self.boot == here.boot or self.created > psutil.boot_time()):
+        if self.host and (self.boot == here.boot or self.created > process_table.boot_time()):
             return "belongs to another container; sweep there"
         if not self.host and b"flux" in process_table.command_of(self.pid):
             # Its date differs from the mark's, but the clock may have been stepped.

@@ -7,6 +7,7 @@ from pytest_flux.client.environment import ask_environment, enter
 from pytest_flux.client.handle import Flux
 from pytest_flux.client.uri import resolve
 from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.system import process_table
 from pytest_flux.system.execute import execute
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import os, shutil, tempfile
@@ -15,8 +16,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from typing import NoReturn
-
-    import psutil
 
 _PATIENCE = 10.0
 
@@ -93,30 +92,19 @@ def _of_process(pid: int) -> str:
 
     If instances are nested, the outermost one counts. Raises ValueError if the process started several instances.
     """
-    import psutil
-
-    try:
-        process = psutil.Process(pid)
-        family = [process, *process.children(recursive=True)]
-    except psutil.Error:
-        raise ValueError("no such process") from None
-    leaders = {member: uri for member in family if (uri := _led_by(member))}
-    found = [uri for leader, uri in leaders.items() if leaders.keys().isdisjoint(leader.parents())]
+    if not pid or process_table.has_exited(pid):
+        raise ValueError("no such process")
+    leaders = {member: uri for member in (pid, *process_table.descendants(pid)) if (uri := _led_by(member))}
+    found = [uri for leader, uri in leaders.items() if leaders.keys().isdisjoint(process_table.ancestors_of(leader))]
     if len(found) > 1:
         raise ValueError(f"this process has {len(found)} instances; specify one of: {', '.join(found)}")
     return found[0] if found else resolve(f"pid:{pid}")
 
 
-def _led_by(process: psutil.Process) -> str | None:
+def _led_by(pid: int) -> str | None:
     """The URI of the instance whose rank 0 is this process; None for any other process."""
-    import psutil
-
-    try:
-        if "broker" not in process.name():
-            return None
-        # Identify a broker by its sockets: forked brokers show the environment of the process they were forked from.
-        ask = process.net_connections if hasattr(process, "net_connections") else process.connections
-        paths = [str(connection.laddr) for connection in ask("unix")]
-    except (psutil.Error, OSError):
+    if "broker" not in process_table.name_of(pid):
         return None
+    # Identify a broker by its sockets: forked brokers show the environment of the process they were forked from.
+    paths = process_table.socket_paths(pid)
     return next((f"local://{path}" for path in paths if path.endswith("/local-0")), None)

@@ -171,13 +171,14 @@ def _others(since: float) -> list[psutil.Process]:
     """Processes of our user that were started after ``since``, and belong to Flux but not to this session."""
     import psutil
 
-    from pytest_flux.system.process_table import descendants
+    from pytest_flux.system.process_table import ancestors_of, descendants, start_time
 
-    related = {os.getpid(), *descendants(), *(process.pid for process in psutil.Process().parents())}
+    related = {os.getpid(), *descendants(), *ancestors_of(os.getpid())}
     found = []
     for process in psutil.process_iter():
         try:
-            if process.pid in related or process.uids().real != os.getuid() or process.create_time() < since:
+            is_old = (start_time(process.pid) or 0.0) < since
+            if process.pid in related or is_old or process.uids().real != os.getuid():
                 continue
             if any("flux" in word for word in (process.name(), *process.cmdline())):
                 found.append(process)

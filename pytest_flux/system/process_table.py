@@ -22,6 +22,8 @@ _EXEC_ATTEMPTS, _EXEC_PAUSE = 500, 0.0005
 # Large enough to get an environment in one read: an exec() between two reads would truncate it.
 _ENVIRONMENT_CHUNK = 1 << 21
 
+_computed_boot_time: list[int] = []
+
 own_servers: set[int] = set()
 """Children that this package has started for its own purposes. Virtual time does not wait for them."""
 
@@ -67,6 +69,31 @@ def open_files(pid: int, descriptors: Iterable[str] | None = None) -> set[str]:
     except OSError:
         return set()
     return {_read_link(f"/proc/{pid}/fd/{name}") for name in names} - {""}
+
+
+def socket_paths(pid: int) -> list[str]:
+    """The paths to which the UNIX sockets of a process are bound; none if we may not see them."""
+    if _HAS_PROC:
+        # psutil reads /proc/net, which subset=pid hides. The last two columns are the inode and the path.
+        files = open_files(pid)
+        rows = (os.fsdecode(line).split(None, 7) for line in _read_table(f"/proc/{pid}/net/unix"))
+        return [row[7] for row in rows if len(row) > 7 and f"socket:[{row[6]}]" in files]
+    import psutil
+
+    try:
+        process = psutil.Process(pid)
+        ask = process.net_connections if hasattr(process, "net_connections") else process.connections
+        return [str(connection.laddr) for connection in ask("unix")]
+    except (psutil.Error, OSError):
+        return []
+
+
+def _read_table(path: str) -> list[bytes]:
+    try:
+        with open(path, "rb") as file:
+            return file.read().splitlines()
+    except OSError:
+        return []
 
 
 def _read_link(path: str) -> str:
@@ -180,15 +207,29 @@ def start_time(pid: int) -> float | None:
         fields = read_status(pid)
         if not fields:
             return None
-        with open("/proc/stat", "rb") as file:
-            boot = next(int(line.split()[1]) for line in file if line.startswith(b"btime"))
-        return boot + int(fields[19]) / os.sysconf("SC_CLK_TCK")
+        return boot_time() + int(fields[19]) / os.sysconf("SC_CLK_TCK")
     import psutil
 
     try:
         return psutil.Process(pid).create_time()
     except psutil.Error:
         return None
+
+
+def boot_time() -> float:
+    """The start of this host in seconds since 1970."""
+    if not _HAS_PROC:
+        import psutil
+
+        return psutil.boot_time()
+    try:
+        with open("/proc/stat", "rb") as file:
+            return next(int(line.split()[1]) for line in file if line.startswith(b"btime"))
+    except (OSError, StopIteration):
+        # With subset=pid, /proc has only processes. Keep the first result, because callers compare start times.
+        if not _computed_boot_time:
+            _computed_boot_time.append(int(time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)))
+        return _computed_boot_time[0]
 
 
 def is_suspended(pid: int) -> bool:
