@@ -19,6 +19,7 @@ from pytest_flux.protocol.blobref import DIGEST_SIZES, decode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.json_value import compact_ascii
 from pytest_flux.storage.lz4 import decompress_block
+from pytest_flux.system.file_locks import has_locks
 from pytest_flux.system.unpatched import os
 
 try:
@@ -192,7 +193,7 @@ class SqliteBacking:
             self.journal_mode = "MEMORY"
         self._max_checkpoints = int(options.get("max-checkpoints", max_checkpoints))
         try:
-            self._db = sqlite3.connect(path, timeout=_LOCK_TIMEOUT, isolation_level=None)
+            self._db = connect(path)
         except sqlite3.Error as error:
             raise _translated(error) from None
         try:
@@ -394,6 +395,20 @@ class SqliteBacking:
         return os.stat(self.path).st_size, space.f_bsize * space.f_bavail
 
 
+def connect(path: str) -> sqlite3.Connection:
+    """Open a database. If its file system has no locks, the caller must know that nobody else uses the file."""
+    if has_locks(os.path.dirname(path) or ".", of_records=True):
+        return sqlite3.connect(path, timeout=_LOCK_TIMEOUT, isolation_level=None)
+    # Unlike nolock=1, this can still open a database that has a write-ahead log.
+    return sqlite3.connect(_uri(path, "vfs=unix-none"), isolation_level=None, uri=True)
+
+
+def _uri(path: str, query: str) -> str:
+    from urllib.parse import quote
+
+    return f"file://{quote(os.fsencode(os.path.realpath(path)))}?{query}"
+
+
 def tables_of(database: sqlite3.Connection) -> set[str]:
     """The names of a database's tables."""
     return {_text(name) for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
@@ -401,16 +416,13 @@ def tables_of(database: sqlite3.Connection) -> set[str]:
 
 def checkpoint_tables(path: str) -> set[str]:
     """The tables of a database that hold a checkpoint; none if it is missing, damaged or in use."""
-    from urllib.parse import quote
-
     if not os.path.isfile(path):
         return set()
     # An immutable database gets no files beside it, but SQLite would ignore the write-ahead log that a crash left.
     access = "mode=ro" if os.path.isfile(f"{path}-wal") else "immutable=1"
-    uri = f"file://{quote(os.fsencode(os.path.realpath(path)))}?{access}"
     queries = {"checkpt": _NEWEST_OLD, "checkpt_v2": _NEWEST}
     try:
-        with closing(sqlite3.connect(uri, timeout=0, uri=True)) as database:
+        with closing(sqlite3.connect(_uri(path, access), timeout=0, uri=True)) as database:
             check_schema(lambda statement: database.execute(statement).fetchall(), path)
             return {
                 name for name in tables_of(database) & queries.keys() if database.execute(queries[name]).fetchall()

@@ -18,6 +18,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.storage.content_sqlite import (
     SqliteBacking,
     check_schema,
+    connect,
     decode_checkpoint,
     decode_object,
     replace_database,
@@ -152,7 +153,7 @@ class _Reader:
     """Reads rows by number, because the index of the hashes may be the damaged part."""
 
     def __init__(self, path: str) -> None:
-        self._db = sqlite3.connect(path, isolation_level=None)
+        self._db = connect(path)
         self._db.text_factory = bytes
         self._limit = os.stat(path).st_size // _MIN_ROW + _LEAP
         self._hashers = {size: hasher(name) for name, size in DIGEST_SIZES.items()}

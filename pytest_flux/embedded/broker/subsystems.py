@@ -374,6 +374,9 @@ class Subsystems:
         if self._router.rank > 0 or self.modules.is_explicit:
             return
         if "content.restore" in attributes:
+            from pytest_flux.embedded.broker.kvs.content_store import require_locks
+
+            require_locks(attributes)
             restore(attributes, self._log)
         directory, volatile = place(attributes)
         database = f"{directory}/content.sqlite"

@@ -106,6 +106,8 @@ _REGISTERED = {
     # See boot/recovery.py.
     "broker.recovery-in-place": 0,
     "broker.recovery-rollback": 0,
+    # See kvs/content_store.py.
+    "broker.statedir-private": IMMUTABLE,
     # See modules/personality.py.
     "broker.personality": IMMUTABLE,
     # See guests/role.py.
@@ -134,12 +136,14 @@ class Attributes:
     ``[fake-resources]``, or runs on the fake nodes of an enclosing instance. ``condensed_size`` is the number
     of nodes if this broker acts for all ranks of a nested instance (boot/condensed.py), and otherwise 0.
     ``norestrict`` is the value of ``resource.norestrict`` in the configuration.
+    ``has_default_statedir`` says that the broker has chosen the statedir, so that no other instance uses it.
     """
 
     def __init__(self) -> None:
         self.has_fake_nodes = False
         self.condensed_size = 0
         self.norestrict = False
+        self.has_default_statedir = False
         self._values: dict[str, str | None] = {}
         self._hostlist = ""
         self._hosts: list[str] = []

@@ -11,6 +11,7 @@ from pytest_flux.embedded.broker.boot.recovery import is_in_place, is_recovery, 
 from pytest_flux.protocol.blobref import DIGEST_SIZES, hasher
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.stdlog import LOG_CRIT
+from pytest_flux.system.file_locks import has_locks
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -441,6 +442,18 @@ def _check_sqlite(options: dict[str, str]) -> None:
         raise FluxError(errno.EINVAL, "invalid max-checkpoints specified")
 
 
+def require_locks(attributes: Attributes) -> None:
+    """Raise FluxError if the user's statedir has no locks: only SQLite's lock keeps a second instance out of it."""
+    directory, volatile = place(attributes)
+    is_ours = volatile or attributes.has_default_statedir or "broker.statedir-private" in attributes
+    if not is_ours and not has_locks(directory, of_records=True):
+        raise FluxError(
+            errno.ENOLCK,
+            f"statedir {directory}: its file system has no file locks, which keep two instances from corrupting the "
+            "database; choose a directory on another file system, or mount this one with locks (Lustre: -o flock)",
+        )
+
+
 def open_store(reactor: Reactor, attributes: Attributes, log: BrokerLog) -> ContentStore:
     """Open the content store of an instance, on rank 0. FluxError EINVAL for an unknown ``content.hash``."""
     hash_name = attributes.get("content.hash") or "sha1"
@@ -452,6 +465,7 @@ def open_store(reactor: Reactor, attributes: Attributes, log: BrokerLog) -> Cont
             import sqlite3  # noqa: F401
         except ImportError as error:
             raise FluxError(errno.ENOSYS, f"statedir {directory} needs a Python with SQLite: {error}") from None
+    require_locks(attributes)
     return ContentStore(
         reactor,
         directory,

@@ -17,7 +17,7 @@ from pytest_flux.plugin.features.xdist import flux_workers
 from pytest_flux.plugin.instances import rundirs
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.settings import options
-from pytest_flux.system.unpatched import fcntl, os
+from pytest_flux.system.unpatched import fcntl, os, tempfile
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -102,13 +102,17 @@ def pytest_flux_shared_maker(config: pytest.Config) -> Callable[[Settings], Flux
     """A function that attaches to the shared instance with given settings; None outside of workers.
 
     If no worker has started the instance yet, the function starts it. It raises InstanceError. No shared instance
-    outlives the controller.
+    outlives the controller. Workers take turns through file locks, and without those they do not share.
     """
+    from pytest_flux.system.file_locks import has_locks
+
     workerinput = getattr(config, "workerinput", {})
     limit = options.value_of(config, "max_instances")
     if flux_workers.ADDRESS in workerinput:
         node = config.stash.get(_NODE, None)
         if node is None:
+            if not has_locks(tempfile.gettempdir()):
+                return None
             node = config.stash[_NODE] = _Node(workerinput[flux_workers.ADDRESS])
         directory = node.directory
 
@@ -117,7 +121,7 @@ def pytest_flux_shared_maker(config: pytest.Config) -> Callable[[Settings], Flux
 
             return dial(workerinput[flux_workers.ADDRESS], {LIFELINE: True}, _DIAL_LIMIT).detach()
 
-    elif path := controller(config):
+    elif (path := controller(config)) and has_locks(os.path.dirname(path)):
         directory, _ = workerinput[_INPUT]
 
         def lifeline() -> int:

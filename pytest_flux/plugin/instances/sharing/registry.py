@@ -32,6 +32,7 @@ from pytest_flux.instance.settings import NAMES, Settings, describe
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system.directories import check_private
+from pytest_flux.system.file_locks import has_locks
 from pytest_flux.system.unpatched import fcntl, open, os, signal, tempfile
 
 _STOP_LIMIT = 30.0
@@ -114,6 +115,11 @@ class Store:
         the instance runs until somebody stops it. With ``alone``, no other process uses the instance at the same
         time.
         """
+        if not has_locks(parent := os.path.dirname(self.directory)):
+            raise InstanceError(
+                f"--flux-keep-alive needs file locks, and the file system of {parent} has none; "
+                "set TMPDIR to a directory on another file system"
+            )
         try:
             _make_private(self.directory)
         except PermissionError as error:
@@ -204,6 +210,8 @@ class Store:
                         locks.enter_context(_locked(path + suffix, fcntl.LOCK_EX | fcntl.LOCK_NB))
                 except BlockingIOError:
                     reason = "in use by a running test"
+                except OSError as error:
+                    reason = f"cannot be locked: {error.strerror}"
                 record = self._load(path)
                 if record is not None and record.process() is not None and not reason:
                     record.begin_stop()
