@@ -5,21 +5,22 @@ from __future__ import annotations
 import errno
 import stat
 
-from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, is_served, socket
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, bind, is_served, socket
 from pytest_flux.system.unpatched import os
 
 _BACKLOG = 128
 
 
-def listen(path: str) -> socket:
+def listen(path: str, setting: str = "TMPDIR or the attribute rundir") -> socket:
     """Make a socket that listens at ``path``. Replace an existing socket if nobody listens there.
 
     Raises OSError, which names the path: EADDRINUSE if somebody listens there, EEXIST if the file is no socket.
+    ``setting`` is the one that has chosen the directory.
     """
     listener = socket(AF_UNIX, SOCK_STREAM)
     try:
         _make_way(path)
-        listener.bind(path)
+        bind(listener, path, setting)
         # As in flux-core, peer credentials decide who may connect, not the mode of the file.
         os.chmod(path, 0o777)
         listener.listen(_BACKLOG)

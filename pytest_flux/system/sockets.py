@@ -7,6 +7,7 @@ getattr`, and costs each broker memory. It is also the module that tests patch (
 from __future__ import annotations
 
 import _socket
+import errno
 import struct
 from _socket import (
     AF_UNIX,
@@ -33,6 +34,7 @@ __all__ = [
     "SOCK_STREAM",
     "TCP_KEEPIDLE",
     "accept",
+    "bind",
     "gethostname",
     "is_served",
     "peer_credentials",
@@ -48,6 +50,9 @@ _PEER_CREDENTIALS: int = getattr(_socket, "SO_PEERCRED", 0)
 
 TCP_KEEPIDLE: int = getattr(_socket, "TCP_KEEPIDLE", 0) or getattr(_socket, "TCP_KEEPALIVE", 0)
 """Seconds until the kernel probes a silent peer. macOS has another name for the option."""
+
+_NO_SOCKETS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS)
+"""The answers of file systems without special files, such as FAT, SMB and the shared folders of virtual machines."""
 
 _INT = struct.calcsize("i")
 
@@ -67,6 +72,20 @@ def socketpair(family: int = AF_UNIX, type: int = SOCK_STREAM) -> tuple[socket, 
     """Return two connected, blocking sockets."""
     one, other = _socket.socketpair(family, type)
     return socket(family, type, fileno=one.detach()), socket(family, type, fileno=other.detach())
+
+
+def bind(listener: _socket.socket, path: str, setting: str) -> None:
+    """Bind a UNIX socket. If its directory is unfit, the OSError names the ``setting`` that has chosen it."""
+    try:
+        listener.bind(path)
+    except OSError as error:
+        if error.errno not in _NO_SOCKETS:
+            raise
+        text = (
+            f"this file system cannot hold UNIX sockets ({error.strerror}); "
+            f"set {setting} to a short path on a local file system"
+        )
+        raise OSError(error.errno, text, path) from None
 
 
 def accept(listener: socket) -> socket:

@@ -14,7 +14,7 @@ from pytest_flux.findings import Finding
 from pytest_flux.findings.shortage import shortage_of
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, receive_descriptors, socket, socketpair
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, bind, receive_descriptors, socket, socketpair
 from pytest_flux.system.unpatched import _thread, os, select
 
 _BACKLOG = 4096
@@ -46,7 +46,7 @@ class Server:
         self._answer = answer
         self._listener = socket(AF_UNIX, SOCK_STREAM)
         try:
-            self._listener.bind(path)
+            bind(self._listener, path, "TMPDIR")
             self._listener.listen(_BACKLOG)
         except BaseException:
             self._listener.close()

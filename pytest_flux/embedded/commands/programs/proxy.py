@@ -149,8 +149,10 @@ def _listen(path: str, uri: str) -> None:
     import socket
     from threading import Thread
 
+    from pytest_flux.system.sockets import bind
+
     listener = socket.socket(socket.AF_UNIX)
-    listener.bind(path)
+    bind(listener, path, "TMPDIR")
     os.chmod(path, 0o600)
     listener.listen()
 
