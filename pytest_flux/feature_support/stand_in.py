@@ -26,6 +26,9 @@ BY_PATH_SUFFIX = ".by-path"
 REPLACES_SUFFIX = ".replaces"
 """Beside such an executable, a link with this suffix holds the path that it stands for."""
 
+START_SUFFIX = ".start"
+"""If the executable is a link to ``embedded/libexec/stand-in``, a file with this suffix tells that what to run."""
+
 ANSWER, WAIT, RESUME = b"a", b"w", b"r"
 """The first byte of a message from the test. For the last two, see ``instance/programs/waits.py``."""
 
@@ -64,11 +67,28 @@ def main(address: str, argv: list[str], environ: _Environ | None = None) -> int:
     return status
 
 
+def main_of_link(address: str, argv: list[str]) -> int:
+    """As :func:`main`, but undo the effects of the shell in ``embedded/libexec/stand-in``."""
+    import binascii
+
+    try:
+        with open("/proc/self/comm", "wb") as file:
+            file.write(argv[0].encode(errors="surrogateescape"))
+    except OSError:
+        pass
+    saved = posix.environ.get(b"PYTEST_FLUX_ENVIRON", b"")
+    return main(address, argv, _parse_environ(binascii.a2b_base64(saved)) if saved else None)
+
+
+def _parse_environ(data: bytes) -> _Environ:
+    return dict(item.partition(b"=")[::2] for item in data.split(b"\0") if item)
+
+
 def _initial_environ() -> _Environ:
     """The environment before Python started: in the C locale, Python adds LC_CTYPE."""
     try:
         with open("/proc/self/environ", "rb") as file:
-            return dict(item.partition(b"=")[::2] for item in file.read().split(b"\0") if item)
+            return _parse_environ(file.read())
     except OSError:
         return posix.environ
 

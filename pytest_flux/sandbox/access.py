@@ -108,7 +108,11 @@ def install_stand_in(sandbox: Sandbox, name: str, executable: str) -> None:
         # An existing link may lead to a real file.
         with suppress(FileNotFoundError):
             os.unlink(path)
-        shutil.copy(executable, path)
+        if os.path.islink(executable):
+            # The file system runs no programs, so a copy would be useless.
+            os.symlink(executable, path)
+        else:
+            shutil.copy(executable, path)
         lock_all()
 
 

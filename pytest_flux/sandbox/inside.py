@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from pytest_flux.environment.login_shell import kept_directories
 from pytest_flux.feature_support.stand_in import BY_PATH_SUFFIX
+from pytest_flux.feature_support.stand_in_links import find_executable
 from pytest_flux.sandbox import is_inside
 from pytest_flux.system.unpatched import open, os
 
@@ -31,6 +32,8 @@ def find_original(program: str, environ: Mapping[str, str], cwd: str) -> str | N
     copy = next((path for path in paths if os.path.isfile(path) and os.access(path, os.X_OK)), None)
     if copy is None:
         return None
+    if (linked := find_executable(copy)) and linked.endswith(BY_PATH_SUFFIX):
+        return linked
     for directory in kept_directories(environ):
         with suppress(OSError):
             for name in os.listdir(directory):
@@ -40,6 +43,9 @@ def find_original(program: str, environ: Mapping[str, str], cwd: str) -> str | N
 
 
 def _has_content_of(path: str, original: str) -> bool:
+    # All executables that are links have the same content.
+    if os.path.islink(original):
+        return False
     with open(original, "rb") as short, open(path, "rb") as file:
         content = short.read()
         return file.read(len(content) + 1) == content

@@ -1,4 +1,8 @@
-"""The files of a stand-in program, and their place on PATH."""
+"""The files of a stand-in program, and their place on PATH.
+
+The executable is a Python script. On a file system that is mounted noexec, it is a link to a shell script in this
+package instead, which is slower and loses its identity if it is copied or resolved.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +11,7 @@ import shlex
 import sys
 from collections.abc import Iterable, MutableMapping
 from contextlib import suppress
+from functools import partial
 
 from pytest_flux.environment.child_environment import SHELL_RC_PATH, contribute, withdraw
 from pytest_flux.environment.login_shell import keep_directories, kept_directories
@@ -16,12 +21,13 @@ from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.system.unpatched import open, os
 
 _SHELL_RC = os.path.join(os.path.dirname(EMBEDDED_BROKER), "stand-in.lua")
+_LAUNCHER = os.path.join(os.path.dirname(EMBEDDED_BROKER), "stand-in")
 
 _MAIN = """\
 import posix, sys
 sys.path.append({directory!a})
-from stand_in import main
-posix._exit(main({address!a}, [{name!a}, *sys.argv[1:]]))
+from stand_in import {function}
+posix._exit({function}({address!a}, [{name!a}, *sys.argv[1:]]))
 """
 
 # To Python, these lines are a string. A shell runs them, and reads no further. Only bash refuses to return from a
@@ -59,9 +65,10 @@ def write_executable(path: str, address: str, special_ranks: Iterable[int], pyth
     """Write the script that reports to the socket ``address``, and the files that job shells look for."""
     directory, name = os.path.split(path)
     os.mkdir(directory)
-    main = _MAIN.format(directory=os.path.dirname(stand_in.__file__), address=address, name=name)
+    python = python or sys.executable
+    make_main = partial(_MAIN.format, directory=os.path.dirname(stand_in.__file__), address=address, name=name)
     with open(path, "wb") as file:
-        file.write(os.fsencode(_make_script(path, main, python or sys.executable)))
+        file.write(os.fsencode(_make_script(path, make_main(function="main"), python)))
     with open(path + stand_in.RANKS_SUFFIX, "wb") as file:
         file.write(b" ".join(b"%d" % rank for rank in special_ranks))
     # For login.bash, which removes a function of this name.
@@ -71,7 +78,24 @@ def write_executable(path: str, address: str, special_ranks: Iterable[int], pyth
     os.symlink(_SHELL_RC, f"{path}.lua")
     os.chmod(path, 0o700)
     if not os.access(path, os.X_OK):
-        raise PermissionError(f"program({name!r}): {directory} does not allow executables; change TMPDIR")
+        _replace_by_link(path, _start_command(python, make_main(function="main_of_link")))
+
+
+def _replace_by_link(path: str, command: str) -> None:
+    with open(path + stand_in.START_SUFFIX, "wb") as file:
+        file.write(os.fsencode(f"{command}\n"))
+    os.unlink(path)
+    os.symlink(_LAUNCHER, path)
+    if not os.access(path, os.X_OK):
+        directory, name = os.path.split(path)
+        raise PermissionError(
+            f"program({name!r}): {directory} does not allow executables, and {_LAUNCHER} is not executable either; "
+            "change TMPDIR to a short path that allows them"
+        )
+
+
+def _start_command(python: str, main: str) -> str:
+    return f'exec {shlex.join([python, "-IS", "-c", main])} "$@"'
 
 
 def _make_script(path: str, main: str, python: str) -> str:
@@ -84,7 +108,7 @@ def _make_script(path: str, main: str, python: str) -> str:
         for_shells = _FOR_SHELLS.format(path=escaped.decode())
     if first_line := shebang(python, "-IS"):
         return first_line + for_shells + main
-    start = f'exec {shlex.join([python, "-IS", "-c", main])} "$@"'
+    start = _start_command(python, main)
     if for_shells:
         # A script that sources a copy must not be replaced.
         start = f'[ "$0" -ef {shlex.quote(path)} ] && {start}'

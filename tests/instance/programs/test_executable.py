@@ -31,7 +31,7 @@ def test_adding_and_removing_restores_the_environment():
     assert environ == original
 
 
-@pytest.mark.parametrize("name", ["with blank and '", "long" * 40])
+@pytest.mark.parametrize("name", ["with blank, = and '", "long" * 40])
 def test_an_interpreter_that_does_not_fit_into_the_first_line(tmp_path, monkeypatch, name):
     (tmp_path / name).symlink_to(sys.executable)
     monkeypatch.setattr(sys, "executable", str(tmp_path / name))
@@ -54,5 +54,8 @@ def test_an_interpreter_that_does_not_fit_into_the_first_line(tmp_path, monkeypa
 
 def test_a_directory_without_executables(tmp_path, monkeypatch):
     monkeypatch.setattr("pytest_flux.instance.programs.executable.os.chmod", lambda *_: None)
+    write_executable(f"{tmp_path}/first/solver", "socket", [])
+    assert os.access(f"{tmp_path}/first/solver", os.X_OK)
+    monkeypatch.setattr("pytest_flux.instance.programs.executable._LAUNCHER", __file__)
     with pytest.raises(PermissionError, match="change TMPDIR"):
-        write_executable(f"{tmp_path}/bin/solver", "socket", [])
+        write_executable(f"{tmp_path}/second/solver", "socket", [])

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
-from pytest_flux.system.optional_features import forbids_programs
 from tests.plugin.conftest import Run
 
 TEST = """
@@ -161,21 +159,10 @@ def test_unittest(run: Run) -> None:
     result.assert_outcomes(passed=1)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="mounts as on Linux")
-def test_file_systems_that_run_no_programs(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.slow
+@pytest.mark.needs("user namespaces")
+def test_file_systems_that_run_no_programs(pytester: pytest.Pytester, short_path: Path) -> None:
     """TMPDIR mounted with noexec."""
-    place = Path(f"/tmp/{os.urandom(3).hex()}")
-    place.mkdir()
-    try:
-        done = subprocess.run(["mount", "-t", "tmpfs", "-o", "noexec", "tmpfs", str(place)], capture_output=True)
-        if done.returncode:
-            pytest.skip(f"no right to mount: {done.stderr.decode()}")
-        try:
-            if not forbids_programs(str(place)):
-                pytest.skip("the system does not tell that it is mounted with noexec")
-            monkeypatch.setenv("TMPDIR", str(place))
-            run(TEST + BATCH).assert_outcomes(passed=2)
-        finally:
-            subprocess.run(["umount", str(place)], check=True)
-    finally:
-        place.rmdir()
+    pytester.makepyfile(test_it=TEST + BATCH)
+    script = 'mount -t tmpfs -o noexec tmpfs "$1" && TMPDIR=$1 exec "$0" -m pytest --flux-broker=embedded'
+    pytester.run("unshare", "-Urm", "sh", "-c", script, sys.executable, short_path).assert_outcomes(passed=2)

@@ -21,6 +21,7 @@ from pytest_flux.embedded.broker.exec.options import shell_options
 from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.task_command import program_of, with_path_stand_in
 from pytest_flux.feature_support.stand_in import RANKS_SUFFIX
+from pytest_flux.feature_support.stand_in_links import find_executable
 from pytest_flux.protocol.json_value import value_at
 
 TYPE_CHECKING = False
@@ -64,7 +65,7 @@ def _special_ranks(jobspec: dict[str, Any]) -> set[int] | None:
         path = os.path.join(cwd, place, program)
         try:
             if os.access(path, os.X_OK) and os.path.isfile(path):
-                with open(os.path.realpath(path) + RANKS_SUFFIX, "rb") as file:
+                with open((find_executable(path) or path) + RANKS_SUFFIX, "rb") as file:
                     return set(map(int, file.read().split()))
         except (OSError, ValueError):
             return None

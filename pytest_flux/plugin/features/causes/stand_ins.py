@@ -16,7 +16,7 @@ from itertools import pairwise
 from string import Template
 from typing import TYPE_CHECKING
 
-from pytest_flux.feature_support import stand_in
+from pytest_flux.feature_support.stand_in_links import find_executable
 from pytest_flux.findings import Finding
 from pytest_flux.instance.history.missing_programs import only_tasks
 from pytest_flux.plugin.features.causes.jobs import find_problems, some_jobs, started
@@ -126,8 +126,7 @@ def _candidates(name: str, words: list[str], *, is_called: bool) -> Iterator[str
 
 
 def _is_real_program(path: str) -> bool:
-    is_stand_in = os.path.islink(os.path.realpath(path) + stand_in.LINK_SUFFIX)
-    return os.path.isfile(path) and os.access(path, os.X_OK) and not is_stand_in
+    return os.path.isfile(path) and os.access(path, os.X_OK) and find_executable(path) is None
 
 
 def _words_of(job: Job) -> list[str]:
