@@ -31,6 +31,10 @@ _RESTRICTIONS = {
     ("user.max_user_namespaces", "0"): "10000",
 }
 """The kernel settings that forbid user namespaces, each with a value that allows them."""
+_CONTAINER_OPTIONS = (
+    "--security-opt seccomp=unconfined --security-opt apparmor=unconfined --security-opt systempaths=unconfined"
+)
+"""Docker's filter refuses namespaces, its profile refuses mounts, and its masked paths prevent a new /proc."""
 _SIGNS_OF_RESTRICTION = ("namespace", "Permission denied", "Operation not permitted")
 
 
@@ -55,15 +59,14 @@ def explain_failure(stderr: str) -> str:
 
 
 def remedy_for_namespaces() -> str:
-    """Say how to allow user namespaces on this machine."""
+    """Say how to allow user namespaces on this machine. A container shows its host's settings, but adds limits."""
+    for_container = f"if this is a container, start it with `--privileged` or `{_CONTAINER_OPTIONS}`"
     for (name, forbidding), allowing in _RESTRICTIONS.items():
         with suppress(OSError), open(f"/proc/sys/{name.replace('.', '/')}", encoding="ascii") as file:
             if file.read().strip() == forbidding:
-                return f"allow user namespaces with `sudo sysctl {name}={allowing}`, or {_FALLBACK}"
-    return (
-        "if this is a container, allow user namespaces (Docker: --security-opt seccomp=unconfined "
-        f"--security-opt apparmor=unconfined), or {_FALLBACK}"
-    )
+                sysctl = f"allow user namespaces with `sudo sysctl {name}={allowing}`"
+                return f"{sysctl}; {for_container}, and run the sysctl on its host; or {_FALLBACK}"
+    return f"{for_container} to allow user namespaces, or {_FALLBACK}"
 
 
 def make_options(mounts: Mounts, links: Mapping[str, str]) -> Iterator[str]:

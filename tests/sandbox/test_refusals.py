@@ -1,11 +1,13 @@
 """A test that asks for a sandbox never runs without one. None of these tests needs bubblewrap."""
 
+import io
 import sys
 
 import pytest
 
 import pytest_flux
 from pytest_flux import InstanceError, Settings, SettingsError
+from pytest_flux.sandbox import bubblewrap
 
 
 @pytest.mark.parametrize("value", ["", "scratch", None, 0, ["/p"], ("/p", True)])
@@ -79,3 +81,11 @@ def test_instance_of_the_whole_session(run_pytest):
 def test_real_brokers(system_flux):
     with pytest.raises(InstanceError, match="a sandbox needs embedded brokers"):
         pytest_flux.start(broker=system_flux, sandbox=True)
+
+
+@pytest.mark.parametrize("value", ["0", "1"])
+def test_the_remedy_for_containers_does_not_depend_on_the_host(monkeypatch, value):
+    monkeypatch.setattr(bubblewrap, "open", lambda path, **_: io.StringIO(value if "apparmor" in path else "1"))
+    remedy = bubblewrap.remedy_for_namespaces()
+    assert "seccomp=unconfined" in remedy
+    assert ("sysctl kernel.apparmor_restrict_unprivileged_userns=0" in remedy) == (value == "1")
