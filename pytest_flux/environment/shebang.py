@@ -17,8 +17,9 @@ def shebang(python: str, option: str) -> str | None:
     """The line that runs a script with ``python`` and one option; None if only a shell can do that."""
     if not any(letter.isspace() for letter in python):
         line = f"#!{python} {option}\n"
-    elif set(python).isdisjoint("'\\=\n") and _env_splits_strings():
-        line = f"#!{_ENV} -S '{python}' {option}\n"
+    elif set(python).isdisjoint("\\=\n") and _env_splits_strings():
+        escaped = python.replace("'", "\\'")
+        line = f"#!{_ENV} -S '{escaped}' {option}\n"
     else:
         return None
     return line if len(os.fsencode(line)) <= _MAX_LENGTH and not follows_scripts() else None

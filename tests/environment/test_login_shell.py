@@ -1,6 +1,7 @@
 """Our BASH_ENV keeps our commands on PATH, and is otherwise invisible."""
 
 import os
+import shlex
 import shutil
 import subprocess
 
@@ -27,7 +28,7 @@ def bash(tmp_path):
             environ |= login_shell.lmod_hook(["bash", *arguments], str(tmp_path))
         # Undo the machine's own profile.
         (tmp_path / ".bash_profile").write_text(
-            f"PATH={os.defpath} BASH_ENV={environ.get('BASH_ENV', '')}\n{profile}"
+            f"PATH={os.defpath} BASH_ENV={shlex.quote(environ.get('BASH_ENV', ''))}\n{profile}"
         )
         done = subprocess.run(
             ["bash", *arguments], env=environ, cwd=tmp_path, input="", capture_output=True, text=True

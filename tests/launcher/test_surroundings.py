@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
+from pytest_flux.environment.shebang import shebang
 
 ROOT = os.path.dirname(os.path.dirname(pytest_flux.__file__))
 START = "import sys; sys.path.insert(0, {!r}); from pytest_flux.launcher.flux_start import main; sys.exit(main())"
@@ -111,7 +112,11 @@ def test_modules_on_pythonpath_are_for_jobs(place: Path) -> None:
 def test_current_directory_that_goes_away(place: Path) -> None:
     (place / "gone").mkdir()
     done = run(program=f"rmdir {place}/gone; flux getattr size", cwd=place / "gone")
-    assert (done.stdout, done.stderr) == ("2\n", "")
+    errors = done.stderr.splitlines()
+    if shebang(sys.executable, "-S") is None:
+        # Only a shell can start a Python with this path, and any shell complains about the directory.
+        errors = [line for line in errors if "getcwd" not in line]
+    assert (done.stdout, errors) == ("2\n", [])
 
 
 @pytest.mark.slow

@@ -44,7 +44,7 @@ def test_snapshots_hide_the_whole_tmpdir(tmp_path, monkeypatch):
 def test_the_flux_command_keeps_exported_functions(short_path, tmp_path):
     if subprocess.call(["/usr/bin/env", "-S", "true"]):
         pytest.skip("env lacks -S")
-    python = short_path / "my python"
+    python = short_path / "O'Brien's python"
     python.symlink_to(sys.executable)
     write_flux_script(str(tmp_path), str(python))
     environ = {**os.environ, "BASH_FUNC_module%%": "() { echo loaded; }"}

@@ -227,6 +227,8 @@ def test_new_directory_among_thousands(machine, monkeypatch):
 def test_files_of_other_users_can_be_unpacked_and_copied(site, tmp_path, shell):
     (tmp_path / "inputs").mkdir()
     (tmp_path / "inputs/mesh").write_text("mesh")
+    # Whatever the umask: in a sandbox, root cannot read the private files of other users.
+    (tmp_path / "inputs/mesh").chmod(0o644)
     (tmp_path / "inputs/link").symlink_to("mesh")
     subprocess.run("tar cf inputs.tar --owner=4321 --group=4321 inputs".split(), cwd=tmp_path, check=True)
     if os.geteuid() == 0:
