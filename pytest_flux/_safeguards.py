@@ -28,7 +28,7 @@ _USED_BY_THOSE = "builtins genericpath io posixpath".split()
 
 
 class Snapshot:
-    """The contents of the standard modules at one moment. Saving them is much cheaper than building copies."""
+    """The environment and the contents of the standard modules at one moment. That is much cheaper than copies."""
 
     def __init__(self) -> None:
         self.originals = {name: _standard_module(name) for name in _EXPORTED_BY_UNPATCHED + _USED_BY_THOSE}
@@ -36,6 +36,7 @@ class Snapshot:
         before_gevent = getattr(sys.modules.get("gevent.monkey"), "saved", {})
         self.contents = {name: vars(each) | before_gevent.get(name, {}) for name, each in self.originals.items()}
         self.popen = dict(vars(self.contents["subprocess"]["Popen"]))
+        self.environ = dict(os.environ)
 
 
 def _standard_module(name: str) -> ModuleType:

@@ -161,6 +161,13 @@ def check() -> str:
 
 def _installed_version() -> str | None:
     """Return the version of `flux-python`, or None if it is not installed."""
+    if version := _version_on_path():
+        return version
+    files = python_path.find_files(os.environ)
+    return python_path.FLUX_PYTHON if files and files not in sys.path else None
+
+
+def _version_on_path() -> str | None:
     if not isinstance(sys.modules["os"], type(sys)):
         # pyfakefs is active, so importlib.metadata would search an empty file system.
         names = (name for place in sys.path if os.path.isdir(place) for name in os.listdir(place))
@@ -195,7 +202,9 @@ def enable() -> None:
     If Flux's C module can be loaded, ``import flux`` still uses it unless the process needs the replacement. Raises
     ImportError, as :func:`check` does, and leaves the path unchanged in that case.
     """
-    before, ours = list(sys.path), python_path.directories(os.environ)
+    before = list(sys.path)
+    # Files that are already on the path keep their place, as the wheel does.
+    ours = [place for place in python_path.directories(os.environ) if place == directory() or place not in before]
     sys.path[:] = [*ours, *(place for place in before if place not in ours)]
     try:
         if not _has_real_bindings():

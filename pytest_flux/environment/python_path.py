@@ -10,6 +10,9 @@ The directory must come first on the path: otherwise Python would find the `_flu
 hide an installed Flux (see ``bindings_choice.py``). These directories must contain nothing but `_flux`, and `flux`
 for platforms without a wheel, because they come before everything that users have installed.
 
+``flux-start --install-bindings`` puts these files in the user's data directory, where every Python of that user finds
+them. The Python that runs the command also gets a copy on its own path, so that it does not depend on HOME.
+
 Launcher, brokers and commands import this module, so it must be cheap to import.
 """
 
@@ -29,6 +32,9 @@ if TYPE_CHECKING:
 FLUX_PYTHON = FOLLOWED
 """The version of `flux-python` that ``flux-start --install-bindings`` installs."""
 
+FILES = f"pytest-flux/flux-python-{FLUX_PYTHON}"
+"""The place of those files, in the user's data directory or in site-packages."""
+
 NO_FLUX = 69
 """Exit code of the program that loads Python modules if ``import flux`` fails: EX_UNAVAILABLE of sysexits.h."""
 
@@ -38,14 +44,29 @@ STAND_IN = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__
 
 def installed_files(environ: Mapping[str, str]) -> str:
     """The directory that ``flux-start --install-bindings`` fills with the Python files of `flux-python`."""
-    data = environ.get("XDG_DATA_HOME") or os.path.join(os.path.expanduser("~"), ".local", "share")
-    return os.path.join(data, "pytest-flux", f"flux-python-{FLUX_PYTHON}")
+    data = environ.get("XDG_DATA_HOME") or f"{environ.get('HOME') or os.path.expanduser('~')}/.local/share"
+    return os.path.join(data, FILES)
+
+
+def holds_files(place: str) -> bool:
+    """Whether an entry of a search path names the files of ``--install-bindings``."""
+    return str(place).endswith(f"/{FILES}")
+
+
+def find_files(environ: Mapping[str, str]) -> str | None:
+    """The files of ``--install-bindings``, if there are any, for a program with this environment."""
+    # Tests change HOME and XDG_DATA_HOME, so also use the values that pytest has started with.
+    snapshot = getattr(sys.modules.get("pytest_flux._safeguards"), "SNAPSHOT", None)
+    places = list(sys.path)
+    for each in (environ, os.environ, *([snapshot.environ] if snapshot else [])):
+        places += [*child_environment.entries(each, "PYTHONPATH"), installed_files(each)]
+    return next(filter(os.path.isdir, filter(holds_files, dict.fromkeys(places))), None)
 
 
 def directories(environ: Mapping[str, str]) -> list[str]:
     """The directories that must be on PYTHONPATH to import `flux`, in order."""
-    files = installed_files(environ)
-    return [STAND_IN, files] if os.path.isdir(files) else [STAND_IN]
+    files = find_files(environ)
+    return [STAND_IN, files] if files else [STAND_IN]
 
 
 def add_bindings(environ: MutableMapping[str, str]) -> None:
@@ -55,13 +76,13 @@ def add_bindings(environ: MutableMapping[str, str]) -> None:
 
 def remove_bindings(environ: MutableMapping[str, str]) -> None:
     """Undo :func:`add_bindings`."""
-    child_environment.withdraw(environ, "bindings", STAND_IN, installed_files(environ))
+    files = filter(holds_files, child_environment.entries(environ, "PYTHONPATH"))
+    child_environment.withdraw(environ, "bindings", STAND_IN, *files)
 
 
 def own_package() -> str | None:
     """The directory of the package `flux` that this Python has without ``--install-bindings``, or None."""
-    files = installed_files(os.environ)
-    packages = (f"{place}/flux" for place in sys.path if place not in ("", files))
+    packages = (f"{place}/flux" for place in sys.path if place and not holds_files(place))
     return next((package for package in packages if os.path.isfile(f"{package}/core/handle.py")), None)
 
 
@@ -81,5 +102,5 @@ def prefer_installed() -> None:
 
 
 def _others(environ: Mapping[str, str]) -> list[str]:
-    ours = (STAND_IN, installed_files(environ))
-    return [place for place in child_environment.entries(environ, "PYTHONPATH") if place not in ours]
+    places = child_environment.entries(environ, "PYTHONPATH")
+    return [place for place in places if place != STAND_IN and not holds_files(place)]

@@ -5,12 +5,15 @@ from __future__ import annotations
 import glob
 import sys
 import sysconfig
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from importlib.util import find_spec
 
 from pytest_flux.environment import python_path
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, installed_flux
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.system.unpatched import os, shutil, subprocess
+from pytest_flux.system.file_locks import has_locks
+from pytest_flux.system.unpatched import open, os, shutil, subprocess
 
 REQUIREMENTS = os.path.join(os.path.dirname(__file__), "flux-python.txt")
 _PLATFORM = "manylinux_2_17_x86_64"
@@ -80,8 +83,9 @@ def install_bindings() -> None:
     try:
         os.makedirs(os.path.dirname(directory), exist_ok=True)
         # Parallel CI jobs often share a home directory.
-        with FileLock(f"{directory}.lock"):
+        with FileLock(f"{directory}.lock") if has_locks(os.path.dirname(directory)) else nullcontext():
             _install_once(directory)
+            _add_to_this_python(directory)
     except OSError as error:
         raise LaunchError(f"--install-bindings: {error.filename}: {error.strerror}") from None
 
@@ -90,18 +94,50 @@ def _install_once(directory: str) -> None:
     if os.path.isdir(directory):
         print(f"flux-python {python_path.FLUX_PYTHON} is already in {directory}; remove it to reinstall")
         return
-    temporary = f"{directory}.{os.getpid()}"
     print(f"Installing the Python files of flux-python {python_path.FLUX_PYTHON} ({_PLATFORM}):", flush=True)
-    try:
-        _install_newest_wheel(temporary)
-        _keep_files_of_flux(temporary)
-        os.rename(temporary, directory)
-    finally:
-        shutil.rmtree(temporary, ignore_errors=True)
+    with _new_directory(directory) as draft:
+        _install_newest_wheel(draft)
+        _keep_files_of_flux(draft)
     print(f"Installed in {directory}. Embedded instances and --flux-bindings will use this directory.")
     if lacking := [distribution for module, distribution in _NEEDED.items() if find_spec(module) is None]:
         installer = "pip" if find_spec("pip") else "uv pip"
         print(f"The bindings also need {' and '.join(lacking)}: {installer} install {' '.join(lacking)}")
+
+
+def _add_to_this_python(directory: str) -> None:
+    """Put a copy of the files at the end of this Python's path, unless it has other bindings.
+
+    A copy also serves other users, as in a container image, and does not make them run code from our home directory.
+    """
+    if python_path.own_package() is not None:
+        return
+    packages = sysconfig.get_path("purelib")
+    copy = f"{packages}/{python_path.FILES}"
+    try:
+        if not os.path.isdir(copy):
+            with _new_directory(copy) as draft:
+                shutil.copytree(directory, draft)
+        with open(f"{packages}/pytest-flux-bindings.pth", "w", encoding="ascii") as file:
+            file.write(f"{python_path.FILES}\n")
+    except OSError as error:
+        print(f"Cannot copy them to {packages} ({error.strerror or error}), so only pytest-flux will find them.")
+    else:
+        print(f"{sys.executable} has its own copy in {copy}.")
+
+
+@contextmanager
+def _new_directory(directory: str) -> Iterator[str]:
+    """Yield the path of a draft, which becomes ``directory`` unless another process has been faster."""
+    draft = f"{directory}.{os.urandom(4).hex()}"
+    os.makedirs(os.path.dirname(directory), exist_ok=True)
+    try:
+        yield draft
+        os.rename(draft, directory)
+    except OSError:
+        if not os.path.isdir(directory):
+            raise
+    finally:
+        shutil.rmtree(draft, ignore_errors=True)
 
 
 def _install_newest_wheel(directory: str) -> None:
