@@ -3,6 +3,7 @@
 conda       the newest Python of conda-forge, by micromamba, with all that ``pip install '.[test]'`` brings
 elsewhere   another time zone, locale, shell and terminal, long paths with spaces, one busy core, and more
 gvisor      the sandbox of cloud services, by Debian's runsc, as root; slow, so give it a few files at a time
+hardened    /tmp with noexec, /proc with hidepid=2 and subset=pid, no file locks, and no sockets in the checkout
 user        an ordinary user: root becomes `nobody`, who must be able to read the checkout and its environment
 NAME        this Python without what ``NAME.txt`` lists: oldkernel, macos-like, musl-like, conda-like
 
@@ -20,6 +21,7 @@ import tempfile
 from pathlib import Path
 
 from tests.lanes.elsewhere import elsewhere
+from tests.lanes.hardened import harden
 from tests.lanes.support import ROOT, SYSTEM_PATH, Missing, as_nobody, find, pythons
 
 HERE = Path(__file__).parent
@@ -45,6 +47,11 @@ def gvisor(_: Path) -> list[str]:
     # Process 1 gets all orphans there. A shell collects them. pytest would not, and thousands of zombies slow it.
     init = ["/bin/sh", "-c", '"$@"; exit $?', "sh"]
     return [*sandbox, *init, "/usr/bin/env", "-i", "HOME=/root", f"PATH={os.environ['PATH']}", sys.executable]
+
+
+def hardened(directory: Path) -> list[str]:
+    """Run as an ordinary user on a locked-down machine."""
+    return harden(directory, user(directory))
 
 
 def imitate(lane: str, directory: Path) -> list[str]:
@@ -82,7 +89,7 @@ def _share_packages(python: str, place: Path, *startup: str) -> str:
 
 def main(lane: str, *arguments: str) -> int:
     """Run pytest in a lane, and print its result."""
-    makers = {"conda": conda, "elsewhere": elsewhere, "gvisor": gvisor, "user": user}
+    makers = {"conda": conda, "elsewhere": elsewhere, "gvisor": gvisor, "hardened": hardened, "user": user}
     if lane not in makers and lane not in IMITATED:
         sys.exit(f"{lane}: no such lane; there are {', '.join([*makers, *IMITATED])}")
     if lane == "elsewhere":
