@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, MutableMapping
 from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.client.hints import Hinting
+from pytest_flux.environment import scratch
 from pytest_flux.feature_support import clock_socket, stand_in
 from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.instance.programs.call import Call
@@ -130,8 +131,9 @@ class Program(Hinting):
             # Job shells look for these directories, newest first. In a shared instance, a job may be another test's.
             prefix = f"program-{time.monotonic_ns():016x}-" if lifecycle.can_be_restored else "shared-"
             # The rundir is removed even if pytest is killed. It has room for socket names of ten characters.
-            self._directory = tempfile.mkdtemp(prefix=prefix, dir=lifecycle.rundir)
+            self._directory = tempfile.mkdtemp(prefix=prefix, dir=scratch.directory_of(lifecycle.rundir))
             address = f"{lifecycle.rundir}/p{self._directory[-8:]}"
+            scratch.record(lifecycle.rundir, address)
         # The link to a long rundir may be gone by the time that we clean up.
         self._location = os.path.realpath(self._directory)
         self.path = os.path.join(self._directory, "bin", file_name(self.name))
