@@ -43,9 +43,10 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
 
     The exit code is computed from those of the brokers, by the exit mode; it is 1 if the session fails, and 128 + n
     if signal n stops it. SIGTERM, SIGINT and SIGHUP begin an orderly shutdown of the instance. A second signal
-    kills the instance, unless it is SIGHUP. During the shutdown, the instance is also killed if no broker exits for
-    ``spec.exit_timeout`` seconds, or for 20 seconds if that timeout is infinite. If this process is killed, or the
-    descriptor ``lifeline`` is closed, the whole session is killed immediately. For ``status`` see Links.
+    kills the instance, unless it is SIGHUP or the session is detached (has a ``status``, see Links). During the
+    shutdown, the instance is also killed if no broker exits for ``spec.exit_timeout`` seconds, or for 20 seconds if
+    that timeout is infinite. If this process is killed, or the descriptor ``lifeline`` is closed, the whole session
+    is killed immediately.
 
     Call this in the main thread of a process without other threads. Raises LaunchError if nothing can be started.
     After Ctrl-C, raises TerminalInterrupt when everything has been removed.
@@ -88,7 +89,9 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
     for theirs in (signal_reader, notes, watch):
         os.close(theirs)
     try:
-        return _Front(pid, engine, signals, signal_writer, take_notes, terminal, sweeper, owns_descendants).run()
+        front = _Front(pid, engine, signals, signal_writer, take_notes, terminal, sweeper, owns_descendants)
+        # The owner of a detached session always asks it to stop, even if somebody else has already done so.
+        return front.run(escalates=status is None)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
@@ -123,8 +126,8 @@ class _Front:
         self._sweeper = sweeper
         self._owns_descendants = owns_descendants
 
-    def run(self) -> int:
-        """Pass signals on until the supervisor has ended, and return the exit code."""
+    def run(self, *, escalates: bool) -> int:
+        """Pass on the first signal, and further ones if it ``escalates``. Return the exit code of the session."""
         debounce = Debounce()
         given = 0
         is_interrupted = False
@@ -141,7 +144,7 @@ class _Front:
             os.kill(self._pid, signal.SIGCONT)
             if signum == signal.SIGCONT:
                 continue
-            if debounce.is_new(signum):
+            if debounce.is_new(signum) and (escalates or not given):
                 given += 1
                 try:
                     os.write(self._signal_writer, bytes([signum]))
