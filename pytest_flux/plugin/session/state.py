@@ -21,6 +21,8 @@ class State:
     """What our hooks record in every session, because a test may need Flux at any moment."""
 
     is_active = is_called = is_teardown = False
+    is_isolated = False
+    """Whether ``flux_isolate`` is in effect."""
     is_repeated = False
     """Whether a feature runs the current test many times, each time with new instances."""
     is_hidden = False
@@ -36,7 +38,11 @@ class State:
     def __init__(self) -> None:
         # Tests patch os, not posix. Using unpatched.os would make every run build the copies.
         self.process = posix.getpid()
-        self.inherited_uri = posix.environ.get(b"FLUX_URI", b"").decode(errors="surrogateescape")
+        # See users_flux.py. The second variable is set on a guest's simulated login node.
+        self.inherited_uri, self.inherited_system_uri = (
+            posix.environ.get(name, b"").decode(errors="surrogateescape")
+            for name in (b"FLUX_URI", b"PYTEST_FLUX_SYSTEM_URI")
+        )
         # The fixtures that are being set up, the innermost last.
         self.requests: list[pytest.FixtureRequest] = []
         self.definitions: WeakKeyDictionary[pytest.FixtureRequest, pytest.FixtureDef[object]] = WeakKeyDictionary()

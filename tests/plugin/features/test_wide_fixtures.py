@@ -229,6 +229,13 @@ def test_listening_to_the_kvs_does_not_hold_the_clock(run):
     [
         ("job.cancel()", 0),
         ("flux.run('flux kvs unlink absent', check=True)", 0),
+        ("subprocess.run('flux kvs get absent', shell=True, env=flux.env).check_returncode()", 0),
+        ("with flux.environ(): sh('flux kvs get absent')", 0),
+        ("with patch.dict(os.environ, flux.env): sh('flux kvs get absent')", 0),
+        ("subprocess.check_call(['false', flux.uri])", 0),
+        ("subprocess.check_call(['false'], env=saved)", 0),
+        ("flux.run('true'); subprocess.run(['diff', os.devnull, request.config.rootpath], check=True)", 1),
+        ("with flux.environ(): subprocess.check_call('false', shell=True, env={'PATH': os.defpath})", 1),
         ("job.check()", 1),
         ("flux.submit(['true'], urgency=0).wait(timeout=0.1)", 1),
         ("os.remove('absent')", 1),
@@ -239,11 +246,12 @@ def test_listening_to_the_kvs_does_not_hold_the_clock(run):
 def test_only_requests_and_commands_may_fail_on_a_replacement(notices, teardown, errors):
     source = f"""
         from contextlib import ExitStack
+        from unittest.mock import patch
 
         @pytest.fixture(scope="module")
         def served(request):
             flux = request.getfixturevalue("flux")
-            job = flux.submit(["true"], urgency=0)
+            job, saved = flux.submit(["true"], urgency=0), flux.env
             yield
             {teardown}
 
@@ -251,7 +259,24 @@ def test_only_requests_and_commands_may_fail_on_a_replacement(notices, teardown,
         def test_next(flux): pass
     """
     found = notices(source, "--flux-findings=error", passed=2, errors=errors)
-    assert errors or "replaced after test_it.py::test_stop" in found["test_next", LOST]
+    fact = "was suppressed, because its instance was replaced after test_it.py::test_stop"
+    assert errors or fact in found["test_next", LOST]
+
+
+@slow
+@pytest.mark.parametrize("option", ["--flux-environ=no", "--flux-environ=session"])
+def test_an_inherited_instance_does_not_excuse_a_failed_command(notices, monkeypatch, option):
+    monkeypatch.setenv("FLUX_URI", "local:///absent/local-0")
+    source = """
+        @pytest.fixture(scope="module")
+        def checked(flux):
+            yield
+            sh("false")
+
+        def test_stop(flux, checked): flux.kill()
+        def test_next(flux): pass
+    """
+    notices(source, option, passed=2, errors=1)
 
 
 @slow

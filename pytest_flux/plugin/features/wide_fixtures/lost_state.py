@@ -8,6 +8,7 @@ expensive or impossible, so their tests lack the prepared state.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from functools import partial
 from traceback import walk_tb
 
@@ -15,8 +16,10 @@ import pytest
 
 from pytest_flux import findings
 from pytest_flux.client.job_follow import JobFailed
+from pytest_flux.environment import dead_uri
 from pytest_flux.instance.job import Job, JobTimeout
 from pytest_flux.plugin.features.wide_fixtures import notices
+from pytest_flux.plugin.features.wide_fixtures.commands import Commands
 from pytest_flux.plugin.features.wide_fixtures.work import by_fixture
 from pytest_flux.plugin.instances import run
 from pytest_flux.plugin.session import pytest_private
@@ -79,35 +82,51 @@ def pytest_flux_after_start(config: pytest.Config) -> None:
 
 
 def _finalize(request: pytest.FixtureRequest, finalizer: Callable[[], object]) -> None:
+    commands = Commands(_other_uris(request.config))
     try:
-        finalizer()
+        with commands.recording() if _reason_to_fail(request) else nullcontext():
+            finalizer()
     except Exception as error:
-        pool = run.pool_if_any(request.config)
-        if pool is not None and pool.replaced is not None:
-            reason = f"its instance was replaced after {pool.replaced.replaced_after[-1]}"
-        else:
-            reason = next(_lost_instances(request), "")
-        if not reason or not _is_of_cleanup(error):
+        reason = _reason_to_fail(request)
+        if not reason or not _is_of_cleanup(error, commands):
             raise
         text = f"{type(error).__name__}: {error}".partition("\n")[0]
-        fact = f"the teardown of {notices.describe(request)} did not finish, because {reason}: {text}"
-        findings.report(findings.Finding("fixture-state-lost", fact))
+        fact = f"an error in the teardown of {notices.describe(request)} was suppressed, because {reason}: {text}"
+        findings.report(findings.Finding("fixture-state-lost", fact, "if this error must fail the run, use assert"))
 
 
-def _is_of_cleanup(error: BaseException) -> bool:
-    """Whether a request or a command has failed, and its error hides no failed check."""
+def _reason_to_fail(request: pytest.FixtureRequest) -> str:
+    """Why a correct teardown of this fixture may fail; '' if it still has its instances."""
+    pool = run.pool_if_any(request.config)
+    if pool is not None and pool.replaced is not None:
+        return f"its instance was replaced after {pool.replaced.replaced_after[-1]}"
+    return next(_lost_instances(request), "")
+
+
+def _other_uris(config: pytest.Config) -> list[str]:
+    """The addresses that any command may inherit, and whose instances are never replaced."""
+    pool = run.pool_if_any(config)
+    session = [pool.enclosing.instance] if pool is not None and pool.enclosing is not None else []
+    state = state_of(config)
+    inherited = [state.inherited_uri, state.inherited_system_uri, dead_uri.ISOLATED]
+    return [*inherited, *(each.uri for each in session if each.is_running)]
+
+
+def _is_of_cleanup(error: BaseException, commands: Commands) -> bool:
+    """Whether a request or a command that had the instance has failed, and its error hides no failed check."""
     if any(map(_is_of_check, chain_of(error))):
         return False
     # Python 3.10 has no class for groups of exceptions.
     if members := getattr(error, "exceptions", ()):
-        return all(map(_is_of_cleanup, members))
+        return all(_is_of_cleanup(each, commands) for each in members)
     # Flux's bindings raise plain built-in errors, so only their origin tells them from those of files.
     modules = [str(frame.f_globals.get("__name__")) for frame, _ in walk_tb(error.__traceback__)]
     is_of_client = any(
         name.partition(".")[0] in ("flux", "pytest_flux") and name != __name__ for name in modules[-1:]
     )
     is_of_request = is_of_client and isinstance(error, (OSError, LookupError))
-    return is_of_request or isinstance(error, subprocess.SubprocessError)
+    is_of_command = isinstance(error, subprocess.SubprocessError) and not commands.had_no_instance(error)
+    return is_of_request or is_of_command
 
 
 def _is_of_check(error: BaseException) -> bool:

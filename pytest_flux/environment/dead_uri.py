@@ -1,0 +1,15 @@
+"""Values of FLUX_URI at which no instance can listen. Without the variable, Flux would use the system instance.
+
+Nobody can create these paths. Flux quotes a missing socket in its error, so each name gives the reason.
+"""
+
+_PARENT = "local:///proc/pytest-flux/"
+
+ISOLATED = f"{_PARENT}hidden-by-flux_isolate"
+LEFT_OPEN = f"{_PARENT}an-environ-block-is-still-open"
+STOPPED = f"{_PARENT}the-instance-has-stopped"
+
+
+def is_dead(uri: str) -> bool:
+    """Whether this is one of the addresses above."""
+    return uri.startswith(_PARENT)

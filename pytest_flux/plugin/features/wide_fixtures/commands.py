@@ -1,0 +1,73 @@
+"""Record which commands of a teardown were given an instance. Only those can fail because it was replaced.
+
+An error does not include the environment of its command, and a block may have ended by the time we see it. So an
+audit hook looks at each command as it starts. Unlike a patch of ``Popen``, that cannot conflict with other patches.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+import sys
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
+from pytest_flux.system.unpatched import os
+
+# All sockets of an instance are in one directory.
+_SOCKET_DIRECTORY = re.compile(r"(?:local|ssh)://.*/")
+_recording: list[Commands] = []
+
+
+class Commands:
+    """The commands that have started during :meth:`recording`. The instances at ``other_uris`` do not count."""
+
+    def __init__(self, other_uris: Iterable[str]) -> None:
+        self._others = _directories_in(other_uris)
+        self._started: list[tuple[list[str], bool]] = []
+
+    @contextmanager
+    def recording(self) -> Iterator[None]:
+        """Record the commands of all threads."""
+        _install_hook()
+        _recording.append(self)
+        try:
+            yield
+        finally:
+            _recording.remove(self)
+
+    def add(self, words: list[str], environ: Mapping[str, str]) -> None:
+        """Note a command with these arguments and this environment."""
+        # This variable may name an instance further out than the enclosing one, and never comes alone.
+        values = _words([value for name, value in environ.items() if name != "FLUX_START_URI"])
+        self._started.append((words, bool(_directories_in([*words, *values]) - self._others)))
+
+    def had_no_instance(self, error: BaseException) -> bool:
+        """Whether we saw the command of a ``SubprocessError`` start, and never with the address of an instance."""
+        words = _words(getattr(error, "cmd", ()))
+        # With shell=True, the name of the shell comes first.
+        return {has_instance for started, has_instance in self._started if started[-len(words) :] == words} == {False}
+
+
+def _directories_in(strings: Iterable[str]) -> set[str]:
+    return {directory for string in strings for directory in _SOCKET_DIRECTORY.findall(string)}
+
+
+def _words(command: object) -> list[str]:
+    words = command if isinstance(command, (list, tuple)) else [command]
+    return [os.fsdecode(word) if isinstance(word, (bytes, os.PathLike)) else str(word) for word in words]
+
+
+@functools.cache
+def _install_hook() -> None:
+    """Python cannot remove an audit hook, so only the runs that replace an instance get this one."""
+
+    def audit(event: str, arguments: tuple[Any, ...]) -> None:
+        if _recording and event == "subprocess.Popen":
+            _, argv, _, environ = arguments
+            # The teardown of a fixture includes those of its dependents.
+            for commands in _recording[:]:
+                commands.add(_words(argv), os.environ if environ is None else environ)
+
+    sys.addaudithook(audit)
