@@ -53,6 +53,17 @@ class Host:
 
     # -- this process
 
+    def current_test(self) -> str:
+        """The name of the test that is running, for a message."""
+        return "a test"
+
+    def inherited_uri(self) -> str:
+        """The FLUX_URI with which the program has started, even if that is hidden now; '' if it is unknown."""
+        return ""
+
+    def hide_slurm_job(self, environ: dict[str, str]) -> None:
+        """Remove the enclosing Slurm job from ``environ``, if real brokers must not inherit its time limit."""
+
     def environ_changed(self, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
         """Note a temporary change from ``before`` to the present ``os.environ``. It lasts until ``is_over()``."""
 

@@ -95,8 +95,9 @@ CODES = {
     "fixture-state-lost": Code(
         NOTICE,
         "state that fixtures have prepared and lost",
-        "A test ran without the state that a class, module, package or session fixture had prepared, or the teardown "
-        "of such a fixture could not clean up because the instance had been replaced. See `scopes <scopes.rst>`_.",
+        "A test ran without the state that a class, module, package or session fixture had prepared, or an error in "
+        "the teardown of such a fixture was suppressed because the instance had been replaced. See "
+        "`scopes <scopes.rst>`_.",
     ),
     "fixture-jobs-omitted": Code(
         NOTICE,
@@ -215,6 +216,13 @@ CODES = {
         "tests that may have used the enclosing instance",
         "pytest runs inside a Flux instance, and a test has passed without using its own. Any job that it has "
         "submitted outside ``environ()`` went to the enclosing instance.",
+    ),
+    "block-left-open": Code(
+        NOTICE,
+        "environ() blocks that outlive their instance",
+        "A block was `still open <real-jobs.rst#blocks-that-stay-open>`_ when its instance stopped, for example in "
+        "a suspended generator. Until it ends, ``FLUX_URI`` is a dead address, so that its code cannot reach your "
+        "real jobs. Later tests cannot use the enclosing instance either.",
     ),
     "unused-instance": Code(
         NOTICE,

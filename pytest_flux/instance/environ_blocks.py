@@ -2,6 +2,11 @@
 
 All blocks share one ``os.environ``, which belongs to the newest. So only the newest block restores anything. A block
 that ends earlier leaves the environment alone, and passes what it would have restored to the next one.
+
+A suspended generator can keep a block open after its instance has stopped. The plugin *abandons* such a block, so
+that later tests get their environment back. But the rest of the block's code may still run, and a clean-up such as
+`flux cancel --all` must not reach the user's own instance. So wherever it could, FLUX_URI is a dead address outside
+other blocks, until the abandoned one really ends.
 """
 
 from __future__ import annotations
@@ -11,7 +16,7 @@ from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 
 from pytest_flux import _host, bindings
-from pytest_flux.environment import environ_changes
+from pytest_flux.environment import dead_uri, environ_changes
 from pytest_flux.environment.site_environ import HOSTS_FILE
 from pytest_flux.instance.process_pools import watching_pools
 from pytest_flux.pedantic import host_names
@@ -22,19 +27,25 @@ if TYPE_CHECKING:
 
 
 class _Block:
-    """The change from ``before`` to ``inside``, and what it takes to undo it."""
+    """The change from ``before`` to ``inside``, and what it takes to undo it. An override has no ``lifecycle``."""
 
-    def __init__(
-        self, lifecycle: Lifecycle, before: Mapping[str, str], inside: Mapping[str, str], stack: ExitStack
-    ) -> None:
+    def __init__(self, lifecycle: Lifecycle | None, before: Mapping[str, str], inside: Mapping[str, str]) -> None:
         self.lifecycle = lifecycle
+        self.test = _host.current().current_test()
+        self.uri = inside.get("FLUX_URI")
         # Closing this stack ends the block. Closing it again does nothing.
-        self.stack = stack
-        self.is_over = self.is_abandoned = False
+        self.stack = ExitStack()
+        self.is_over = False
+        # Set when the block's instance is released: whether a value of FLUX_URI may lead to the user's own Flux.
+        self.is_users: Callable[[str | None], bool] | None = None
         self.has_fake_hosts = HOSTS_FILE in inside
         self.original = {name: before.get(name) for name, _ in before.items() ^ inside.items()}
-        self._lifecycles = {lifecycle}
-        self._programs = set(lifecycle.programs)
+        self._lifecycles = set() if lifecycle is None else {lifecycle}
+        self._programs = {program for each in self._lifecycles for program in each.programs}
+
+    def must_not_see(self, uri: str | None) -> bool:
+        """Whether this FLUX_URI would give the code of an abandoned block more than it had."""
+        return self.is_users is not None and not (uri and uri == self.uri) and self.is_users(uri)
 
     def inherit(self, earlier: _Block) -> None:
         """Take over the restoration of a block that has ended first."""
@@ -60,6 +71,9 @@ class _Blocks:
 
     def __init__(self) -> None:
         self._open: list[_Block] = []
+        self._abandoned: list[_Block] = []
+        # The value that the dead address has replaced. We may also have inherited that address from an outer run.
+        self._hidden_uri: str | None = dead_uri.LEFT_OPEN
         # One set of patches serves all blocks, because the patches read the names from the environment.
         self._host_names: ExitStack | None = None
         self._make_lock()
@@ -77,39 +91,74 @@ class _Blocks:
         with ExitStack() as stack:
             with self._lock:
                 before, inside = dict(os.environ), make_environ()
-                self._open.append(block := _Block(lifecycle, before, inside, stack))
-                stack.callback(self._leave, block)
-                for name in block.original:
-                    environ_changes.assign(name, inside.get(name))
+                block = _Block(lifecycle, before, inside)
+                stack.callback(self._forget, block)
+                stack.push(block.stack)
+                self._enter(block, inside)
                 _host.current().environ_changed(before, lambda: block.is_over)
                 lifecycle.update_command()
                 self._update_host_names()
-            stack.enter_context(bindings.importable(inside))
-            stack.enter_context(watching_pools(before))
+            block.stack.enter_context(bindings.importable(inside))
+            block.stack.enter_context(watching_pools(before))
             yield
 
-    def make_finalizer(self, lifecycle: Lifecycle) -> Callable[[], None]:
-        """Return a function that abandons the blocks of an instance which are opened from now on, and left open.
+    def override(self, values: Mapping[str, str | None]) -> Callable[[], None]:
+        """Set or unset variables, and return a function that undoes that without disturbing any open block."""
+        with self._lock:
+            inside = {name: value for name, value in {**os.environ, **values}.items() if value is not None}
+            self._enter(block := _Block(None, os.environ, inside), inside)
+        return block.stack.close
 
-        A suspended generator would otherwise keep the instance's variables set until it is garbage collected.
+    def _enter(self, block: _Block, inside: Mapping[str, str]) -> None:
+        self._open.append(block)
+        block.stack.callback(self._leave, block)
+        for name in block.original:
+            environ_changes.assign(name, inside.get(name))
+
+    def make_finalizer(self, lifecycle: Lifecycle, is_users: Callable[[str | None], bool]) -> Callable[[], None]:
+        """Return a function that gives up the blocks of an instance which are opened from now on, and left open.
+
+        ``is_users`` tells whether a value of FLUX_URI may lead to the user's own Flux.
         """
         earlier = list(self._open)
 
         def abandon() -> None:
             for block in self._open[:]:
                 if block.lifecycle is lifecycle and block not in earlier:
-                    block.is_abandoned = True
+                    block.is_users = is_users
 
         return abandon
 
     def end_abandoned(self) -> None:
-        """End the abandoned blocks. Call this only after all pending teardowns, one of which may own such a block.
+        """Undo the abandoned blocks. Call this only after all pending teardowns, which may still end them."""
+        with self._lock:
+            ending = [block for block in self._open[::-1] if block.is_users is not None]
+            self._abandoned += ending
+        for block in ending:
+            block.stack.close()
+        with self._lock:
+            # A patch of the test may have restored an outdated value.
+            self._set_uri(os.environ.get("FLUX_URI"))
 
-        Outside its block, a clean-up such as `flux cancel --all` would reach the user's own instance.
-        """
-        for block in self._open[::-1]:
-            if block.is_abandoned:
-                block.stack.close()
+    def abandoning_tests(self) -> list[str]:
+        """The tests that have opened the abandoned blocks whose code may still run."""
+        return [block.test for block in self._abandoned[:]]
+
+    def _forget(self, block: _Block) -> None:
+        with self._lock:
+            if block in self._abandoned:
+                self._abandoned.remove(block)
+                self._set_uri(os.environ.get("FLUX_URI"))
+
+    def _set_uri(self, uri: str | None) -> None:
+        """Set FLUX_URI. Outside all instances, make it dead if an abandoned block needs that, and only then."""
+        if not any(block.lifecycle is not None for block in self._open):
+            if uri == dead_uri.LEFT_OPEN:
+                uri = self._hidden_uri
+            if any(block.must_not_see(uri) for block in self._abandoned[:]):
+                self._hidden_uri, uri = uri, dead_uri.LEFT_OPEN
+        if uri != os.environ.get("FLUX_URI"):
+            environ_changes.assign("FLUX_URI", uri)
 
     def _leave(self, block: _Block) -> None:
         with self._lock:
@@ -119,6 +168,8 @@ class _Blocks:
             if index < len(self._open):
                 self._open[index].inherit(block)
             else:
+                # A thread may still be inside the block, so it must not see the user's address even for a moment.
+                self._set_uri(block.original.pop("FLUX_URI", os.environ.get("FLUX_URI")))
                 block.restore()
             self._update_host_names()
 
@@ -136,3 +187,5 @@ _blocks = _Blocks()
 entering = _blocks.entering
 make_finalizer = _blocks.make_finalizer
 end_abandoned = _blocks.end_abandoned
+abandoning_tests = _blocks.abandoning_tests
+override = _blocks.override

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import stat
 import sys
 
 from pytest_flux.launcher.spec import LaunchError
@@ -125,6 +126,18 @@ def system_sockets(environ: Mapping[str, str]) -> list[str]:
                 _rundirs[command] = os.fsdecode(answer).strip()
             rundirs.append(_rundirs[command])
     return [f"{rundir}/local" for rundir in dict.fromkeys(rundirs) if rundir]
+
+
+def find_system_socket(environ: Mapping[str, str]) -> str:
+    """The first of :func:`system_sockets` that exists; '' if this machine has no system instance."""
+    for path in system_sockets(environ):
+        try:
+            # Do not connect: even that is contact with the cluster.
+            if stat.S_ISSOCK(os.stat(path).st_mode):
+                return path
+        except OSError:
+            continue
+    return ""
 
 
 def _runs_scripts(word: str) -> bool:

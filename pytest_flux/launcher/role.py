@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import stat
-
-from pytest_flux.launcher.engine import system_sockets
+from pytest_flux.launcher.engine import find_system_socket
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system.unpatched import os
 
@@ -30,18 +28,11 @@ def role_options(spec: LaunchSpec, environ: Mapping[str, str]) -> list[str]:
 
 def risk_to_cluster(environ: Mapping[str, str]) -> str:
     """Explain how a guest's programs could reach a real cluster from this machine; '' if they cannot."""
-    if environ.get(BESIDE_SYSTEM, "0") not in ("", "0"):
+    if environ.get(BESIDE_SYSTEM, "0") not in ("", "0") or not (path := find_system_socket(environ)):
         return ""
-    for path in system_sockets(environ):
-        try:
-            # Do not connect: even that is contact with the cluster.
-            is_socket = stat.S_ISSOCK(os.stat(path).st_mode)
-        except OSError:
-            continue
-        if is_socket:
-            return (
-                f"role 'guest': this machine has a Flux system instance at {path}. A guest has no FLUX_URI, so code"
-                " that clears its environment and runs the installed Flux would submit real jobs. Run the tests"
-                f" elsewhere, or set {BESIDE_SYSTEM}=1 if the tested code passes its environment on"
-            )
-    return ""
+    return (
+        f"role 'guest': this machine has a Flux system instance at {path}. A guest has no FLUX_URI, so code that"
+        " clears its environment and runs the installed Flux would submit real jobs. Hide the socket by putting"
+        f" `bwrap --dev-bind / / --tmpfs {os.path.dirname(path)}` before your command, run the tests elsewhere, or"
+        f" set {BESIDE_SYSTEM}=1 if the tested code passes its environment on"
+    )

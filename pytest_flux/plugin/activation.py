@@ -42,6 +42,7 @@ WITH_INSTANCES = (
     "features.debugger",
     "features.enclosing_instance",
     "features.environ.dead_values",
+    "features.environ.open_blocks",
     "features.fallback.hooks",
     "features.stale_handles",
     "features.stuck.hooks",

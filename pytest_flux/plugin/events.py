@@ -149,6 +149,10 @@ def pytest_flux_history_started(config: pytest.Config, lifecycle: Lifecycle) -> 
     """An instance has started a new history of jobs."""
 
 
+def pytest_flux_hide_slurm_job(environ: dict[str, str]) -> None:
+    """Real brokers may be started in this environment."""
+
+
 def pytest_flux_environ_changed(before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
     """The library has just changed ``os.environ`` temporarily."""
 

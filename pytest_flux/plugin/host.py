@@ -8,6 +8,7 @@ import pytest
 
 from pytest_flux import _host
 from pytest_flux.plugin import activation
+from pytest_flux.plugin.session.state import state_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -72,6 +73,18 @@ class SessionHost(_host.Host):
         instance = run.make_factory(self._config)(size, **given)
         self._config.hook.pytest_flux_started_another(config=self._config, instance=instance)
         return instance
+
+    def current_test(self) -> str:
+        item = state_of(self._config).item
+        return super().current_test() if item is None else item.nodeid
+
+    def inherited_uri(self) -> str:
+        from pytest_flux.plugin.session import users_flux
+
+        return users_flux.inherited_uri(self._config)
+
+    def hide_slurm_job(self, environ: dict[str, str]) -> None:
+        self._config.hook.pytest_flux_hide_slurm_job(environ=environ)
 
     def environ_changed(self, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
         self._config.hook.pytest_flux_environ_changed(before=before, is_over=is_over)

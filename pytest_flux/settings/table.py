@@ -275,7 +275,8 @@ OF_TEST = (
         "failures",
         "fail a test if no job is submitted or changes state for this long",
         doc="fail the test if no job is submitted or changes state for this much real time, or for up to ten "
-        "times as long while virtual time approaches a job's next event; None turns this off",
+        "times as long while virtual time approaches a job's next event or the machine is overloaded; None turns "
+        "this off",
     ),
     Setting(
         "findings",

@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pytest_flux.client.releases import ask
-from pytest_flux.environment import login_node
 from pytest_flux.instance import environ_blocks
 from pytest_flux.instance.attached import attached_instance, offered_counts
 from pytest_flux.instance.errors import InstanceError
@@ -31,6 +30,7 @@ from pytest_flux.plugin.instances.sharing.idleness import names_paths
 from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle
 from pytest_flux.plugin.instances.sharing.places import Place
 from pytest_flux.plugin.instances.sharing.registry import Store, kept_directory
+from pytest_flux.plugin.session import users_flux
 from pytest_flux.plugin.session.current import current_item, current_request
 from pytest_flux.plugin.session.skips import skip
 from pytest_flux.plugin.session.state import state_of
@@ -110,13 +110,19 @@ def _holding(
         nodeid = node.nodeid or (item.nodeid if item is not None and scope == "function" else name)
         held = pool.acquire(name, settings, scope, nodeid, item, make)
     held.request, held.keywords = request, keywords
-    pool.add_finalizer(environ_blocks.make_finalizer(held.instance.lifecycle))
+    pool.add_finalizer(environ_blocks.make_finalizer(held.instance.lifecycle, partial(_is_users, pool)))
     try:
         with config.hook.pytest_flux_holding(config=config, held=held) or contextlib.nullcontext():
             config.hook.pytest_flux_provided(held=held)
             yield held.instance
     finally:
         pool.release(held)
+
+
+def _is_users(pool: Pool, uri: str | None) -> bool:
+    """Whether this value of FLUX_URI may lead to the user's own Flux. A fixture may have set that of its instance."""
+    is_held = any(held.instance.is_running and held.instance.uri == uri for held in pool.held)
+    return not is_held and users_flux.may_lead_there(pool.config, uri)
 
 
 @contextlib.contextmanager
@@ -184,7 +190,7 @@ def attached_uri(config: pytest.Config) -> str | None:
         return uri
     if not options.value_of(config, "attach"):
         return None
-    uri = login_node.instance_uri(os.environ)
+    uri = users_flux.enclosing_uri(config)
     if not uri:
         raise pytest.UsageError("--flux-attach: FLUX_URI is not set: run pytest inside an instance")
     return uri

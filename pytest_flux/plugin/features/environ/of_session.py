@@ -19,13 +19,15 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pytest_flux import _host, findings
+from pytest_flux.environment import dead_uri
 from pytest_flux.findings import text
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.started_by import Mark, report_programs
+from pytest_flux.plugin.features.environ import hiding
 from pytest_flux.plugin.instances import fixture_setup, run, rundirs
 from pytest_flux.plugin.instances.broker_choice import is_engine_of_hook, require_engine, settle, with_broker_path
 from pytest_flux.plugin.instances.sharing.pool import make_instance
-from pytest_flux.plugin.session import pytest_private
+from pytest_flux.plugin.session import pytest_private, users_flux
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import interface, options, resolve_settings
 from pytest_flux.plugin.verdict import filters
@@ -130,11 +132,20 @@ class EnvironOfSession:
         self._kinds = filters.kinds_of(config)
         choice = (with_broker_path(settings), [options.value_of(config, name) for name in _OF_START])
         if self._instance is None or choice != self._choice:
+            if self._choice is None:
+                self._hide_users_flux()
             self._stop()
             self._instance, self._choice = self._start(settings), choice
             # Stay in the earlier block, whose end would undo the changes of conftests to PATH.
             self._blocks.enter_context(self._instance.environ())
         return self._instance
+
+    def _hide_users_flux(self) -> None:
+        """The suite's exit handlers are written for our instance, and must not find the user's instead."""
+        uri, attached = os.environ.get("FLUX_URI"), fixture_setup.attached_uri(self._config)
+        is_given = attached is not None and attached == (uri or users_flux.system_uri(self._config))
+        if not is_given and users_flux.may_lead_there(self._config, uri):
+            hiding.hide(self._config, {"FLUX_URI": dead_uri.STOPPED})
 
     def _start(self, settings: Settings) -> FluxInstance:
         try:

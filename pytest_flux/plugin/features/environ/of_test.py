@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pytest_flux.environment import dead_uri
 from pytest_flux.plugin.instances import run
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.state import state_of
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
     from pytest_flux.plugin.instances.sharing.held import Held
 
 __tracebackhide__ = True
-_NOWHERE = "local:///dev/null/the-instance-has-stopped"
 
 
 def pytest_flux_first_request(config: pytest.Config) -> None:
@@ -72,7 +72,7 @@ class EnvironOfTests:
                 block.enter_context(held.instance.environ())
             else:
                 # The commands of the remaining steps must fail, and not reach an enclosing instance.
-                block.enter_context(pytest.MonkeyPatch.context()).setenv("FLUX_URI", _NOWHERE)
+                block.enter_context(pytest.MonkeyPatch.context()).setenv("FLUX_URI", dead_uri.STOPPED)
             self._entered.append(held)
             block.callback(self._entered.remove, held)
             owner.addfinalizer(block.close)

@@ -1,0 +1,43 @@
+"""The user's own Flux: the instance in which pytest runs, and the system instance of the machine.
+
+We never connect to them here, because even that is contact with the cluster.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from pytest_flux.environment import dead_uri, login_node
+from pytest_flux.launcher.engine import find_system_socket
+from pytest_flux.plugin.session.state import state_of
+from pytest_flux.system.unpatched import os
+
+_SYSTEM_URI = pytest.StashKey[str]()
+
+
+def inherited_uri(config: pytest.Config) -> str:
+    """The FLUX_URI with which the run has started; '' if it had none, or a dead one from an outer run."""
+    uri = state_of(config).inherited_uri
+    return "" if dead_uri.is_dead(uri) else uri
+
+
+def system_uri(config: pytest.Config) -> str:
+    """The instance to which Flux connects without FLUX_URI; '' if there is none."""
+    if _SYSTEM_URI not in config.stash:
+        path = find_system_socket(os.environ)
+        config.stash[_SYSTEM_URI] = f"local://{path}" if path else state_of(config).inherited_system_uri
+    return config.stash[_SYSTEM_URI]
+
+
+def may_lead_there(config: pytest.Config, uri: str | None) -> bool:
+    """Whether this value of FLUX_URI may lead to the user's Flux. One instance can have many addresses."""
+    if not uri:
+        return bool(system_uri(config))
+    return not dead_uri.is_dead(uri) and bool(inherited_uri(config) or system_uri(config))
+
+
+def enclosing_uri(config: pytest.Config) -> str:
+    """The instance that the environment names, or would name if we had not hidden it; '' if there is none."""
+    state, uri = state_of(config), login_node.instance_uri(os.environ)
+    is_hidden = dead_uri.is_dead(uri) or (state.is_isolated and not uri)
+    return (inherited_uri(config) or state.inherited_system_uri) if is_hidden else uri
