@@ -6,6 +6,7 @@ import errno
 import itertools
 import sys
 
+from pytest_flux import _host
 from pytest_flux.environment import child_environment, login_node, python_path, topology
 from pytest_flux.environment.login_shell import keep_directories, keep_our_flux, kept_directories
 from pytest_flux.feature_support.clock_socket import with_clock
@@ -83,6 +84,8 @@ def enter(
 def complete_for_real_brokers(environ: dict[str, str], inside: Mapping[str, str]) -> None:
     """Add what embedded brokers give every job: the topology, `flux`, also in login shells, and ``import flux``."""
     topology.adopt(environ, inside)
+    # A job may start a nested instance.
+    _host.current().hide_slurm_job(environ)
     # Only a guest on a cluster lacks the variable. Our bindings cannot sign jobs, and the nodes may lack our files.
     if _is_embedded(inside) or "FLUX_MODULE_PATH" not in inside:
         return

@@ -23,6 +23,7 @@ INTERNAL = {
         "PYTEST_FLUX_SCHEDULER": "The scheduler, for rc scripts and nested instances.",
         "PYTEST_FLUX_CORES": 'The number of cores per rank, read at startup with ``personality="job"``.',
         "PYTEST_FLUX_RENDEZVOUS": "Tells the workers of ``--flux-workers`` how to reach the controller.",
+        "PYTEST_FLUX_INHERITED_URI": "Tells pytest-xdist's workers the address that ``flux_isolate`` has hidden.",
         "PYTEST_FLUX_COVER_SELF": "Lets coverage measure our commands and brokers, for the package's own tests.",
         "PYTEST_FLUX_WATCH": "A file in which brokers record slow callbacks, for the package's own tests.",
     },
@@ -35,6 +36,7 @@ INTERNAL = {
     },
     "Virtual time": {
         "PYTEST_FLUX_CLOCK": "The socket of the virtual clock.",
+        "PYTEST_FLUX_BORROWED_CLOCK": "Set if ``follow(processes=True)`` has added the clock to a saved environment.",
         "PYTEST_FLUX_FOLLOW": "The directory through which new Python processes connect to the virtual clock.",
         "PYTEST_FLUX_JOB_PATH": "In a batch script, the ids of its job and of the enclosing jobs.",
         "PYTEST_FLUX_ENVIRON": (

@@ -217,6 +217,13 @@ CODES = {
         "pytest runs inside a Flux instance, and a test has passed without using its own. Any job that it has "
         "submitted outside ``environ()`` went to the enclosing instance.",
     ),
+    "not-isolated": Code(
+        NOTICE,
+        "tests can reach your real jobs",
+        "The run has started an instance inside an allocation, or on a machine with a system instance. Set "
+        "``flux_isolate`` to `hide your own Flux <real-jobs.rst>`_ from the tests, or to ``false`` if they use it on "
+        "purpose.",
+    ),
     "block-left-open": Code(
         NOTICE,
         "environ() blocks that outlive their instance",
@@ -297,6 +304,7 @@ CODES = {
     ),
     "mpi-mismatch": _cause("A job's Open MPI cannot use the PMI that the instance offers."),
     "outside-environ": _cause("The test has used ``flux`` or ``FLUX_URI`` outside ``run()`` and ``environ()``."),
+    "isolated": _cause("The test seems to need your own instance, which `flux_isolate <real-jobs.rst>`_ hides."),
     "stale-handle": _cause(
         "The test has used a ``flux.Flux`` handle that is connected to an earlier test's instance."
     ),

@@ -91,6 +91,9 @@ def summary_sections(
     for group in (by_code[code] for code in CODES if code in by_code):
         if group[0].code == "waits-stretched":
             yield CODES[group[0].code].title, [*_once(group, is_verbose=is_verbose), _codes(group)]
+        elif group[0].code == "not-isolated":
+            # It concerns the run, and each worker of pytest-xdist reports it.
+            yield CODES[group[0].code].title, [str(group[0]), _codes(group)]
         elif is_notice(group[0]):
             text = "\n".join(_by_text(group, None if is_verbose else _MOST_TESTS))
             text = shorten(text, _MOST_LINES_OF_A_NOTICE, is_verbose=is_verbose)

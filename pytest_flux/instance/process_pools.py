@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from pytest_flux.client.connection import SYSTEM_URI
+from pytest_flux.environment import dead_uri
 from pytest_flux.environment.child_environment import SHELL_RC_PATH, entries
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.environment.site_environ import HOSTS_FILE
@@ -170,7 +171,7 @@ def _describe(uri: str, pool: str, remedy: str) -> Finding:
     # Without a URI, Flux connects to the system instance.
     uri = uri or SYSTEM_URI
     is_missing = uri.startswith("local://") and not os.path.exists(uri.removeprefix("local://"))
-    if is_missing and uri == SYSTEM_URI:
+    if is_missing and (uri == SYSTEM_URI or dead_uri.is_dead(uri)):
         return Finding("worker-without-instance", f"{fact}, so they cannot find the instance", remedy, is_guess=True)
     target = "an instance that has stopped" if is_missing else "another instance"
     return Finding("stale-worker", f"{fact}, so their jobs would go to {target} ({uri})", remedy)

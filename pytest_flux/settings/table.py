@@ -299,6 +299,13 @@ OF_RUN = (
         "start from the settings that catch the most bugs; any setting that you give overrides them",
     ),
     Setting(
+        "isolate",
+        Flag(),
+        False,
+        "common",
+        "hide the enclosing and the system instance, so that tests cannot reach your real jobs (recommended)",
+    ),
+    Setting(
         "rundir",
         Path("DIR"),
         "",

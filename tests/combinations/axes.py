@@ -83,6 +83,8 @@ RUNS = {
 
 ENVIRONS = {"outside": [], "entered": ["--flux-environ=test"], "enclosed": ["--flux-environ=session"]}
 
+ISOLATIONS = {"exposed": [], "isolated": ["--flux-isolate"]}
+
 AXES = {
     # The classes of clients.py.
     "client": ["fixture", "command", "batch", "login", "bindings", "child", "executor"],
@@ -91,6 +93,7 @@ AXES = {
     "fixture": ["marker", "custom", "factory", "call", "session", "module_factory"],
     **{axis: list(values) for axis, values in SETTINGS.items()},
     "environ": list(ENVIRONS),
+    "isolation": list(ISOLATIONS),
 }
 
 BYSTANDERS = ("fork", "spawn", "forkserver", "server", "on_demand", "instance", "enclosing", "neighbour")

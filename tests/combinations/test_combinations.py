@@ -121,7 +121,7 @@ def run_as_job(arguments):
 @pytest.mark.parametrize("row", list(parameters()))
 def test_row(row, pytester, run_pytest):
     arguments = ["suite.py", "-rs", "--tb=short", "--junitxml=results.xml", *axes.RUNS[row["run"]]]
-    arguments += axes.ENVIRONS[row["environ"]]
+    arguments += axes.ENVIRONS[row["environ"]] + axes.ISOLATIONS[row["isolation"]]
     if row["fixture"] == "session":
         arguments.append("--flux-scope=session")
     if row["bystander"] == "on_demand":

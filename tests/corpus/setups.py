@@ -12,6 +12,7 @@ flux_stall_timeout = 60
 RECOMMENDED = """\
 [pytest]
 flux_preset = recommended
+flux_isolate = true
 flux_bindings = true
 """
 

@@ -44,15 +44,16 @@ class Cluster:
         self._pytester.makepyfile(test_it=f"from probes import probe\n{textwrap.dedent(source)}")
         return self.python("-m", "pytest", "--flux-broker=embedded", "-p", "no:cacheprovider", *arguments)
 
-    def python(self, *arguments):
+    def python(self, *arguments, prefix=(), **variables):
         environ = {**self.instance.env, **{f"JOB_{name}": str(job.id) for name, job in self._jobs.items()}}
         environ["USERS_URI"] = self.instance.uri
-        argv = [sys.executable, *arguments]
+        argv = [*prefix, sys.executable, *arguments]
         if self.place == "login":
             del environ["FLUX_URI"], environ["FLUX_START_URI"]
             argv = [*with_system_socket(self.instance.uri), *argv]
         else:
             environ |= {"FLUX_JOB_ID": "f1", "FLUX_KVS_NAMESPACE": "primary", "FLUX_ENCLOSING_ID": "f2"}
+        environ |= variables
         done = subprocess.run(argv, env=environ, cwd=self._pytester.path, capture_output=True, text=True, timeout=200)
         print(done.stdout, done.stderr)
         return pytest.RunResult(done.returncode, done.stdout.splitlines(), done.stderr.splitlines(), 0)

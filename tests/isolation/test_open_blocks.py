@@ -171,7 +171,7 @@ def test_exit_handlers_of_an_attached_session_keep_their_instance(cluster):
     assert cluster.reached() == {"suite"}
 
 
-@pytest.mark.parametrize("option", ["--flux-environ=session"])
+@pytest.mark.parametrize("option", ["--flux-environ=session", "--flux-isolate"])
 def test_the_caller_of_main_keeps_its_instance(cluster, pytester, option):
     cluster.add_jobs("suite", "handler_before", "after", "handler_after")
     pytester.makepyfile(caller=CALLER, test_it=f"    from probes import probe\n{EXIT_HANDLER}")

@@ -15,7 +15,7 @@ import pytest
 from pytest_flux import findings
 from pytest_flux.plugin.features.unused_instance import used_member
 from pytest_flux.plugin.instances import users
-from pytest_flux.plugin.session.state import state_of
+from pytest_flux.plugin.session import users_flux
 from pytest_flux.plugin.settings import options
 from pytest_flux.system.unpatched import os
 
@@ -36,7 +36,7 @@ _REMEDY = "run the tested code inside `with flux_instance.environ():`, or pass -
 
 def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> None:
     """Watch tests from now on, if pytest runs inside an instance."""
-    uri = state_of(config).inherited_uri
+    uri = users_flux.inherited_uri(config)
     if uri and options.value_of(config, "environ") == "no":
         plugin = config.pluginmanager.get_plugin(_NAME)
         if plugin is None:

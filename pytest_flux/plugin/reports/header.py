@@ -16,12 +16,12 @@ def describe_engine(config: pytest.Config) -> str:
     is_verbose = config.getoption("verbose") > 0
     if not state_of(config).is_active:
         return _describe("auto", is_verbose=is_verbose) if is_verbose or _may_have_flux() else "flux: embedded broker"
+    from pytest_flux.plugin.session import users_flux
     from pytest_flux.plugin.settings import given_settings, options
-    from pytest_flux.system.unpatched import os
 
     uri = options.value_of(config, "uri")
     if uri or options.value_of(config, "attach"):
-        return f"flux: the instance at {uri or os.environ.get('FLUX_URI', '(FLUX_URI is not set)')}"
+        return f"flux: the instance at {uri or users_flux.enclosing_uri(config) or '(FLUX_URI is not set)'}"
     return _describe(given_settings.shape_of(config).get("broker", "auto"), is_verbose=is_verbose)
 
 

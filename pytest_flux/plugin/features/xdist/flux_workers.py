@@ -93,4 +93,6 @@ def _adapt_to_host(config: pytest.Config) -> None:
     if option.basetemp and not os.path.isdir(os.path.dirname(option.basetemp)):
         option.basetemp = None
     if uri := options.value_of(config, "uri"):
-        option.flux_uri = os.environ.get("FLUX_URI", uri)
+        from pytest_flux.plugin.session import users_flux
+
+        option.flux_uri = users_flux.enclosing_uri(config) or uri

@@ -30,6 +30,7 @@ from multiprocessing import AuthenticationError
 from multiprocessing.connection import Connection, answer_challenge, deliver_challenge
 from typing import Any, NamedTuple
 
+from pytest_flux import _host
 from pytest_flux.system.directories import make_socket_directory
 from pytest_flux.system.sockets import TCP_KEEPIDLE, is_served
 from pytest_flux.system.unpatched import fcntl, os, select, shutil, tempfile, time
@@ -180,7 +181,7 @@ def dial(address: str, about: dict[str, Any], timeout: float) -> socket.socket:
 def node_directory(address: str) -> str:
     """The directory that the processes of one run share on a node. It may not exist yet."""
     # Include FLUX_URI: if there are several brokers on one host, each one counts as a node, with its own socket.
-    node = f"{address} {os.environ.get('FLUX_URI', '')}"
+    node = f"{address} {_host.current().inherited_uri() or os.environ.get('FLUX_URI', '')}"
     return f"{tempfile.gettempdir()}/pytest-flux-{os.getuid()}-{hashlib.sha256(node.encode()).hexdigest()[:16]}"
 
 

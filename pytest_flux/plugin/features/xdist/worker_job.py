@@ -28,12 +28,12 @@ from pytest_flux.client.job_follow import JobFollower
 from pytest_flux.client.resources import ResourceList
 from pytest_flux.client.story import tell
 from pytest_flux.client.system_instance import is_guest
-from pytest_flux.environment import login_node
 from pytest_flux.instance.attached import attached_instance
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.settings import Settings
 from pytest_flux.plugin.features.xdist.lost_tests import LostTests
 from pytest_flux.plugin.features.xdist.transport import ENVIRONMENT, Rendezvous
+from pytest_flux.plugin.session import users_flux
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options
 from pytest_flux.protocol.errors import FluxError
@@ -376,7 +376,7 @@ def _report(config: pytest.Config, line: str) -> None:
 
 def uri_of(config: pytest.Config) -> str:
     """The URI of the instance that runs the workers. Raises UsageError."""
-    uri: str = options.value_of(config, "uri") or login_node.instance_uri(os.environ)
+    uri: str = options.value_of(config, "uri") or users_flux.enclosing_uri(config)
     if not uri:
         raise pytest.UsageError(
             "--flux-workers: FLUX_URI is not set: run pytest inside an instance, or pass --flux-uri"

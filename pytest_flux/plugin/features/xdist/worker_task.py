@@ -15,6 +15,7 @@ import contextlib
 import socket
 import sys
 
+from pytest_flux.environment import enclosing_job
 from pytest_flux.plugin.features.xdist.transport import ENVIRONMENT, clean_up, dial
 from pytest_flux.system.optional_features import HUNG_UP
 from pytest_flux.system.unpatched import os, select, signal, subprocess
@@ -33,12 +34,6 @@ _FAREWELL = 1.0
 # worker.
 _PROGRAM = "import sys, execnet.gateway_base\nprogram = sys.stdin.readline()\nif program: exec(eval(program))"
 _PYTHON = [sys.executable, "-u", "-c", _PROGRAM]
-# Variables that Flux sets for our job. Tests must not see them.
-_OF_THE_JOB = (
-    *("FLUX_JOB_ID", "FLUX_JOB_ID_PATH", "FLUX_JOB_NNODES", "FLUX_JOB_SIZE", "FLUX_JOB_TMPDIR", "FLUX_KVS_NAMESPACE"),
-    *("FLUX_PMI_LIBRARY_PATH", "FLUX_TASK_LOCAL_ID", "FLUX_TASK_RANK", "FLUX_TERMINUS_SESSION"),
-    *("PMI_FD", "PMI_RANK", "PMI_SIZE", "PMI_SPAWNED"),
-)
 
 
 class _Terminated(Exception):
@@ -122,8 +117,9 @@ def main() -> int:
         )
         return 1
     about = {"task": int(os.environ["FLUX_TASK_RANK"]), "host": socket.gethostname()}
-    for name in _OF_THE_JOB:
-        os.environ.pop(name, None)
+    # Tests must not see the job of the workers.
+    for name in enclosing_job.of_task(os.environ):
+        del os.environ[name]
     try:
         return _serve_all(address, about)
     except _Terminated:
