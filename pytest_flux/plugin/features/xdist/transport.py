@@ -32,7 +32,7 @@ from typing import Any, NamedTuple
 
 from pytest_flux import _host
 from pytest_flux.system.directories import make_socket_directory
-from pytest_flux.system.sockets import TCP_KEEPIDLE, is_served
+from pytest_flux.system.sockets import TCP_KEEPIDLE, bind, is_served
 from pytest_flux.system.unpatched import fcntl, os, select, shutil, tempfile, time
 
 ENVIRONMENT = "PYTEST_FLUX_RENDEZVOUS"
@@ -131,7 +131,7 @@ class Rendezvous:
 
 def _listen_here(path: str) -> tuple[socket.socket, list[Any]]:
     listener = socket.socket(socket.AF_UNIX)
-    listener.bind(path)
+    bind(listener, path, "TMPDIR")
     listener.listen(_BACKLOG)
     return listener, [path]
 
