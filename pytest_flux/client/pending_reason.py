@@ -53,6 +53,18 @@ def why_active(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[A
     return Finding("job-running", f"running{where}", is_guess=True)
 
 
+def must_wait(flux: Flux, job: dict[str, Any], jobspec: Jobspec, timeout: float) -> bool:
+    """Whether a job that `job-list` shows as pending waits for more than the scheduler's next look at it."""
+    if job["state"] == DEPEND:
+        return bool(job.get("dependencies"))
+    if job["state"] not in (PRIORITY, SCHED):
+        return False
+    if _HELD in (job.get("urgency"), job.get("priority")):
+        return True
+    is_started = _queue_status(flux, system_attributes(jobspec).get("queue"), timeout).get("start", True)
+    return not is_started or not _fits(jobspec, _eligible(flux, jobspec, timeout))
+
+
 def _is_recovered(flux: Flux, timeout: float) -> bool:
     return "broker.recovery-mode" in flux.rpc("attr.list", nodeid=0).get(timeout)["names"]
 

@@ -268,7 +268,8 @@ class Job(JobDetails):
     def kill(self, signum: int | str = 15) -> None:
         """Send a signal to every task: a number, or a name such as ``"TERM"``.
 
-        Waits for all tasks to start, so that none misses the signal. Raises FluxError if the job is not running.
+        Waits for all tasks to start, so that none misses the signal. Raises FluxError if the job has finished, or
+        has to wait, such as for resources or another job.
         """
         try:
             self._wait("started its tasks", None, lambda flux, left: job_sync.kill(flux, self.id, signum, left))

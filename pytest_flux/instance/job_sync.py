@@ -17,8 +17,9 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.client.job_archive import record_of
 from pytest_flux.client.job_follow import EXEC
 from pytest_flux.client.jobs import signal_number
+from pytest_flux.client.pending_reason import must_wait
 from pytest_flux.feature_support import waiting
-from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import STATES, with_names
 from pytest_flux.system.unpatched import time
 
@@ -33,6 +34,9 @@ GRACE = 3.0
 Examples are a prolog, a suspended broker and a task that ignores SIGTERM. The value is below Flux's default
 ``kill-timeout`` of 5 seconds, so that such a task is still alive when ``cancel`` returns.
 """
+
+_PENDING = ("DEPEND", "PRIORITY", "SCHED")
+_LOOK_INTERVAL = 0.05
 
 
 def progress(flux: Flux, jobid: int, timeout: float) -> JobResult:
@@ -107,13 +111,56 @@ def begin_cancel(flux: Flux, jobids: Iterable[int], note: str | None = None) -> 
 def kill(flux: Flux, jobid: int, signum: int | str, timeout: float) -> None:
     """Signal the job's tasks once they exist. Raises FluxError EINVAL if the job is not running."""
     signum = signal_number(signum)
-    state = progress(flux, jobid, timeout).state
-    if state in ("DEPEND", "PRIORITY", "SCHED"):
+    with waiting.real_time:
+        state = _state_after_scheduling(flux, jobid, timeout)
+    if state in _PENDING:
         # The job manager may be ahead of the event log. It would then accept the request and lose the signal.
         raise FluxError(errno.EINVAL, "job is not running")
     if state == "RUN":
         _wait_for_tasks(flux, jobid, timeout)
     flux.jobs.kill(jobid, signum)
+
+
+def _state_after_scheduling(flux: Flux, jobid: int, timeout: float) -> str:
+    """Return the job's state once the scheduler has had its chance, but without waiting for anything else.
+
+    No scheduler reports that it has seen a job. So wait while there is no visible reason for the job to be pending,
+    but for at most GRACE seconds, because a plugin or a policy may have a reason of its own.
+    """
+    deadline = time.monotonic() + min(GRACE, timeout)
+    while (state := progress(flux, jobid, timeout).state) in _PENDING:
+        is_waiting = not time_left(deadline) or _has_reason_to_wait(flux, jobid, timeout)
+        # Ask this last: the resources that the job seems to wait for may have become its own.
+        if _has_resources(flux, jobid, timeout):
+            with suppress(LookupError):
+                flux.jobs.wait_state(jobid, "RUN", timeout)
+        elif is_waiting:
+            return progress(flux, jobid, timeout).state
+        else:
+            with suppress(TimeoutError, LookupError):
+                flux.jobs.wait_state(jobid, "RUN", _LOOK_INTERVAL)
+    return state
+
+
+def _has_reason_to_wait(flux: Flux, jobid: int, timeout: float) -> bool:
+    try:
+        return must_wait(flux, info(flux, jobid, timeout), _jobspec(flux, jobid), timeout)
+    except (FluxError, ProtocolError):
+        # A site may hide its queues and resources from guests.
+        return False
+
+
+def _has_resources(flux: Flux, jobid: int, timeout: float) -> bool:
+    """Ask the job manager, which is ahead of the event log."""
+    try:
+        flux.rpc("job-manager.getattr", {"id": jobid, "attrs": ["R"]}, nodeid=0).get(timeout)
+    except FluxError:
+        return False
+    return True
+
+
+def _jobspec(flux: Flux, jobid: int) -> Any:  # noqa: ANN401 - JSON
+    return json.loads(flux.jobs.lookup(jobid, "jobspec")["jobspec"])
 
 
 def _wait_for_tasks(flux: Flux, jobid: int, timeout: float) -> None:
@@ -127,8 +174,7 @@ def _wait_for_tasks(flux: Flux, jobid: int, timeout: float) -> None:
 
 def _is_mock(flux: Flux, jobid: int) -> bool:
     """Whether the job runs without shells, because of its jobspec or the ``exec.mock`` setting."""
-    jobspec = json.loads(flux.jobs.lookup(jobid, "jobspec")["jobspec"])
-    execution = jobspec["attributes"].get("system", {}).get("exec")
+    execution = _jobspec(flux, jobid)["attributes"].get("system", {}).get("exec")
     if isinstance(execution, dict) and "test" in execution:
         return True
     return "mock" in flux.rpc("config.get", {}, nodeid=0).get().get("exec", {})

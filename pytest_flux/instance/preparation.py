@@ -104,6 +104,11 @@ def prepare(
         spec = spec._replace(admits_guests=True)
     if spec.hosts is not None and find_engine(spec.broker, environ, dry_run=True).lacks(HOST_NAMES, environ):
         spec = _with_attributes(spec, {"hostlist": spec.hosts})
+    # Without counts, the personality "job" makes up its resources. The others discover none.
+    if spec.hosts is not None and (
+        settings.personality == "full" or (settings.personality == "job" and spec.has_counts)
+    ):
+        spec = spec._replace(names_resources=True)
     if trace:
         spec = spec._replace(verbose=2)
     if settings.rundir is None and (keep or parent or settings.personality == "system"):

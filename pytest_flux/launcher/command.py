@@ -77,6 +77,10 @@ def with_conf_file(spec: LaunchSpec, engine: Engine, rundir: str | None) -> Laun
 
     Raises LaunchError if a file cannot express the same settings.
     """
+    if spec.names_resources:
+        from pytest_flux.launcher.named_hosts import with_named_resources
+
+        spec = with_named_resources(spec, engine)
     if spec.resources is not None and rundir is not None:
         import json
 

@@ -43,6 +43,15 @@ class Source(NamedTuple):
     gpus: int | None = None
 
 
+class Sources(NamedTuple):
+    """The ``config`` of a launch and its ``path``, and the ``attribute`` that names the saved ``state``."""
+
+    path: str | None
+    config: dict[str, Any]
+    attribute: str
+    state: str
+
+
 def write_topology(spec: LaunchSpec, engine: Engine, rundir: str) -> None:
     """Write the topology for the counts of a spec into the scratch directory of ``rundir``. Raises OSError."""
     cores = _cores_of(spec, is_embedded=engine.kind == "embedded")
@@ -71,25 +80,34 @@ def find_other_source(spec: LaunchSpec, environ: Mapping[str, str]) -> Source | 
         return Source("the state that the recovery opens")
     if spec.sysconfig:
         return Source("the configuration of the system instance")
+    sources = read_sources(spec, environ)
+    if sources is None:
+        return None
+    for key in _RESOURCE_KEYS:
+        if value_at(sources.config, *key.split(".")) is not None:
+            return Source(f"the cluster or the configuration ({key})")
+    # The engine has not been chosen yet.
+    wanted = {(_cores_of(spec, is_embedded=each), spec.gpus or 0) for each in (True, False)}
+    for node in saved_resources(sources).nodes.values():
+        cores, gpus = node.cores.bit_count(), node.gpus.bit_count()
+        if (cores, gpus) not in wanted:
+            return Source(
+                f"{sources.attribute}={sources.state}, which was saved with cores={cores}, gpus={gpus}", cores, gpus
+            )
+    return None
+
+
+def read_sources(spec: LaunchSpec, environ: Mapping[str, str]) -> Sources | None:
+    """Find the configuration and the saved state of a spec. None if the options for the broker are invalid."""
     try:
         options = OptionParser("flux-broker", _BROKER_OPTIONS, "").parse(spec.broker_opts)
     except OptionExit:
         return None
     path = spec.config_path or options.get("config-path") or environ.get("FLUX_CONF_DIR")
-    config = _read_config(path, (*options.all("conf"), *spec.conf))
-    for key in _RESOURCE_KEYS:
-        if value_at(config, *key.split(".")) is not None:
-            return Source(f"the cluster or the configuration ({key})")
     attributes = dict(setting.partition("=")[::2] for setting in (*spec.setattrs, *options.all("setattr")))
     # An archive replaces the database of the statedir.
     name = "statedir" if attributes.get("content.restore", "auto") == "auto" else "content.restore"
-    # The engine has not been chosen yet.
-    wanted = {(_cores_of(spec, is_embedded=each), spec.gpus or 0) for each in (True, False)}
-    for node in _saved_resources(attributes.get(name, "")).nodes.values():
-        cores, gpus = node.cores.bit_count(), node.gpus.bit_count()
-        if (cores, gpus) not in wanted:
-            return Source(f"{name}={attributes[name]}, which was saved with cores={cores}, gpus={gpus}", cores, gpus)
-    return None
+    return Sources(path, _read_config(path, (*options.all("conf"), *spec.conf)), name, attributes.get(name, ""))
 
 
 def _read_config(path: str | None, values: Iterable[str]) -> dict[str, Any]:
@@ -105,7 +123,9 @@ def _read_config(path: str | None, values: Iterable[str]) -> dict[str, Any]:
     return config
 
 
-def _saved_resources(path: str) -> ResourceSet:
+def saved_resources(sources: Sources) -> ResourceSet:
+    """The resources in the saved state; empty if there are none."""
+    path = sources.state
     if os.path.exists(path) and not _is_stream(path):
         from pytest_flux.postmortem.dump import open_dump
 

@@ -42,7 +42,8 @@ class LaunchSpec(NamedTuple):
     ``notes`` name the parts of the site's files that the instance does not use.
     ``sandbox`` has the fields of a ``sandbox/policy.py:Policy``. It is empty until the launch has been prepared.
     ``cores`` and ``gpus`` are the counts that each broker offers. If both are None, it offers those of the machine.
-    ``resources`` is an R (RFC 20) in JSON, which the brokers use instead of discovering theirs.
+    ``resources`` is an R (RFC 20) in JSON, which the brokers use instead of discovering theirs. With
+    ``names_resources``, resources that they would discover get the names in ``hosts``.
 
     ``test_options`` names the given options that need a ``size``, in Flux's order. Without a ``size``, these
     options are rejected, even if they repeat a default.
@@ -82,6 +83,7 @@ class LaunchSpec(NamedTuple):
     gpus: int | None = None
     rundir_is_ours: bool = False
     resources: str | None = None
+    names_resources: bool = False
 
     @property
     def has_counts(self) -> bool:

@@ -1,6 +1,7 @@
 """The methods of Job return only once their effect is visible, on every engine."""
 
 import signal
+import time
 
 import pytest
 
@@ -33,6 +34,37 @@ def test_kill_waits_for_the_tasks(flux):
         job.wait_event("alloc")
         job.kill()
         assert job.wait() == 128 + signal.SIGTERM
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pedantic", [False, True])
+def test_kill_directly_after_the_submission(engine, pedantic):
+    with pytest_flux.start(2, broker=engine, pedantic=pedantic) as flux:
+        for _ in range(ROUNDS):
+            job = flux.submit(["sleep", "1000"], nodes=2)
+            job.kill(9)
+            assert job.wait().returncode == 137
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("obstacle", ["resources", "dependency", "begin-time", "queue", "drain", "head"])
+def test_kill_does_not_wait_for_anything_else(engine, obstacle, monkeypatch):
+    # Only the order of the queue is invisible from outside the scheduler.
+    monkeypatch.setattr(job_sync, "GRACE", 0.2 if obstacle == "head" else 600)
+    clock = "auto" if engine == "embedded" else None
+    with pytest_flux.start(broker=engine, cores=2, clock=clock, timeout=600) as flux:
+        first = flux.submit_mock("1h", tasks=2 if obstacle == "resources" else 1)
+        options = {"dependency": f"--dependency=afterok:{first}", "begin-time": "--begin-time=+1h"}.get(obstacle, "")
+        setup = {"queue": "queue stop", "drain": "resource drain 0", "head": "submit -n2 true"}.get(obstacle)
+        first.wait("RUN")
+        if setup:
+            flux.run(f"flux {setup}", check=True)
+        job = flux.job(flux.run(f"flux submit {options} sleep 1000", check=True).stdout.strip())
+        before, started = flux.clock.now() if clock else None, time.monotonic()
+        with pytest.raises(pytest_flux.FluxError, match="not running"):
+            job.kill()
+        assert time.monotonic() - started < 60
+        assert (flux.clock.now() if clock else None) == before
 
 
 def test_states_follow_the_calls(flux):

@@ -128,12 +128,12 @@ def _rc1(instance: FluxInstance) -> None:
 def _drain_in_rc1(_: FluxInstance, directory: Path) -> None:
     script = directory / "rc1.d" / "drain"
     script.parent.mkdir()
-    script.write_text('#!/bin/sh\n[ "$(flux getattr rank)" != 0 ] || flux resource drain b\n')
+    script.write_text('#!/bin/sh\n[ "$(flux getattr rank)" != 0 ] || flux resource drain 1\n')
     script.chmod(0o755)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("FLUX_RC_EXTRA", str(directory))
-        with pytest_flux.start(2, broker="embedded", hosts="a,b") as instance:
-            assert instance.run("flux resource drain -no {nodelist}").stdout == "b\n"
+        with pytest_flux.start(2, broker="embedded") as instance:
+            assert instance.run("flux resource drain -no {ranks}").stdout == "1\n"
 
 
 @_shows("no plugins of shells and brokers")

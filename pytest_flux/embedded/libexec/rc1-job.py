@@ -30,15 +30,13 @@ def make_up_resources(context: Any) -> None:  # noqa: ANN401
 
     The resource module reads this key at its start, to find the resources of an instance that was restarted.
     """
-    from socket import gethostname
-
     if not os.environ["PYTEST_FLUX_CORES"]:
         # The brokers discover the counts of cores= and gpus=.
         return
     size = int(context.attr_get("size"))
     ranks = f"0-{size - 1}" if size > 1 else "0"
     lite = {"rank": ranks, "children": {"core": f"0-{int(os.environ['PYTEST_FLUX_CORES']) - 1}"}}
-    execution = {"R_lite": [lite], "starttime": 0, "expiration": 0, "nodelist": [gethostname()] * size}
+    execution = {"R_lite": [lite], "starttime": 0, "expiration": 0, "nodelist": [context.attr_get("hostlist")]}
     flux.kvs.put(context.handle, "resource.R", {"version": 1, "execution": execution})
     flux.kvs.commit(context.handle)
 

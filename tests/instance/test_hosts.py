@@ -1,0 +1,44 @@
+"""``hosts=`` names the nodes of the resource set, on real and embedded brokers."""
+
+import pytest
+
+import pytest_flux
+
+pytestmark = pytest.mark.slow
+
+HOSTS = "gpu[01-02]"
+
+
+def nodes(flux, state="all"):
+    return flux.run(
+        f"flux resource list -s {state} -no '{{nodelist}} {{ncores}} {{ngpus}}'", check=True
+    ).stdout.split()
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [{"pedantic": True}, {"cores": 5}, {"personality": "job"}, {"conf": {"resource": {"norestrict": True}}}],
+    ids=str,
+)
+def test_nodes_have_the_names_and_the_same_counts_as_without(engine, settings):
+    with pytest_flux.start(2, broker=engine, **settings) as flux:
+        counts = nodes(flux)[1:]
+    with pytest_flux.start(2, broker=engine, hosts=HOSTS, **settings) as flux:
+        assert nodes(flux) == [HOSTS, *counts]
+        flux.run("flux run --requires=host:gpu02 true", check=True)
+        flux.drain("gpu02")
+        assert nodes(flux, "up")[0] == "gpu01"
+
+
+def test_configured_resources_win(engine):
+    resource = {"noverify": True, "config": [{"hosts": HOSTS, "cores": "0-6"}]}
+    with pytest_flux.start(2, broker=engine, hosts=HOSTS, conf={"resource": resource}) as flux:
+        assert nodes(flux) == [HOSTS, "14", "0"]
+        assert flux.run("flux config get resource.path").returncode
+
+
+def test_saved_resources_win_and_are_not_drained(engine, tmp_path):
+    with pytest_flux.start(2, broker=engine, hosts=HOSTS, cores=7, statedir=tmp_path):
+        pass
+    with pytest_flux.start(2, broker=engine, hosts=HOSTS, statedir=tmp_path, pedantic=True) as flux:
+        assert nodes(flux, "up") == [HOSTS, "14", "0"]
