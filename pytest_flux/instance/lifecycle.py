@@ -347,7 +347,9 @@ class Lifecycle:
         return self.kept_at
 
     def _failure(self, reason: str) -> InstanceError:
-        text = recovery_advice(self.settings) + tail(self.output.text())
+        output = self.output.text()
+        # The reason may already quote the only line of the log.
+        text = recovery_advice(self.settings) + ("" if output.strip() in reason else tail(output))
         return InstanceError(f"{self._name()}: {reason}\n{text}{_kept(self._end())}")
 
     def _name(self) -> str:

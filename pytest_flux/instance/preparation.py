@@ -10,7 +10,7 @@ import stat
 from collections.abc import Mapping
 
 from pytest_flux import _host
-from pytest_flux.environment import following, topology
+from pytest_flux.environment import following, python_path, topology
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.instance.settings import CORES_OF_PERSONALITY, Settings, SettingsError, check_counts
@@ -21,6 +21,7 @@ from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.release_features import CONF, HOST_NAMES, MODPROBE
 from pytest_flux.system.directories import KEPT_STATE, make_socket_directory
+from pytest_flux.system.file_locks import has_locks
 from pytest_flux.system.sockets import gethostname
 from pytest_flux.system.unpatched import open, os, shutil, subprocess
 
@@ -97,6 +98,10 @@ def prepare(
     # Inside follow(processes=True), this instance would share the clock of the other one.
     following.uninvite(environ)
     topology.withdraw(environ)
+    if python_path.find_files(environ):
+        # If the test has changed HOME, the brokers cannot find these files by themselves.
+        python_path.add_bindings(environ)
+    _host.current().hide_slurm_job(environ)
     environ.pop(_COMMANDS, None)
     if commands is not None:
         environ[_COMMANDS] = commands
@@ -111,6 +116,8 @@ def prepare(
         spec = spec._replace(names_resources=True)
     if trace:
         spec = spec._replace(verbose=2)
+    chooser = "rundir=" if settings.rundir is not None else "--flux-rundir" if parent else "TMPDIR"
+    spec = spec._replace(rundir_setting=chooser)
     if settings.rundir is None and (keep or parent or settings.personality == "system"):
         directory = make_temporary_directory(parent) if parent else make_socket_directory()
         spec = spec._replace(rundir=directory, rundir_create=False, rundir_cleanup=not keep, rundir_is_ours=True)
@@ -125,6 +132,8 @@ def prepare(
             spec = _with_services(settings, spec, environ)
         if keep and directory is not None and not settings.recovery:
             spec = _with_statedir(spec, directory)
+        if directory is not None:
+            spec = _with_private_statedir(spec, directory, environ)
         if settings.sandbox:
             spec = _with_sandbox(settings, spec, environ)
     except BaseException:
@@ -150,7 +159,7 @@ def _with_sandbox(settings: Settings, spec: LaunchSpec, environ: Mapping[str, st
 
     attributes = dict(setting.partition("=")[::2] for setting in spec.setattrs)
     # ``environ`` no longer names the enclosing instance.
-    uris = [os.environ.get(name, "") for name in ("FLUX_URI", SYSTEM_URI)]
+    uris = [_host.current().inherited_uri(), *(os.environ.get(name, "") for name in ("FLUX_URI", SYSTEM_URI))]
     enclosing = [uri.removeprefix("local://") for uri in uris if uri.startswith("local:///")]
     try:
         policy = make_policy(
@@ -172,6 +181,15 @@ def _with_statedir(spec: LaunchSpec, directory: str) -> LaunchSpec:
         return spec
     os.makedirs(f"{directory}/{KEPT_STATE}", mode=0o700, exist_ok=True)
     return _with_attributes(spec, {"statedir": f"{directory}/{KEPT_STATE}"})
+
+
+def _with_private_statedir(spec: LaunchSpec, directory: str, environ: Mapping[str, str]) -> LaunchSpec:
+    """Let embedded brokers use a statedir in our new ``directory`` even if its file system has no locks."""
+    is_ours = any(setting.startswith(f"statedir={directory}/") for setting in spec.setattrs)
+    if not is_ours or has_locks(directory, of_records=True):
+        return spec
+    is_embedded = find_engine(spec.broker, environ, dry_run=True).kind == "embedded"
+    return _with_attributes(spec, {"broker.statedir-private": "1"}) if is_embedded else spec
 
 
 def _with_attributes(spec: LaunchSpec, attributes: Mapping[str, str]) -> LaunchSpec:

@@ -34,6 +34,7 @@ class LaunchSpec(NamedTuple):
     If ``rundir`` is None, a temporary directory is used. Otherwise the directory must exist, and is kept. With
     ``rundir_create``, a missing directory is created and later removed. With ``rundir_cleanup``, the directory is
     always removed. ``rundir_is_ours`` says that it was made for this launch, so that it has no files of the user.
+    ``rundir_setting`` names the setting that has chosen ``rundir``, for error messages.
 
     ``clock`` selects a clock that stops and jumps (see CLOCK_MODES); None means the system's time.
     ``scheduler`` is one of SCHEDULERS; None leaves the choice to the broker.
@@ -82,6 +83,7 @@ class LaunchSpec(NamedTuple):
     cores: int | None = None
     gpus: int | None = None
     rundir_is_ours: bool = False
+    rundir_setting: str = "--test-rundir"
     resources: str | None = None
     names_resources: bool = False
 

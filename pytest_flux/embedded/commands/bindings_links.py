@@ -16,8 +16,8 @@ from pytest_flux.environment import login_node, python_path, scratch
 
 def bindings_directory() -> str:
     """Return the directory. Without an embedded instance or the package `flux`, it has only our ``_flux``."""
-    installed = f"{python_path.installed_files(os.environ)}/flux"
-    package = installed if os.path.isdir(installed) else python_path.own_package()
+    files = python_path.find_files(os.environ)
+    package = f"{files}/flux" if files else python_path.own_package()
     scheme, _, socket = login_node.instance_uri(os.environ).partition("://")
     commands = f"{scratch.bin_parent(os.path.dirname(socket))}/bin"
     with suppress(OSError):

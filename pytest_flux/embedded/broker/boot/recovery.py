@@ -67,6 +67,7 @@ def provide_state(attributes: Attributes, rundir: str, log: BrokerLog) -> list[C
         return [_copy_state(attributes, log)]
     if "statedir" not in attributes:
         attributes.set("statedir", _default_statedir(attributes, rundir))
+        attributes.has_default_statedir = True
     made = [create_directory(attributes, "statedir", rundir)]
     return [*made, _copy_state(attributes, log)] if _uses_copy(attributes) else made
 
