@@ -9,6 +9,14 @@ if "pytest" in sys.modules:
     # This module must run before tests patch anything.
     from pytest_flux import _safeguards  # noqa: F401
 
+# Save these before a conftest or a test can set any (see environment/launcher_variables.py). A `flux` command starts
+# without the module os, and has no use for them.
+_LAUNCHER_VARIABLES: dict[str, str] = {
+    name: sys.modules["os"].environ[name]
+    for name in getattr(sys.modules.get("os"), "environ", ())
+    if name.startswith(("PMI_", "PMIX_", "PALS_"))
+}
+
 
 def __getattr__(name: str) -> object:
     # Tools look for private attributes in all modules, and do not expect an import.

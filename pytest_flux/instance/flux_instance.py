@@ -14,6 +14,7 @@ from pytest_flux.client.control_connection import connect, find_spared_uri
 from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.client.kvs import PRIMARY
 from pytest_flux.client.timeouts import optional_seconds
+from pytest_flux.environment.launcher_variables import without_copied, without_inherited
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.instance import admin
@@ -313,8 +314,11 @@ class FluxInstance(Hinting):
 
     @property
     def env(self) -> dict[str, str]:
-        """A copy of ``os.environ`` with the instance's ``FLUX_URI``, and its `flux` command on ``PATH``."""
-        return self._entered(os.environ)
+        """A copy of ``os.environ`` with the instance's ``FLUX_URI``, and its `flux` command on ``PATH``.
+
+        It lacks the ``PMI_*``, ``PMIX_*`` and ``PALS_*`` values that this process has inherited from an MPI launcher.
+        """
+        return self._entered(without_inherited(os.environ))
 
     def _entered(self, environ: Mapping[str, str]) -> dict[str, str]:
         """Add the variables of the instance to ``environ``."""
@@ -326,7 +330,7 @@ class FluxInstance(Hinting):
 
     @contextlib.contextmanager
     def environ(self) -> Iterator[None]:
-        """Return a context manager that sets ``os.environ`` to :attr:`env`.
+        """Return a context manager that sets ``os.environ`` to :attr:`env`, but keeps an MPI launcher's variables.
 
         Use it for code under test that runs in this process. Inside it, ``import flux`` finds the installed Flux's
         bindings, or the pure-Python replacement. New processes get this environment with every start method of
@@ -337,7 +341,7 @@ class FluxInstance(Hinting):
         """
         from pytest_flux.instance.environ_blocks import entering
 
-        with entering(self.lifecycle, lambda: self.env):
+        with entering(self.lifecycle, lambda: self._entered(os.environ)):
             yield
 
     def path(self, path: str | os.PathLike[str]) -> Path:
@@ -426,7 +430,9 @@ class FluxInstance(Hinting):
         elif self._endpoint not in map(options["env"].get, ("FLUX_URI", SYSTEM_URI)):
             # Add the variables of the instance if they are missing. If FLUX_URI is already that of the instance, the
             # environment is a copy of `self.env`, in which the caller may have changed PATH on purpose.
-            options["env"] = self._entered(options["env"])
+            options["env"] = self._entered(without_copied(options["env"]))
+        else:
+            options["env"] = without_copied(options["env"])
         if options["text"] and "encoding" not in options:
             options.setdefault("errors", "replace")
         try:
@@ -570,7 +576,11 @@ class FluxInstance(Hinting):
 
             lock_all()
         # A complete jobspec has its own environment.
-        return Submission(command, how, {} if isinstance(command, dict) else self.lifecycle.job_environ(os.environ))
+        return Submission(
+            command,
+            how,
+            {} if isinstance(command, dict) else self.lifecycle.job_environ(without_inherited(os.environ)),
+        )
 
     def submit_mock(
         self,

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypedDict
 from pytest_flux.client.hints import nearest
 from pytest_flux.client.jobspec import from_command, set_attribute, set_option
 from pytest_flux.client.timeouts import suggest_duration
+from pytest_flux.environment.launcher_variables import without_copied
 from pytest_flux.instance.settings import Path
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.job_state import (
@@ -253,7 +254,7 @@ def _environment(name: str, values: Any) -> Mapping[str, str]:  # noqa: ANN401 -
     for key, value in values.items():
         if not isinstance(key, str) or not isinstance(value, str):
             raise TypeError(f"submit(): {name}={{{key!r}: {value!r}}}: expected strings")
-    return values
+    return without_copied(values)
 
 
 def _dependency(text: str) -> dict[str, str]:

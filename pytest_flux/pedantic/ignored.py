@@ -8,6 +8,7 @@ may belong to a module or a plugin.
 from __future__ import annotations
 
 from pytest_flux import pedantic
+from pytest_flux.environment import topology
 from pytest_flux.environment.login_shell import kept_directories
 from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.protocol import schedulers
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
 _SYSTEMD = "uses it to run jobs under systemd"
 _SHELL_RC = "runs the Lua scripts there in each job shell"
+_TOPOLOGY = "takes its topology from it"
 _MODPROBE = "loads modules and runs rc tasks from it"
 _TUNING = "tunes performance or networking with it"
 """The effect of settings that cannot change a test's result on one host. Even pedantic mode only reports these."""
@@ -36,8 +38,8 @@ VARIABLES = {
     "FLUX_PMI_CLIENT_SEARCHPATH": "loads PMI plugins from it",
     "FLUX_SCHED_MODULE": "loads that scheduler",
     "FLUX_SHELL_RC_PATH": _SHELL_RC,
-    "HWLOC_SYNTHETIC": "takes its topology from it",
-    "HWLOC_XMLFILE": "takes its topology from it",
+    "HWLOC_SYNTHETIC": _TOPOLOGY,
+    "HWLOC_XMLFILE": _TOPOLOGY,
 }
 
 ATTRIBUTES = {
@@ -95,8 +97,10 @@ def check_start(get_attribute: Callable[[str], str | None], config: Mapping[str,
     """Check the settings with which an instance starts. Raises FluxError in pedantic mode."""
     # An rc1 of the user's may run flux-core's `flux modprobe`, which honours these.
     has_rc1 = bool(get_attribute("broker.rc1_path"))
+    # flux-core prefers this file to hwloc's own variables, and so do we.
+    has_topology = os.path.isfile(os.environ.get(topology.XML_FILE, ""))
     for name, effect in VARIABLES.items():
-        if not (has_rc1 and effect == _MODPROBE):
+        if not (has_rc1 and effect == _MODPROBE) and not (has_topology and effect == _TOPOLOGY):
             _check_setting(name, _without_stand_ins(name, os.environ), effect)
     for name in ATTRIBUTES:
         check_attribute(name, get_attribute(name))

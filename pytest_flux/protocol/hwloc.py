@@ -84,7 +84,7 @@ def _devices(within: Element, address: str) -> Iterator[tuple[str, Element]]:
 
 
 def encode_topology(cores: int, gpus: int) -> str:
-    """The XML of a node with one package, one CPU per core, and CUDA devices."""
+    """The XML of a node with one package, one CPU per core, and NVIDIA GPUs."""
     everything = (1 << cores) - 1
     allowed = f'allowed_cpuset="{_bitmap(everything)}" allowed_nodeset="0x1"'
     lines = [
@@ -103,11 +103,15 @@ def encode_topology(cores: int, gpus: int) -> str:
         )
     lines.append("</object>")
     for gpu in range(gpus):
-        # The PCI class 0302 is a 3D controller, and the device type 5 is a coprocessor.
+        # The PCI class 0302 is a 3D controller. mpibind looks for the device type 1, a GPU, and reads its number from
+        # the name. Older releases of flux-core count only the backend CUDA.
         lines += (
             f'<object type="PCIDev" pci_busid="0000:{gpu + 1:02x}:00.0" pci_type="0302 [10de:0000] [10de:0000] 00">',
-            f'<object type="OSDev" name="cuda{gpu}" subtype="CUDA" osdev_type="5">',
+            f'<object type="OSDev" name="nvml{gpu}" subtype="NVML" osdev_type="1">',
             '<info name="Backend" value="CUDA"/>',
+            '<info name="GPUVendor" value="NVIDIA Corporation"/>',
+            '<info name="GPUModel" value="Simulated GPU"/>',
+            f'<info name="NVIDIAUUID" value="GPU-00000000-0000-0000-0000-{gpu:012x}"/>',
             "</object>",
             "</object>",
         )

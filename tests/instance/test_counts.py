@@ -1,5 +1,7 @@
 """``cores=`` and ``gpus=``: each broker offers exactly that many, whatever the machine has."""
 
+from xml.etree import ElementTree
+
 import pytest
 
 import pytest_flux
@@ -96,6 +98,26 @@ def test_gpus_alone_keep_the_cores_and_other_instances_get_neither(engine):
         with pytest_flux.start(broker=engine) as flux:
             assert output(flux, FREE) == machine
             assert outer.rundir not in output(flux, "flux run sh -c 'echo $FLUX_HWLOC_XMLFILE'")
+
+
+def test_the_gpus_are_devices_that_mpibind_accepts():
+    devices = ElementTree.fromstring(encode_topology(2, 12)).findall(".//object[@type='OSDev'][@osdev_type='1']")
+    infos = [{info.get("name"): info.get("value") for info in device} for device in devices]
+    assert [device.get("name") for device in devices] == [f"nvml{number}" for number in range(12)]
+    assert {(info["GPUVendor"].split()[0], info["Backend"]) for info in infos} == {("NVIDIA", "CUDA")}
+    assert len({info["NVIDIAUUID"] for info in infos}) == 12
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["HWLOC_XMLFILE", "HWLOC_SYNTHETIC"])
+def test_they_override_the_variables_of_hwloc_also_in_pedantic_mode(engine, tmp_path, monkeypatch, name):
+    (tmp_path / "node.xml").write_text(encode_topology(3, 0))
+    monkeypatch.setenv(name, str(tmp_path / "node.xml") if name == "HWLOC_XMLFILE" else "numa:1 core:3 pu:1")
+    with pytest_flux.start(broker=engine, cores=8, pedantic=True) as flux:
+        assert output(flux, FREE) == "1 8 0"
+    if engine == "embedded":
+        with pytest.raises(pytest_flux.InstanceError, match=name):
+            pytest_flux.start(broker=engine, pedantic=True)
 
 
 @pytest.mark.slow

@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 
 from pytest_flux.environment import topology
+from pytest_flux.environment.launcher_variables import without_inherited
 from pytest_flux.environment.login_shell import keep_directories
 from pytest_flux.instance import run_command
 from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
@@ -40,7 +41,7 @@ def changes(
         is_automatic = _AUTOMATIC.fullmatch(name) or (is_inner and _SET_BY_JOB_SHELL.fullmatch(name))
         return name.isidentifier() and not is_automatic and name not in SCHEDULER_VARIABLES
 
-    inherited, environ = dict(inherited), dict(environ)
+    inherited, environ = without_inherited(inherited), without_inherited(environ)
     for each in (inherited, environ):
         # Compare the user's BASH_ENV, not ours.
         keep_directories(each, [])

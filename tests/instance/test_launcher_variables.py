@@ -1,0 +1,43 @@
+"""Programs and jobs do not get the variables of the MPI launcher that has started pytest."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+import pytest_flux
+
+LAUNCHER = {"PMI_ID": "7", "PMIX_NAMESPACE": "1234", "PMIX_MCA_gds": "ds21", "PALS_APID": "a"}
+KEPT = {"PMIX_MCA_gds": "hash", "PALS_OWN": "1", "SLURM_CLUSTER_NAME": "c"}
+
+
+def watched(environ):
+    if isinstance(environ, str):
+        environ = dict(line.partition("=")[::2] for line in environ.splitlines())
+    return {name: value for name, value in environ.items() if name in LAUNCHER | KEPT}
+
+
+@pytest.mark.slow
+def test_only_inherited_values_are_hidden(engine, monkeypatch):
+    monkeypatch.setattr(pytest_flux, "_LAUNCHER_VARIABLES", LAUNCHER)
+    for name, value in (LAUNCHER | KEPT).items():
+        monkeypatch.setenv(name, value)
+    with pytest_flux.start(broker=engine) as flux:
+        assert watched(flux.env) == KEPT
+        for how in ({}, {"env": {**os.environ, "OTHER": "1"}}):
+            assert watched(flux.run(["env"], **how).stdout) == KEPT
+            assert watched(flux.submit(["true"], urgency=0, **how).env) == KEPT
+        assert "PALS" not in flux.jobs.summary(full=True)
+        assert watched(flux.run(["env"], env={"PMI_ID": "7"}).stdout) == {"PMI_ID": "7"}
+        assert watched(flux.submit(["true"], urgency=0, env={"PMI_ID": "7"}).env) == KEPT | {"PMI_ID": "7"}
+        with flux.environ():
+            assert watched(os.environ) == LAUNCHER | KEPT
+            assert watched(flux.run(["env"], env=dict(os.environ)).stdout) == KEPT
+
+
+def test_the_values_are_saved_at_the_import():
+    code = "import os, pytest_flux; os.environ['PMI_LATE'] = '1'; print(pytest_flux._LAUNCHER_VARIABLES)"
+    environ = {name: value for name, value in os.environ.items() if not name.startswith("PALS_")} | {"PMIX_RANK": "0"}
+    output = subprocess.check_output([sys.executable, "-c", code], env=environ, text=True, timeout=60)
+    assert output == "{'PMIX_RANK': '0'}\n"
