@@ -98,6 +98,8 @@ class Lifecycle:
         self._command = command
         # The length of the log at the moment when we began to stop the instance; None until then.
         self._stopped_at: int | None = None
+        # The timeout after which we have killed an instance that was stopping.
+        self._missed_timeout: float | None = None
         self._kind: str | None = None
         self._session: DetachedSession | None = None
         self._preparation: Preparation | None = None
@@ -261,6 +263,7 @@ class Lifecycle:
         try:
             return self._session.wait(self.settings.timeout)
         except TimeoutError:
+            self._missed_timeout = self.settings.timeout
             return self._session.kill()
         except BaseException:
             # The wait was interrupted. Kill the instance, so that it does not stay behind.
@@ -276,7 +279,12 @@ class Lifecycle:
         failed = {rank: code for rank, code in self._unexpected(session.exit_codes).items() if code}
         if failed or (code not in (0, _STOPPED_BY_US) and not self._excused()):
             self.keep = self._keeps_errors
-            raise InstanceError(f"{self._name()} {_ended(failed, code)}\n{self.log_tail()}{_kept(self._end())}")
+            what = _ended(failed, code)
+            if (limit := self._missed_timeout) is not None:
+                what += (
+                    f", because it had not stopped after {limit:g} s; to wait longer, pass timeout={2 * limit or 1:g}"
+                )
+            raise InstanceError(f"{self._name()} {what}\n{self.log_tail()}{_kept(self._end())}")
         self._end_well()
 
     def kill(self) -> None:
@@ -312,7 +320,7 @@ class Lifecycle:
 
     def _reset(self, output: InstanceLog) -> None:
         self.output = output
-        self._stopped_at = None
+        self._stopped_at = self._missed_timeout = None
         self.is_reused = False
         self.expected_ends.clear()
         self.has_full_disk = False

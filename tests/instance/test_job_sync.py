@@ -1,5 +1,6 @@
 """The methods of Job return only once their effect is visible, on every engine."""
 
+import contextlib
 import signal
 import time
 
@@ -51,7 +52,7 @@ def test_kill_directly_after_the_submission(engine, pedantic):
 def test_kill_does_not_wait_for_anything_else(engine, obstacle, monkeypatch):
     # Only the order of the queue is invisible from outside the scheduler.
     monkeypatch.setattr(job_sync, "GRACE", 0.2 if obstacle == "head" else 600)
-    clock = "auto" if engine == "embedded" else None
+    clock = "manual" if engine == "embedded" else None
     with pytest_flux.start(broker=engine, cores=2, clock=clock, timeout=600) as flux:
         first = flux.submit_mock("1h", tasks=2 if obstacle == "resources" else 1)
         options = {"dependency": f"--dependency=afterok:{first}", "begin-time": "--begin-time=+1h"}.get(obstacle, "")
@@ -61,7 +62,9 @@ def test_kill_does_not_wait_for_anything_else(engine, obstacle, monkeypatch):
             flux.run(f"flux {setup}", check=True)
         job = flux.job(flux.run(f"flux submit {options} sleep 1000", check=True).stdout.strip())
         before, started = flux.clock.now() if clock else None, time.monotonic()
-        with pytest.raises(pytest_flux.FluxError, match="not running"):
+        # While this process follows the clock, its waits move it.
+        following = flux.clock.follow() if clock else contextlib.nullcontext()
+        with following, pytest.raises(pytest_flux.FluxError, match="not running"):
             job.kill()
         assert time.monotonic() - started < 60
         assert (flux.clock.now() if clock else None) == before

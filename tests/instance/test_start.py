@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import os
 import signal
 import subprocess
@@ -12,6 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+import pytest_flux
 from tests.leaks import wait_for_end
 
 
@@ -306,3 +308,11 @@ with pytest_flux.start(broker="embedded") as flux:
     assert done.stderr == ""
     first = ["0022 0", f"{tmp_path.name} {len(os.sched_getaffinity(0))}"]
     assert done.stdout.splitlines() == [*first, "0077 3", "place 1", *first]
+
+
+@pytest.mark.slow
+def test_a_stop_that_times_out_says_so():
+    flux = pytest_flux.start(broker="embedded", attrs={"broker.rc3_path": "sleep 1000"})
+    flux.settings = dataclasses.replace(flux.settings, timeout=0.2)
+    with pytest.raises(pytest_flux.InstanceError, match=r"exit code 137, because it had not stopped after 0\.2 s"):
+        flux.stop()
