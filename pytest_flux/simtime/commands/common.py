@@ -16,13 +16,49 @@ _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
 def parse_duration(word: str) -> float:
-    """Convert an operand such as 90, 1.5h or inf to seconds. Raises ValueError."""
+    """Convert an operand such as 90, 1.5h or inf to seconds, as GNU coreutils do. Raises ValueError."""
     if "," in word:
         word = word.replace(_decimal_point(), ".")
-    seconds = float(word[:-1]) * _UNITS[word[-1]] if word[-1:] in _UNITS else float(word)
-    if not seconds >= 0 or "_" in word or word.startswith("-"):
+    try:
+        # The last letter of 0x1d is a digit.
+        seconds = _parse_number(word)
+    except ValueError:
+        if word[-1:] not in _UNITS:
+            raise
+        seconds = _parse_number(word[:-1]) * _UNITS[word[-1]]
+    if not seconds >= 0:
         raise ValueError(word)
     return seconds
+
+
+def _parse_number(word: str) -> float:
+    """Like strtod(3). ``float()`` also accepts trailing blanks, underscores, and the digits of other scripts."""
+    number = word.lstrip(" \t\n\v\f\r")
+    if not number.isascii() or not all(each.isalnum() or each in "+-." for each in number):
+        raise ValueError(word)
+    if not number.lstrip("+-").lower().startswith("0x"):
+        return float(number)
+    try:
+        return float.fromhex(number)
+    except OverflowError:
+        # Python has not looked at the rest of the word.
+        if not number.lower().rpartition("p")[2].lstrip("+-").isdigit():
+            raise ValueError(word) from None
+        return float("-inf" if number.startswith("-") else "inf")
+
+
+def parse_sleep(arguments: Sequence[str]) -> float:
+    """The seconds for which ``sleep`` waits. Raises ValueError for options and invalid operands."""
+    operands = list(arguments)
+    # getopt(3) looks for options up to "--", or only up to the first operand if this variable is set.
+    searched = operands[:1] if "POSIXLY_CORRECT" in os.environ else operands
+    end = searched.index("--") if "--" in searched else len(searched)
+    has_option = any(word.startswith("-") for word in searched[:end])
+    if end < len(searched):
+        del operands[end]
+    if has_option or not operands:
+        raise ValueError(arguments)
+    return sum(map(parse_duration, operands))
 
 
 def _decimal_point() -> str:

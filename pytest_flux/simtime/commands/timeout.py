@@ -13,7 +13,7 @@ import math
 import sys
 
 from pytest_flux.feature_support.clock_socket import ORPHAN_RECHECK, is_abandoned, start_alarm
-from pytest_flux.simtime.commands.common import parse_duration, run_real_command, set_process_name
+from pytest_flux.simtime.commands.common import find_real_command, parse_duration, run_real_command, set_process_name
 from pytest_flux.system.unpatched import os, select, signal, time
 
 TYPE_CHECKING = False
@@ -41,19 +41,55 @@ def parse_options(arguments: list[str]) -> tuple[dict[str, str], list[str]]:
         else:
             letter, value = word[1], word[2:]
             has_value = value
+            if letter in "fp" and not _has_short_option(letter):
+                raise ValueError(word)
             if letter in "fpv" and value:
+                if value.startswith("-"):
+                    raise ValueError(word)
                 words.insert(0, f"-{value}")
         if letter not in _LONG_OPTIONS.values() or (letter in "ks" and not (has_value or words)):
             raise ValueError(word)
         options[letter] = words.pop(0) if letter in "ks" and not has_value else value
+        # A later option replaces this value, which must be valid all the same.
+        if letter in "ks":
+            (parse_duration if letter == "k" else parse_signal)(options[letter])
     return options, words
 
 
+def _has_short_option(letter: str) -> bool:
+    """Whether the system's command accepts ``-f`` or ``-p``, which only recent releases of coreutils have."""
+    from pytest_flux.system.unpatched import subprocess
+
+    path = find_real_command("timeout")
+    return path is None or not subprocess.run([path, f"-{letter}", "--version"], capture_output=True).returncode
+
+
 def parse_signal(word: str) -> int:
-    """The number of a signal that is given by name, by number, or as an exit code. Raises ValueError and KeyError."""
-    number = int(word) & 0x7F if word.isdigit() else signal.Signals[f"SIG{word.upper().removeprefix('SIG')}"]
-    if number >= signal.NSIG:
+    """The number of a signal that is given by name, by number, or as an exit code. Raises ValueError."""
+    if not word.isascii():
         raise ValueError(word)
+    name = word.upper().removeprefix("SIG")
+    if word.isdigit() and int(word) < 2**31:
+        # Most shells add 128 to the number of a signal, and ksh adds 256.
+        number = int(word) & (0xFF if int(word) >= 0xFF else 0x7F)
+    else:
+        number = int(name) if name.isdigit() else _number_of_signal(name)
+    if number and number not in signal.valid_signals():
+        raise ValueError(word)
+    return number
+
+
+def _number_of_signal(name: str) -> int:
+    if name == "EXIT":
+        return 0
+    base, offset = (name[:5], name[5:]) if name.startswith(("RTMIN", "RTMAX")) else (name, "")
+    # Python lacks this name before 3.11.
+    number = 16 if name == "STKFLT" and sys.platform == "linux" else signal.Signals.__members__.get(f"SIG{base}")
+    if number is None or (offset and not (offset[-1].isdigit() and "_" not in offset)):
+        raise ValueError(name)
+    number += int(offset or 0)
+    if offset and not signal.SIGRTMIN <= number <= signal.SIGRTMAX:
+        raise ValueError(name)
     return int(number)
 
 
@@ -90,7 +126,7 @@ class Alarm:
 
 
 class Timeout:
-    """One run of the command. Raises ValueError and KeyError for invalid arguments."""
+    """One run of the command. Raises ValueError for invalid arguments."""
 
     def __init__(self, arguments: list[str]) -> None:
         self._options, (duration, program, *rest) = parse_options(arguments)
@@ -208,7 +244,7 @@ def main(arguments: list[str]) -> int:
     environ = _original_environ()
     try:
         timeout = Timeout(arguments)
-    except (ValueError, KeyError):
+    except ValueError:
         run_real_command("timeout", arguments)
     set_process_name("timeout")
     return timeout.run(environ)

@@ -19,7 +19,7 @@ NOW = 946_728_000
 pytestmark = pytest.mark.skipif(sys.platform == "darwin", reason="only the GNU commands are converted")
 
 
-@pytest.mark.parametrize("word", ["", "-0", "1_0", "nan", " -1"])
+@pytest.mark.parametrize("word", ["", "-1", "1_0", "nan", " -1"])
 def test_invalid_durations(word):
     with pytest.raises(ValueError):  # noqa: PT011 - the system's command explains the mistake
         common.parse_duration(word)

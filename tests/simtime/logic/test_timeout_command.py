@@ -17,6 +17,11 @@ CHILD, GROUP = 5, 0
 TERM, KILL, CONT = signal.SIGTERM, signal.SIGKILL, signal.SIGCONT
 
 
+@pytest.fixture(autouse=True)
+def recent_coreutils(monkeypatch):
+    monkeypatch.setattr(timeout, "_has_short_option", lambda _: True)
+
+
 @pytest.mark.parametrize(
     ("line", "options", "operands"),
     [
@@ -41,7 +46,7 @@ def system(monkeypatch):
     """Replace the modules through which the command acts. ``handlers`` has the signal handlers that it sets."""
     system = mock.Mock(handlers={}, waitstatus_to_exitcode=os.waitstatus_to_exitcode, strerror=os.strerror)
     system.configure_mock(
-        **{name: value for name, value in vars(signal).items() if name.startswith(("SIG", "Sig", "NSIG"))}
+        **{name: value for name, value in vars(signal).items() if name.startswith(("SIG", "Sig", "valid_signals"))}
     )
     system.configure_mock(signal=system.handlers.__setitem__, pipe=lambda: (3, 4), getpid=lambda: 1)
     system.posix_spawnp.return_value, system.is_abandoned.return_value = CHILD, False
