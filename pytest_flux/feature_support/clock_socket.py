@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 
 VARIABLE = "PYTEST_FLUX_CLOCK"
 
+BORROWED = "PYTEST_FLUX_BORROWED_CLOCK"
+"""Set if an environment has the clock without being the instance's. The instance does not own such a daemon."""
+
 SLEEP_DIRECTORY = child_environment.CLOCK_COMMANDS
 
 ORPHAN_RECHECK = 0.2
@@ -109,6 +112,7 @@ def with_clock(environ: Mapping[str, str], broker: Mapping[str, str]) -> dict[st
     """Return a copy of ``environ`` that uses the clock, if any, of the broker whose environment is ``broker``."""
     result = dict(environ)
     result.pop(VARIABLE, None)
+    result.pop(BORROWED, None)
     if VARIABLE in broker:
         result[VARIABLE] = broker[VARIABLE]
         result.setdefault("PYTEST_FLUX_PYTHON", sys.executable)

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from pytest_flux.environment import following
+from pytest_flux.feature_support import clock_socket
+from pytest_flux.ownership.rule import variable_of
 from pytest_flux.simtime.holds import CHANGED, WAITING, Hold
 from pytest_flux.simtime.inspection import real_sleep
 from pytest_flux.simtime.inspection.job_pipes import is_shell
@@ -15,21 +18,32 @@ _MOST_HOLDS = 5
 _COMMANDS = {"flux", "flux-start", "flux-broker", "flux-shell", "job-worker"}
 
 USE_THE_CLOCK = "give it a wait that follows the clock (see docs/clock-limits.rst)"
+
+# From outside, a loop that polls without a pause looks like any other computation, so the advice covers both.
+_BUSY_THREAD = (
+    "a thread that polls without sleeping holds the clock, so a job that it waits for cannot finish: call "
+    "time.sleep() between its polls, or call clock.advance() before waiting for the thread"
+)
+_BUSY_PROCESS = (
+    "a computation holds the clock until it ends, unless a stand-in replaces it; a loop that polls without sleeping "
+    "holds it for ever, so sleep between the polls"
+)
+_JUMPED_OVER = "wait for it first, as wait_all() does for jobs, use a stand-in, or let it sleep between its polls"
 _JOIN = (
-    "it has not joined the clock, so use `with clock.follow(processes=True)`, and start it and wait for it inside "
-    "this block (CPython 3.10 or later, without -S, with the environment that it inherits)"
+    "use `with clock.follow(processes=True)`, and start it and wait for it inside this block (CPython 3.10 or later, "
+    "without -S, with the environment that it inherits)"
 )
 
 
-def describe(hold: Hold) -> Hold:
-    """Fill in the missing owner, reason and remedy of a hold."""
+def describe(hold: Hold, *, is_obstacle: bool = False) -> Hold:
+    """Fill in the missing owner, reason and remedy of a hold that time jumps over, or of an obstacle to a jump."""
     pid = hold.pid
     if hold.reason:
         return hold._replace(owner=hold.owner or name_process(pid))
     if hold.kind != WAITING:
-        remedy = "let it finish, as wait_all() does for jobs, or replace it with a stand-in"
-        if not hold.thread and _runs_python(pid) and b"PYTEST_FLUX_FOLLOW=" not in process_table.environment_of(pid):
-            remedy += "; if it polls, use clock.follow(processes=True)"
+        remedy = (_BUSY_THREAD if hold.thread else _BUSY_PROCESS) if is_obstacle else _JUMPED_OVER
+        if not hold.thread and _runs_python(pid) and not _invitation_of(pid) and not open_block():
+            remedy += "; if it polls, also use clock.follow(processes=True)"
         return hold._replace(owner=hold.owner or name_process(pid), reason="is computing", remedy=remedy)
     if is_shell(pid):
         # The user knows the task, not its shell.
@@ -44,15 +58,45 @@ def explain(holds: Iterable[Hold]) -> str:
     holds = list(holds)
     holds = [each for each in holds if each.kind != CHANGED] or holds
     more = [f"{len(holds) - _MOST_HOLDS} more (see `flux clock holds`)"] if holds[_MOST_HOLDS:] else []
-    return "\n  and ".join([*(str(describe(each)) for each in holds[:_MOST_HOLDS]), *more])
+    return "\n  and ".join([*(str(describe(each, is_obstacle=True)) for each in holds[:_MOST_HOLDS]), *more])
 
 
 def _suggest_remedy(pid: int) -> str:
     if _arguments_of(pid)[1:2] == ["-IS"] and not _has_clock(pid):
         return "it cannot find the clock, so keep PYTEST_FLUX_CLOCK in its environment"
     if _runs_python(pid) and not is_own_program(pid):
-        return _JOIN
+        return _explain_real_time(pid)
+    if _arguments_of(pid)[0] == "sleep":
+        return "the instance's `sleep` is not first on its PATH, so give it the instance's environment and PATH"
     return "use the `sleep` on PATH or a stand-in instead, and start servers outside jobs and follow()"
+
+
+def open_block() -> str:
+    """The directory of the open ``follow(processes=True)`` block, in the test or a broker; empty without one."""
+    directories = (
+        os.environ.get(following.VARIABLE, ""),
+        following.directory_of(os.environ.get(clock_socket.VARIABLE, "")),
+    )
+    return next((each for each in directories if os.path.isabs(each) and os.path.isdir(each)), "")
+
+
+def _invitation_of(pid: int) -> str:
+    return variable_of(pid, following.VARIABLE)
+
+
+def _explain_real_time(pid: int) -> str:
+    """Say why a Python process is off the clock. Do not advise a block to a test that is inside one."""
+    if not (block := open_block()):
+        return f"it has not joined the clock, so {_JOIN}"
+    if _invitation_of(pid) != block:
+        return (
+            f"it has not joined the clock, because its environment lacks this block's {following.VARIABLE}: start it "
+            "after the block has begun, and let it inherit the environment"
+        )
+    return (
+        "it has not joined the clock, which needs CPython 3.10 or later, without -S or gevent, started after the "
+        "block has begun; with -I or another PYTHONPATH, install pytest-flux for that interpreter"
+    )
 
 
 def find_real_timer(pid: int, test: int) -> Hold | None:
@@ -64,7 +108,7 @@ def find_real_timer(pid: int, test: int) -> Hold | None:
         reason, remedy = "has a handler for SIGALRM", "use the `timeout` on PATH, with the instance's environment"
     elif _runs_python(pid) and b"multiprocessing." not in process_table.read_file(pid, "cmdline"):
         # The helpers of multiprocessing may be older than the block, and never look at the time.
-        reason, remedy = "sees the real time", _JOIN
+        reason, remedy = "sees the real time", _explain_real_time(pid)
     else:
         return None
     hold = Hold(WAITING, pid, reason=f"{reason}, and may miss a timeout", remedy=remedy)

@@ -24,10 +24,9 @@ def find_daemons(directory: str) -> list[Process]:
     """
     invitation, clock = environment_marks(directory)
     invited = [process.pid for process in find_marked([os.fsdecode(invitation)], [os.path.dirname(directory)])]
-    found = [
-        pid for pid in invited if process_table.parent_of(pid) == 1 and clock in process_table.environment_of(pid)
-    ]
-    return with_descendants(found)
+    orphans = {pid: process_table.environment_of(pid) for pid in invited if process_table.parent_of(pid) == 1}
+    borrowed = os.fsencode(f"{clock_socket.BORROWED}=")
+    return with_descendants([pid for pid, environ in orphans.items() if clock in environ and borrowed not in environ])
 
 
 def kill_daemons(directory: str) -> None:

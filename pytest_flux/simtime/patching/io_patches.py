@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 from types import BuiltinFunctionType
 
-from pytest_flux.environment import following
 from pytest_flux.feature_support import waiting
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.following.current import (
@@ -16,6 +15,7 @@ from pytest_flux.simtime.following.current import (
     caller,
     current,
 )
+from pytest_flux.simtime.patching.saved_environ import on_clock
 from pytest_flux.system import process_table, unpatched
 from pytest_flux.system.unpatched import os, select
 
@@ -172,11 +172,8 @@ def _replace_execute(original: Callable[..., Any]) -> Callable[..., Any]:
         note_program()
         follower = active_follower()
         if follower is not None and follower.board is not None and len(arguments) > _ENV:
-            # The program must join, even if its environment was copied before the block or made from scratch.
-            environ = os.environ if arguments[_ENV] is None else arguments[_ENV]
-            if following.lacks(environ, follower.board.directory):
-                environ = dict(environ)
-                following.invite(environ, follower.board.directory)
+            given = os.environ if arguments[_ENV] is None else arguments[_ENV]
+            if (environ := on_clock(given, follower.board.directory)) is not None:
                 arguments = (*arguments[:_ENV], environ, *arguments[_ENV + 1 :])
             if not arguments[1] and follower.is_test and _is_guard(arguments[0]):
                 _warn_of_guard(arguments[0][1])

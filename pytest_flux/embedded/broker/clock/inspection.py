@@ -89,7 +89,7 @@ class Inspections:
         ]
         # The thread that asks is busy only with asking.
         asker = request.json().get("thread") if request.message.payload else None
-        holds = [describe(each) for each in holds if each.kind != CHANGED and each.thread != asker]
+        holds = [describe(each, is_obstacle=True) for each in holds if each.kind != CHANGED and each.thread != asker]
         of_programs.look(programs, (), ())
         is_in_grace = leader.graced is not None and holds and all(each.kind != FIRM for each in holds)
         state = {

@@ -89,5 +89,7 @@ def find(instance: FluxInstance, state: dict[str, Any], *, is_moving: bool) -> I
         program = os.path.basename(job.command[0])
         if _PYTHON.fullmatch(program) and program not in stand_ins and following.VARIABLE not in job.env:
             fact = f"Python in job {job} sees the real date and sleeps in real time, without follow(processes=True)"
+            if descriptions.open_block():
+                fact = f"job {job} was submitted without the block's environment, so its Python may see the real time"
             yield Finding("python-off-clock", fact, job=job.id, is_guess=True)
             return

@@ -1,0 +1,69 @@
+"""Let a program follow the clock although its environment was copied before the block, or made from scratch.
+
+Parsl, for example, copies ``os.environ`` when it is imported, and runs its own `flux start` with that copy. Such a
+program gets the clock and the host names of its parent. It does not get the address of the instance, which it
+would not have on a cluster either.
+"""
+
+from __future__ import annotations
+
+from pytest_flux.environment import child_environment, fake_node, following, site_environ
+from pytest_flux.environment.login_node import instance_uri
+from pytest_flux.feature_support import clock_socket
+from pytest_flux.ownership.rule import STARTED_BY
+from pytest_flux.system.unpatched import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+
+def on_clock(environ: Mapping[str, str], directory: str) -> dict[str, str] | None:
+    """A copy of ``environ`` for a child that follows the clock at ``directory``; None if no change is needed."""
+    result = dict(environ)
+    if _needs_parents_clock(result, directory):
+        _lend_clock(result)
+        _lend_host_names(result)
+    elif not following.lacks(result, directory):
+        return None
+    following.invite(result, directory)
+    return result
+
+
+def _needs_parents_clock(environ: Mapping[str, str], directory: str) -> bool:
+    clock = os.environ.get(clock_socket.VARIABLE, "")
+    if following.directory_of(clock) != directory or not all(isinstance(name, str) for name in environ):
+        return False
+    if clock_socket.VARIABLE in environ:
+        # A tool that was first imported in an earlier test has saved the clock of an instance that is gone.
+        return environ[clock_socket.VARIABLE] != clock and not os.path.exists(environ[clock_socket.VARIABLE])
+    # An environment that has only the invitation was copied in this block, and has had its clock removed on purpose.
+    return environ.get(following.VARIABLE) != directory and not _is_of_other_instance(environ)
+
+
+def _is_of_other_instance(environ: Mapping[str, str]) -> bool:
+    """Whether this is the ``env`` of another instance of the test."""
+    uri = os.fsdecode(instance_uri(environ))
+    path = "/" + uri.partition("://")[2].partition("/")[2]
+    return STARTED_BY in environ and uri not in ("", instance_uri(os.environ)) and os.path.exists(path)
+
+
+def _lend_clock(environ: dict[str, str]) -> None:
+    environ[clock_socket.BORROWED] = "1"
+    _copy(environ, clock_socket.VARIABLE, "PYTEST_FLUX_PYTHON")
+    if "PATH" in environ:
+        child_environment.contribute(environ, "clock", clock_socket.SLEEP_DIRECTORY, moves=False)
+
+
+def _lend_host_names(environ: dict[str, str]) -> None:
+    """A tool passes its host name to its child, which resolves the name and compares it with its own."""
+    _copy(environ, site_environ.HOSTS_FILE, fake_node.HOST)
+    if fake_node.HOST in environ and "PATH" in environ:
+        child_environment.contribute(environ, "fake node", fake_node.COMMANDS, moves=False)
+
+
+def _copy(environ: dict[str, str], *names: str) -> None:
+    for name in names:
+        environ.pop(name, None)
+        if name in os.environ:
+            environ[name] = os.environ[name]
