@@ -12,6 +12,7 @@ from pytest_flux.findings import Finding
 from pytest_flux.plugin.features.causes.errors import has_ended_wait, listed_by
 from pytest_flux.plugin.features.causes.search import Scene, find_all, find_bypassed, find_causes
 from pytest_flux.plugin.features.stuck import location
+from pytest_flux.plugin.features.stuck.threads import StalledThreads
 from pytest_flux.plugin.features.stuck.watch import Watch
 from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.session import current, pytest_private
@@ -38,6 +39,7 @@ class StuckTests:
         self._ended: Watch | None = None
         # A test may have stopped its instances by the time of its report.
         self._last_user: pytest.Item | None = None
+        self._threads = StalledThreads()
 
     def pytest_flux_after_start(self) -> None:
         """Watch the rest of the current phase."""
@@ -46,6 +48,8 @@ class StuckTests:
             self._begin(item)
 
     def _begin(self, item: pytest.Item) -> None:
+        is_wide = any(request.scope != "function" for request in state_of(self._config).requests)
+        self._threads.note_step(item, is_wide_fixture=is_wide)
         if users.instances_of(item):
             self._last_user = item
         if self._watch is None and users.running(self._config):
@@ -67,14 +71,17 @@ class StuckTests:
     pytest_runtest_call = pytest_runtest_teardown = pytest_runtest_setup
 
     @pytest.hookimpl(tryfirst=True)
-    def pytest_fixture_setup(self) -> None:
+    def pytest_fixture_setup(self, request: pytest.FixtureRequest) -> None:
         """If this fixture gets stuck, leave the programs of the earlier ones alone."""
+        if (item := current.current_item(self._config)) is not None:
+            self._threads.note_step(item, is_wide_fixture=request.scope != "function")
         if self._watch is not None:
             self._watch.programs.spare_existing()
 
     def pytest_flux_phase_ended(self, phase: Phase) -> None:
         """End the watch. A test that it has interrupted fails, whatever the test has done with the error."""
         self._ended = None if phase.is_subtest else self._end()
+        self._threads.note_end(has_stalled=self._ended is not None and bool(self._ended.failure))
         if self._ended is not None and self._ended.failure:
             phase.interruption = self._ended.failure
             phase.listed += self._ended.findings
@@ -121,6 +128,7 @@ class StuckTests:
         self._end()
 
     def pytest_unconfigure(self) -> None:
-        """Leave no thread behind."""
+        """Leave no thread behind, unless one of a stalled test may block the exit."""
         self._end()
         ticker.stop()
+        self._threads.guard_exit()

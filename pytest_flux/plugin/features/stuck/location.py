@@ -47,6 +47,14 @@ def describe_other_threads(item: pytest.Item, thread: int) -> list[str]:
     return [f"{name}: {line}" for name, calls in stacks.items() for line in describe(item, calls)[:1]][:_MOST_THREADS]
 
 
+def describe_thread(item: pytest.Item, thread: threading.Thread) -> list[str]:
+    """The present calls of a thread in the user's code, or else its innermost call."""
+    with paused_collector:
+        frame = sys._current_frames().get(thread.ident or 0)
+        calls = [] if frame is None else [*reversed(list(walk_stack(frame)))]
+    return describe(item, calls) or [_describe_call(item, *call) for call in calls[-1:]]
+
+
 def _awaiting(item: pytest.Item) -> Iterator[tuple[FrameType, int]]:
     """The frames of a suspended async test, which are on no thread's stack."""
     function = inspect.unwrap(getattr(item, "function", object))
@@ -72,13 +80,14 @@ def _is_users(item: pytest.Item, frame: FrameType) -> bool:
 
 def describe(item: pytest.Item, calls: Calls) -> list[str]:
     """A line for each of the first and last calls in the user's code."""
-    lines = []
-    for frame, number in calls:
-        if _is_users(item, frame):
-            path = frame.f_code.co_filename
-            place = path.removeprefix(f"{item.config.invocation_params.dir}/")
-            lines.append(f"{place}:{number} in {frame.f_code.co_name}: {_source_line(path, number)}")
+    lines = [_describe_call(item, frame, number) for frame, number in calls if _is_users(item, frame)]
     return lines if len(lines) <= _FIRST + _LAST else [*lines[:_FIRST], "...", *lines[-_LAST:]]
+
+
+def _describe_call(item: pytest.Item, frame: FrameType, number: int) -> str:
+    path = frame.f_code.co_filename
+    place = path.removeprefix(f"{item.config.invocation_params.dir}/")
+    return f"{place}:{number} in {frame.f_code.co_name}: {_source_line(path, number)}"
 
 
 def _source_line(path: str, number: int | None) -> str:

@@ -38,6 +38,11 @@ class Programs:
         self._spared = process_table.children()
         self._leftovers = Leftovers(self._item, self._stall_timeout) if self._stall_timeout else None
 
+    @property
+    def bystanders(self) -> set[int]:
+        """The children of fixtures, apart from the instances."""
+        return self._spared - process_table.own_servers
+
     def describe(self) -> list[str]:
         """Name the first few programs."""
         programs = self.list_trees()

@@ -12,6 +12,7 @@ from pytest_flux.client.story import clock_state
 from pytest_flux.client.uri import local_uri
 from pytest_flux.plugin.features.causes.clock import driver_of
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.simtime.holds import Hold
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import os
 
@@ -37,6 +38,8 @@ class Progress(NamedTuple):
     """When a process in a job of the test last reached the end of a wait."""
     due: float = math.inf
     """The next event of such a job."""
+    holders: tuple[int, ...] = ()
+    """The processes that hold the clock."""
 
     def has_advanced(self, before: Progress, elapsed: float, left: float) -> bool:
         """Whether the clock has reached or approached a job's event in the ``elapsed`` real seconds since ``before``.
@@ -73,7 +76,8 @@ def measure(instance: FluxInstance) -> Progress | None:
             times = clock["job_times"]
             # This process is ahead of the instance while it has a lease.
             now = times["now"] if (driver := driver_of(flux.uri)) is None else driver.now / 1e6
-            return Progress(clock["job_events"], now, times["woken"], times["due"] or math.inf)
+            holders = tuple(Hold(*each).pid for each in clock["holds"])
+            return Progress(clock["job_events"], now, times["woken"], times["due"] or math.inf, holders)
         return Progress(list(_latest_changes(flux, own_jobs(instance))))
     return None
 

@@ -6,6 +6,7 @@ test. So by default we only explain, and a failure needs ``stall_timeout``.
 
 A test whose virtual clock is on its way to the next event of a job is only slow, usually because it polls. It gets
 the same explanation, but more time. That time is limited too, because a job may sleep in an endless loop.
+The same goes for a test that is waiting for a CPU behind other programs (``load.py``).
 
 Endless retries change jobs all the time. They get the explanation, too, but never fail the test.
 """
@@ -25,7 +26,7 @@ from pytest_flux.findings.text import report_sections
 from pytest_flux.instance.job_overview import list_submitted
 from pytest_flux.plugin.features.causes import errors, threads
 from pytest_flux.plugin.features.causes.search import Scene, find_causes
-from pytest_flux.plugin.features.stuck import location, progress
+from pytest_flux.plugin.features.stuck import load, location, progress
 from pytest_flux.plugin.features.stuck.explanation import describe, keeps_failing
 from pytest_flux.plugin.features.stuck.programs import Programs
 from pytest_flux.plugin.session import pytest_private
@@ -48,6 +49,9 @@ _RETRIES = 5
 
 _MOST_STALL_TIMEOUTS = 10
 """A test fails after this many times its ``stall_timeout`` without a change of a job, whatever its clock does."""
+
+_NOTICEABLE_LOSS = 0.2
+"""The explanation mentions the machine's load if that has cost this share of the time."""
 
 _MOST_ERRORS = 2
 
@@ -84,6 +88,9 @@ class Watch:
         self._looked_at = self._stuck_since = self._retries_checked_at = time.monotonic()
         # The real seconds after `_stuck_since` at which a clock was last seen on its way to the event of a job.
         self._extension = 0.0
+        # The real seconds lost to other programs since `_stuck_since`, and those of them after `_extension`.
+        self._lost = self._excused = 0.0
+        self._sample: load.Sample | None = None
         # The last look at each instance with the time when it began, and the instances whose clocks had moved.
         self._seen: dict[FluxInstance, tuple[progress.Progress, float]] = {}
         self._moving: set[FluxInstance] = set()
@@ -139,6 +146,8 @@ class Watch:
             self._retries_checked_at = now
             return
         self._look(instances)
+        if not self.failure:
+            self._measure_load(instances)
         if now - self._stuck_since >= self._patience:
             self._fail(instances)
         elif now - self._stuck_since >= timeout:
@@ -151,10 +160,11 @@ class Watch:
     @property
     def _patience(self) -> float:
         """The real seconds without a change of a job after which the test fails."""
-        return min(self._stall_timeout + self._extension, self._stall_timeout * _MOST_STALL_TIMEOUTS)
+        return min(self._stall_timeout + self._extension + self._excused, self._stall_timeout * _MOST_STALL_TIMEOUTS)
 
     def _restart(self) -> None:
         self._stuck_since, self._extension = time.monotonic(), 0.0
+        self._lost = self._excused = 0.0
 
     def _look(self, instances: dict[FluxInstance, str]) -> None:
         self._moving.clear()
@@ -168,10 +178,35 @@ class Watch:
             if before is None or seen.jobs != before.jobs:
                 self._restart()
             elif not self.failure and seen.has_advanced(before, now - seen_at, left):
-                self._extension = now - self._stuck_since
+                self._extension, self._excused = now - self._stuck_since, 0.0
             if before is not None and seen.now != before.now:
                 self._moving.add(instance)
         self._looked_at = time.monotonic()
+
+    def _measure_load(self, instances: dict[FluxInstance, str]) -> None:
+        holders = [pid for each in instances if each in self._seen for pid in self._seen[each][0].holders]
+        before, self._sample = self._sample, load.take_sample(holders, self.programs.bystanders)
+        if before is not None:
+            lost, elapsed = self._sample.lost_since(before), self._sample.time - self._stuck_since
+            self._lost = min(self._lost + lost, elapsed)
+            self._excused = min(self._excused + lost, elapsed - self._extension)
+
+    def _describe_load(self) -> list[str]:
+        elapsed = time.monotonic() - self._stuck_since
+        if self._lost <= _NOTICEABLE_LOSS * elapsed:
+            return []
+        text = (
+            f"the machine is overloaded: the test has waited for a CPU behind other programs for {self._lost:.1f} of "
+            f"these {elapsed:.1f} s"
+        )
+        if self._stall_timeout == math.inf:
+            return [text]
+        if elapsed < self._stall_timeout * _MOST_STALL_TIMEOUTS:
+            return [f"{text}, which did not count towards stall_timeout"]
+        return [
+            f"{text}, and has reached the limit of {_MOST_STALL_TIMEOUTS} times stall_timeout",
+            "it may only be slow: run fewer programs or pytest-xdist workers beside it, or raise stall_timeout",
+        ]
 
     def _explain(self, instances: dict[FluxInstance, str], timeout: float) -> None:
         text = self._describe_stall(f"{timeout:g} s", instances)
@@ -201,7 +236,7 @@ class Watch:
     def _fail(self, instances: dict[FluxInstance, str]) -> None:
         """Interrupt the test. This is repeated: the test may catch the error, or hang again in its cleanup."""
         duration = f"{self._stall_timeout:g} s (stall_timeout)"
-        if extension := round(self._patience - self._stall_timeout, 1):
+        if extension := round(min(self._extension, self._patience - self._stall_timeout), 1):
             duration += f", plus {extension:g} s in which virtual time approached a job's next event"
         text = self.failure or self._describe_stall(duration, instances)
         with self._lock:
@@ -228,6 +263,7 @@ class Watch:
         return self._describe(problem, location.of_thread(self._item, self._thread), instances)
 
     def _describe(self, problem: str, calls: location.Calls, instances: dict[FluxInstance, str]) -> str:
+        overload = self._describe_load()
         programs = [each.pid for each in self.programs.list_trees()]
         records = pytest_private.log_records(self._item.config)
         scene = Scene(instances, self.started, [frame for frame, _ in calls], programs, self._moving, records=records)
@@ -235,6 +271,7 @@ class Watch:
         try:
             self.findings = self._register.show_for_stall(find_causes(scene, self._register.reported()))
             sections = [
+                ("load", overload),
                 *report_sections(self.findings, is_verbose=verbose),
                 ("waiting at", location.describe(self._item, calls)),
                 ("other threads", location.describe_other_threads(self._item, self._thread)),
