@@ -90,8 +90,8 @@ def _explain_real_time(pid: int) -> str:
         return f"it has not joined the clock, so {_JOIN}"
     if _invitation_of(pid) != block:
         return (
-            f"it has not joined the clock, because its environment lacks this block's {following.VARIABLE}: start it "
-            "after the block has begun, and let it inherit the environment"
+            f"it has not joined the clock, because its environment lacks {following.VARIABLE}: it must inherit the "
+            "environment that exists inside this block, so it cannot be started earlier, or by `env -i`"
         )
     return (
         "it has not joined the clock, which needs CPython 3.10 or later, without -S or gevent, started after the "
