@@ -100,6 +100,7 @@ def run_tox(name, flux, *arguments):
 def run_system_tests(flux, version):
     if parse_release(version) >= parse_release(FOLLOWED):
         run_tox("system", flux)
+        run_tox("system", flux, "-m", "soak and system_flux", "tests/endings")
     else:
         run_tox("system", flux, "-m", "system_flux and not slow")
         run_tox("system", flux, "tests/plugin/test_examples.py")
@@ -113,6 +114,7 @@ def main():
             run_readme(wheel, Path(outside, str(number)), search)
         compare_with_last_release(wheel, versions)
     run_tox("oldest", next(iter(versions)))
+    run_tox("system", next(iter(versions)), "-m", "soak and not system_flux", "tests/endings")
     for flux, version in versions.items():
         run_system_tests(flux, version)
     print(f"release check passed with flux-core {', '.join(versions.values())}")
