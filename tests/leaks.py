@@ -24,7 +24,7 @@ from pytest_flux.launcher import forkserver
 from pytest_flux.plugin.instances.run import finish_loop
 from pytest_flux.plugin.instances.sharing.command import command_of
 from pytest_flux.plugin.session.ticker import ticker
-from pytest_flux.system.process_table import environment_of
+from pytest_flux.system.process_table import descendants, environment_of
 
 TOKEN = f"PYTEST_FLUX_TEST_PROCESS_{os.getpid()}"
 """The variable by which we know our descendants after their parents are gone.
@@ -117,7 +117,7 @@ def _leaked_processes(before: frozenset[int]) -> list[str]:
 def _is_spare(process: psutil.Process, before: frozenset[int]) -> bool:
     """Whether a broker that was there before keeps this process, which has no task, for its next job."""
     try:
-        return process.name() == "flux-shell" and process.ppid() in before and not process.children()
+        return process.name() == "flux-shell" and process.ppid() in before and not descendants(process.pid)
     except psutil.Error:
         return False
 

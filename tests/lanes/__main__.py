@@ -68,7 +68,7 @@ def user(directory: Path) -> list[str]:
         return [sys.executable]
     nobody, home = pwd.getpwnam("nobody"), directory / "home"
     directory.chmod(0o755)
-    home.mkdir()
+    home.mkdir(exist_ok=True)
     os.chown(home, nobody.pw_uid, nobody.pw_gid)
     become = [*as_nobody(), "env", "-i", f"HOME={home}", f"TMPDIR={home}", "LANG=C.UTF-8", f"PATH={SYSTEM_PATH}"]
     for number, python in enumerate(pythons()):
@@ -95,6 +95,10 @@ def main(lane: str, *arguments: str) -> int:
     if lane == "elsewhere":
         arguments = ("-p", elsewhere.__module__, *arguments)
     with tempfile.TemporaryDirectory(prefix="lane-") as directory:
+        if lane == "hardened":
+            # Many of our tests write programs to tmp_path. A later --basetemp overrides this one.
+            Path(directory, "home").mkdir()
+            arguments = (f"--basetemp={directory}/home/tests", *arguments)
         try:
             python = makers[lane](Path(directory)) if lane in makers else imitate(lane, Path(directory))
         except Missing as missing:

@@ -15,7 +15,7 @@ from pathlib import Path
 from tests.lanes.support import ROOT, SYSTEM_PATH, Missing, find
 
 # The arguments are an empty directory, the directories in /tmp that must stay visible, "--" and the command.
-# The shell stays as process 1, and reaps orphans.
+# The shell stays as process 1, reaps orphans, and leads the session, as in a container.
 MACHINE = """
 new=$1
 shift
@@ -52,7 +52,7 @@ def harden(directory: Path, python: list[str]) -> list[str]:
     (directory / "tmp").mkdir()
     needed = {os.path.realpath(place) for place in (directory, ROOT, sys.prefix, sys.base_prefix)}
     visible = sorted(place for place in needed if place.startswith("/tmp/"))
-    machine = [*unshare, "sh", "-ec", MACHINE, "sh", f"{directory}/tmp", *visible, "--"]
+    machine = [*unshare, "setsid", "sh", "-ec", MACHINE, "sh", f"{directory}/tmp", *visible, "--"]
     if (tried := subprocess.run([*machine, "true"], stderr=subprocess.PIPE, text=True)).returncode:
         raise Missing(f"cannot mount in private namespaces: {tried.stderr.strip()}")
     environ = {

@@ -12,8 +12,10 @@ from pytest_flux.instance.programs.stdin import Input
 
 
 @pytest.fixture
-def pipe():
+def pipe(monkeypatch):
     """The input of this process from a pipe of its own, and the other end."""
+    # Our real parent may belong to another user, whose input we cannot see.
+    monkeypatch.setattr(stdin, "parent_of", lambda pid: pid)
     reader, writer = os.pipe()
     found = Input("solver", reader, os.getpid(), timeout=0.05)
     with open(writer, "wb", buffering=0) as file:
