@@ -41,6 +41,9 @@ prefer_installed()
 sys.exit(main())
 """
 
+START_FILE = ".flux.start"
+"""If ``bin/flux`` is a link to ``libexec/flux``, this file beside it has the shell command that starts Python."""
+
 # A script that contains one of these lines was written by this package. Release 0.1.0 wrote the second one.
 _MARKS = (b"from pytest_flux.embedded.commands.flux import main\n", b"from pytest_flux.cli.flux import main\n")
 
@@ -56,8 +59,7 @@ def write_flux_script(rundir: str, python: str, system_uri: str | None = None) -
     directory = f"{rundir}/bin"
     path = f"{directory}/flux"
     preamble = f"import os\nos.environ[{SYSTEM_URI!a}] = {system_uri!a}\n" if system_uri else ""
-    content = flux_script(python, preamble)
-    if _holds(path, content):
+    if _holds(path, flux_script(python, preamble)):
         return
     try:
         try:
@@ -68,18 +70,19 @@ def write_flux_script(rundir: str, python: str, system_uri: str | None = None) -
         # The user may have chosen the rundir. A real broker leaves a link here, but never a file.
         if os.path.isfile(path) and not os.path.islink(path) and not is_flux_script(path):
             raise OSError(errno.EEXIST, os.strerror(errno.EEXIST))
-        install_script(path, content)
+        install_script(path, python, preamble)
     except OSError as error:
         number = error.errno or errno.EIO
         raise FluxError(number, f"rundir cannot write {path}: {os.strerror(number)}") from None
 
 
-def install_script(path: str, content: bytes) -> None:
-    """As `write_script`, but the command also works on a file system that runs no programs. Raises OSError."""
+def install_script(path: str, python: str, preamble: str) -> None:
+    """Write a `flux_script`, so that it also works on a file system that runs no programs. Raises OSError."""
     if forbids_programs(os.path.dirname(path)):
+        write_script(f"{os.path.dirname(path)}/{START_FILE}", _shell_script(python, _program(preamble)))
         _link_command(path)
     else:
-        write_script(path, content)
+        write_script(path, flux_script(python, preamble))
 
 
 def _holds(path: str, content: bytes) -> bool:
@@ -101,8 +104,7 @@ def _link_command(path: str) -> None:
 
 def write_script(path: str, content: bytes) -> None:
     """Write a script from `flux_script` to ``path``, atomically. Raises OSError."""
-    directory, name = os.path.split(path)
-    temporary = os.path.join(directory, f".{name}-{os.getpid()}-{os.urandom(4).hex()}")
+    temporary = os.path.join(os.path.dirname(path), f".flux-{os.getpid()}-{os.urandom(4).hex()}")
     descriptor = os.open(temporary, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o755)
     try:
         with open(descriptor, "wb") as file:
@@ -125,10 +127,18 @@ def flux_script(python: str, preamble: str = "") -> bytes:
     """The text of the script. The Python lines in ``preamble`` run before the command. Raises FluxError."""
     if not os.path.isabs(python):
         raise FluxError(errno.EINVAL, f"rundir cannot write bin/flux: no path to Python in {python!r}")
-    package = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-    program = _PROGRAM.format(parent=ascii(os.path.dirname(package)), preamble=preamble, import_site=IMPORT_SITE)
+    program = _program(preamble)
     if first_line := shebang(python, "-S"):
         return os.fsencode(first_line + program)
+    return _shell_script(python, program)
+
+
+def _program(preamble: str) -> str:
+    package = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+    return _PROGRAM.format(parent=ascii(os.path.dirname(package)), preamble=preamble, import_site=IMPORT_SITE)
+
+
+def _shell_script(python: str, program: str) -> bytes:
     argument = program.replace("import sys\n", "import sys\ndel sys.argv[0]\n", 1)
     return os.fsencode(f'#!/bin/sh\nexec {_quote(python)} -S -c {_quote(argument)} "$0" "$@"\n')
 

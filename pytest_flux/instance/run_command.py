@@ -13,7 +13,7 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 
-from pytest_flux.embedded.flux_script import flux_script, install_script
+from pytest_flux.embedded.flux_script import install_script
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.instance.ownership import mark
 from pytest_flux.launcher import forkserver
@@ -54,7 +54,7 @@ class RunCommand:
             self.directory = f"{path}/bin"
             os.mkdir(self.directory)
             self._link = f"{self.directory}/.system-uri"
-            install_script(f"{self.directory}/flux", flux_script(sys.executable, _PREAMBLE.format(link=self._link)))
+            install_script(f"{self.directory}/flux", sys.executable, _PREAMBLE.format(link=self._link))
         except BaseException:
             self.close()
             raise
