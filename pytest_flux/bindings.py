@@ -7,7 +7,7 @@ brokers through :mod:`pytest_flux.client`. Put this directory on PYTHONPATH, bef
 There were three ways. A package `flux` of our own would have to follow an API of a hundred modules. Changing the
 wheel's files would break with each of its releases, and they are LGPL, as flux-core is. The C API that the files use
 is small (about 110 functions), documented (flux-core's manual, section 3) and changes little. So we replace this API.
-The wheel's files are never changed or copied. Where the C module can be loaded too,
+The wheel's code is never changed or shipped. Where the C module can be loaded too,
 ``feature_support/bindings_choice.py`` decides between the two.
 """
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import glob
+import re
 import sys
 import sysconfig
 from collections.abc import Iterator
@@ -117,12 +118,26 @@ def _add_to_this_python(directory: str) -> None:
         if not os.path.isdir(copy):
             with _new_directory(copy) as draft:
                 shutil.copytree(directory, draft)
+                _make_portable(draft)
         with open(f"{packages}/pytest-flux-bindings.pth", "w", encoding="ascii") as file:
             file.write(f"{python_path.FILES}\n")
     except OSError as error:
         print(f"Cannot copy them to {packages} ({error.strerror or error}), so only pytest-flux will find them.")
     else:
         print(f"{sys.executable} has its own copy in {copy}.")
+
+
+def _make_portable(directory: str) -> None:
+    """Drop the unused C module's platform and requirements from the metadata, or ``pip check`` would fail."""
+    for name, line, replacement in (
+        ("METADATA", rb"Requires-Dist:.*\n", b""),
+        ("WHEEL", rb"Tag:.*", b"Tag: py3-none-any"),
+    ):
+        for path in glob.glob(f"{glob.escape(directory)}/flux_python-*.dist-info/{name}"):
+            with open(path, "rb") as file:
+                text = re.sub(b"(?m)^" + line, replacement, file.read())
+            with open(path, "wb") as file:
+                file.write(text)
 
 
 @contextmanager

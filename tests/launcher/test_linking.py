@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -162,6 +163,34 @@ def test_mistakes(machine: Machine, arguments: list[str], text: str) -> None:
     assert len(done.stderr.splitlines()) == 1
 
 
+OTHER_HOME = """
+import sys
+
+def test_it(flux_instance_factory, monkeypatch, tmp_path):
+    for name in ("HOME", "XDG_DATA_HOME"):
+        monkeypatch.setenv(name, str(tmp_path))
+    from pytest_flux import bindings
+
+    assert bindings.check()
+    instance = flux_instance_factory()
+    command = [sys.executable, "-c", "import flux; flux.Flux()"]
+    instance.submit(command).check()
+    instance.run(["flux", "run", *command], check=True)
+    instance.run(["flux", "exec", *command], check=True)
+    assert instance.handle().attr_get("rank") == "0"
+"""
+
+
+def python_without_the_wheel(place: Path) -> str:
+    """Create an environment with all our packages but flux-python, and return its Python."""
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", place], check=True)
+    (packages,) = place.glob("lib/python*/site-packages")
+    for entry in Path(pytest.__file__).parent.parent.iterdir():
+        if not entry.name.startswith(("flux", "_flux", "pytest-flux")):
+            (packages / entry.name).symlink_to(entry)
+    return f"{place}/bin/python"
+
+
 @pytest.mark.slow
 def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
     """With a wheel that stands for PyPI's: its Python files, a C module that cannot be loaded, and more."""
@@ -174,28 +203,51 @@ def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
         archive.writestr("_flux/_core.abi3.so", "for another machine")
         archive.writestr("src/__init__.py", "")
         archive.writestr(
-            f"{info}/METADATA", f"Metadata-Version: 2.1\nName: flux-python\nVersion: {python_path.FLUX_PYTHON}\n"
+            f"{info}/METADATA",
+            f"Metadata-Version: 2.1\nName: flux-python\nVersion: {python_path.FLUX_PYTHON}\nRequires-Dist: cffi\n",
         )
         archive.writestr(f"{info}/WHEEL", f"Wheel-Version: 1.0\nTag: {version}-{version}-manylinux_2_17_x86_64\n")
         archive.writestr(f"{info}/RECORD", "")
     pip = {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(machine.home), "PIP_DISABLE_PIP_VERSION_CHECK": "1"}
-    rejected = machine.flux_start("--install-bindings", **pip)
+    python = python_without_the_wheel(machine.home / "venv")
+    install = python, "-m", "pytest_flux.launcher.flux_start", "--install-bindings"
+    rejected = machine.run(*install, **pip)
     assert rejected.returncode == 1
     assert "DO NOT MATCH THE HASHES" in rejected.stderr
     digest = hashlib.sha256(wheel.read_bytes()).hexdigest()
     (machine.home / "pins").write_text(f"flux-python=={python_path.FLUX_PYTHON} --hash=sha256:{digest}")
     program = "from pytest_flux.launcher import linking; linking.REQUIREMENTS = 'pins'; linking.install_bindings()"
     with ThreadPoolExecutor() as pool:
-        both = list(pool.map(lambda _: machine.run(sys.executable, "-c", program, **pip), range(2)))
+        both = list(pool.map(lambda _: machine.run(python, "-c", program, **pip), range(2)))
     done, second = sorted(both, key=lambda each: "already" in each.stdout)
     assert second.returncode == 0, second.stderr
     directory = python_path.installed_files({"HOME": "", "XDG_DATA_HOME": str(machine.home / ".local/share")})
     assert done.returncode == 0, done.stderr
     assert f"--target {directory}" in done.stdout
     assert sorted(os.listdir(directory)) == ["_flux", "flux", info]
-    ran = machine.flux_start("-s1", "--broker=embedded", sys.executable, "-S", "-c", "import flux")
+    ran = machine.run(*install[:-1], "-s1", "--broker=embedded", sys.executable, "-S", "-c", "import flux")
     assert (ran.stdout, ran.stderr) == (f"b'{FOLLOWED}'\n", "")
-    assert "already" in machine.flux_start("--install-bindings", **pip).stdout
+    assert "already" in machine.run(*install, **pip).stdout
+    # The Python that ran the command has them as it would have the wheel.
+    shutil.rmtree(directory)
+    program = "import importlib.metadata; print(importlib.metadata.version('flux-python'))"
+    assert machine.run(python, "-c", program, HOME="/nowhere").stdout == f"{python_path.FLUX_PYTHON}\n"
+    assert "flux-python" not in machine.run(python, "-m", "pip", "check").stdout.replace("_", "-")
+
+
+@pytest.mark.slow
+def test_bindings_of_an_earlier_release_survive_a_change_of_home(machine: Machine, flux_python: str) -> None:
+    """They are only in the user's data directory."""
+    python = python_without_the_wheel(machine.home / "venv")
+    files = Path(python_path.installed_files(machine.environ))
+    files.mkdir(parents=True)
+    source = Path(python_path.own_package() or f"{python_path.find_files(os.environ)}/flux").parent
+    for entry in (source / "flux", source / "_flux", *source.glob("flux_python-*")):
+        (files / entry.name).symlink_to(entry)
+    (machine.home / "test_it.py").write_text(OTHER_HOME)
+    options = "-p", "flux", "--flux-broker=embedded"
+    done = machine.run(python, "-m", "pytest", *options, "test_it.py", PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    assert " 1 passed in " in done.stdout, done.stdout + done.stderr
 
 
 @pytest.mark.slow
