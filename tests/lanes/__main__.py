@@ -6,6 +6,7 @@ gvisor      the sandbox of cloud services, by Debian's runsc, as root; slow, so 
 hardened    /tmp with noexec, /proc with hidepid=2 and subset=pid, no file locks, and no sockets in the checkout
 user        an ordinary user: root becomes `nobody`, who must be able to read the checkout and its environment
 NAME        this Python without what ``NAME.txt`` lists: oldkernel, macos-like, musl-like, conda-like
+NAME+NAME   this Python without what either lists
 
 A lane whose program is not there ends with a sentence and exit code 0.
 """
@@ -56,9 +57,8 @@ def hardened(directory: Path) -> list[str]:
 
 def imitate(lane: str, directory: Path) -> list[str]:
     """Make an environment with the packages of this one, whose processes all lack what the system lacks."""
-    startup = (
-        f"import sys; sys.path.insert(0, {str(HERE)!r}); import lacks; lacks.take_away({lane!r}); del sys.path[0]"
-    )
+    calls = "; ".join(f"lacks.take_away({name!r})" for name in lane.split("+"))
+    startup = f"import sys; sys.path.insert(0, {str(HERE)!r}); import lacks; {calls}; del sys.path[0]"
     return [_share_packages(sys.executable, directory / lane, startup)]
 
 
@@ -90,7 +90,7 @@ def _share_packages(python: str, place: Path, *startup: str) -> str:
 def main(lane: str, *arguments: str) -> int:
     """Run pytest in a lane, and print its result."""
     makers = {"conda": conda, "elsewhere": elsewhere, "gvisor": gvisor, "hardened": hardened, "user": user}
-    if lane not in makers and lane not in IMITATED:
+    if lane not in makers and not set(lane.split("+")) <= set(IMITATED):
         sys.exit(f"{lane}: no such lane; there are {', '.join([*makers, *IMITATED])}")
     if lane == "elsewhere":
         arguments = ("-p", elsewhere.__module__, *arguments)
