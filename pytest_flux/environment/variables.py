@@ -40,8 +40,8 @@ INTERNAL = {
         "PYTEST_FLUX_FOLLOW": "The directory through which new Python processes connect to the virtual clock.",
         "PYTEST_FLUX_JOB_PATH": "In a batch script, the ids of its job and of the enclosing jobs.",
         "PYTEST_FLUX_ENVIRON": (
-            "A copy of the environment in which the clock's ``timeout`` command was called. ``timeout`` passes it "
-            "unchanged to the command that it runs."
+            "A copy of the environment in which the clock's ``timeout``, or a stand-in on a ``noexec`` file system, "
+            "was called. Both start through a shell, which changes the environment."
         ),
     },
     "Sites and fake nodes": {
