@@ -31,6 +31,8 @@ COMMANDS = {
 
 def prepare(moment, environ):
     arguments, signs = COMMANDS.get(moment, ([], []))
+    if os.path.exists("nested"):
+        environ = {**environ, "TMPDIR": os.path.abspath("nested")}
     for command in filter(None, (["kvs", "put", "saved=1"], arguments)):
         subprocess.run(["flux", *command], env=environ, stdin=subprocess.DEVNULL, check=True)
     while not all(map(os.path.exists, signs)):

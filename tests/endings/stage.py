@@ -50,6 +50,10 @@ class Stage:
             self.rundir.mkdir()
             fill(self.rundir)
             self.users_files = content(self.rundir)
+        if engine == "system" and row.moment == "nested":
+            # flux-core kills a batch job that is slow to stop, and its directories stay (see docs/flux-start.rst). So
+            # the job gets a TMPDIR that we do not check.
+            (self.work / "nested").mkdir()
         self._seen: list[psutil.Process] = []
         self._terminal, device = os.openpty()
         with open(self.work / "output", "wb") as output:

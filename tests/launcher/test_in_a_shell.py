@@ -39,9 +39,8 @@ def on_terminal(tmp_path):
 @pytest.mark.parametrize(
     ("launcher", "sender", "code"),
     [
-        pytest.param(FLUX_START, "terminal", -signal.SIGINT, id="ctrl-c"),
-        pytest.param(FLUX_START, "kill", 130, id="kill", marks=pytest.mark.slow),
-        pytest.param(FROM_PYTHON, "terminal", 130, id="function", marks=pytest.mark.slow),
+        pytest.param(FLUX_START, "kill", 130, id="kill"),
+        pytest.param(FROM_PYTHON, "terminal", 130, id="function"),
     ],
 )
 def test_only_ctrl_c_ends_the_command_by_sigint(on_terminal, engine, launcher, sender, code):

@@ -2,20 +2,14 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
-import random
 import signal
-import subprocess
 import sys
 import time
-from pathlib import Path
 
-import psutil
 import pytest
 
-from tests.launcher.sessions import PROMPT, Session, Start, remove_if_empty, start
-from tests.parity.differences import differs
+from tests.launcher.sessions import PROMPT, Session, Start, start
 
 __all__ = ["start"]
 
@@ -163,44 +157,3 @@ def test_supervisor_that_does_not_answer_is_killed(start: Start) -> None:
     for signum in (signal.SIGSTOP, signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCONT):
         session.signal(signum)
     assert session.end(PROMPT).code == 137
-
-
-def find_broker(session: Session, rank: int) -> int | None:
-    """The process id of a broker that is being started; None if the session ends before."""
-    while session.process.poll() is None:
-        with contextlib.suppress(psutil.Error, ValueError):
-            brokers = session.brokers()
-            if len(brokers) > rank:
-                return brokers[rank]
-    return None
-
-
-def kill_at_random(session: Session, signum: int, victim: str) -> None:
-    """Send a signal at a random moment of the half second that a session takes, and wait for its end."""
-    target = session.process.pid if victim == "front" else find_broker(session, int(victim))
-    with contextlib.suppress(subprocess.TimeoutExpired):
-        session.process.wait(random.random() * 0.7)
-    if target is not None and session.process.poll() is None:
-        with contextlib.suppress(ProcessLookupError):
-            os.kill(target, signum)
-    session.end()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("signum", [signal.SIGKILL, signal.SIGTERM, signal.SIGINT])
-@pytest.mark.parametrize("victim", ["front", "0", "1"])
-def test_nothing_is_left_whenever_and_whoever_is_killed(
-    start: Start, engine: str, signum: signal.Signals, victim: str, private_tmpdir: str
-) -> None:
-    seed = int.from_bytes(os.urandom(4), "big")
-    print("seed", seed)
-    random.seed(seed)
-    for _ in range(11):
-        # rc1 and rc3 of a real Flux would take most of the time.
-        settings = ["-Sbroker.rc1_path=", "-Sbroker.rc3_path=", "--test-exit-timeout=1s"]
-        command = [sys.executable, "-m", "pytest_flux.launcher.flux_start", f"--broker={engine}", "-s3", *settings]
-        session = start.command([*command, "sleep", "0.2"], {})
-        kill_at_random(session, signum, victim)
-    if not differs(engine, "a killed broker leaves no statedir"):
-        for directory in Path(private_tmpdir).glob("flux-*"):
-            remove_if_empty(directory)

@@ -75,7 +75,9 @@ class Cell(NamedTuple):
 
 
 CELLS = [Cell(kill, what) for kill in KILLS for what in (*JOBS, *TESTS)]
-QUICK = [cell for cell in CELLS if cell.what in ("plain", "flux-start") and cell.kill != "brokers first"]
+# tests/endings covers the death of a single process of a plain instance.
+QUICK = [Cell(kill, "plain") for kill in ("both", "all but one", "one by one", "stop, then kill")]
+QUICK += [Cell(kill, "flux-start") for kill in KILLS if kill != "brokers first"]
 QUICK.append(Cell("brokers first", "pytest function"))
 
 
