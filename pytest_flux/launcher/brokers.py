@@ -139,7 +139,8 @@ class Brokers:
 
     def start_all(self) -> None:
         """Start all ranks, or only rank 0: the start mode decides. If a broker cannot be executed, end the others."""
-        self._listener = listen(f"{self._rundir}/start")
+        setting = "TMPDIR" if self._spec.rundir is None else self._spec.rundir_setting
+        self._listener = listen(f"{self._rundir}/start", setting)
         self._reactor.on_readable(self._listener.fileno(), self._serve_control)
         wanted = self._brokers if self._spec.start_mode == "all" else self._brokers[:1]
         try:
