@@ -89,7 +89,7 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
     for theirs in (signal_reader, notes, watch):
         os.close(theirs)
     try:
-        front = _Front(pid, engine, signals, signal_writer, take_notes, terminal, sweeper, owns_descendants)
+        front = _Front(pid, spec, engine, signals, signal_writer, take_notes, terminal, sweeper, owns_descendants)
         # The owner of a detached session always asks it to stop, even if somebody else has already done so.
         return front.run(escalates=status is None)
     finally:
@@ -109,6 +109,7 @@ class _Front:
     def __init__(
         self,
         pid: int,
+        spec: LaunchSpec,
         engine: Engine,
         signals: set[signal.Signals],
         signal_writer: int,
@@ -118,6 +119,7 @@ class _Front:
         owns_descendants: bool,
     ) -> None:
         self._pid = pid
+        self._spec = spec
         self._engine = engine
         self._signals = signals
         self._signal_writer = signal_writer
@@ -169,6 +171,11 @@ class _Front:
 
             directories += ask_for_statedir(f"{directories[0].path}/local-0")
         if self._owns_descendants:
+            # As in Brokers.find_nested_directories.
+            if self._engine.kind == "system" and not self._spec.sandbox:
+                from pytest_flux.launcher.nested_directories import ask_nested_brokers
+
+                directories += ask_nested_brokers()
             end_descendants(_GRACE)
         for directory in directories[:1]:
             kill_marked(directory.path)

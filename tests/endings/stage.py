@@ -48,11 +48,13 @@ class Stage:
         self.users_files = None
         if row.directory in ("existing", "relative", "long"):
             self.rundir.mkdir()
-            fill(self.rundir)
+            # In an empty one, the instance takes names that are otherwise the user's, such as ``bin``.
+            if row.directory != "relative":
+                fill(self.rundir)
             self.users_files = content(self.rundir)
-        if engine == "system" and row.moment == "nested":
+        if engine == "system" and row.moment == "nested" and row.ending not in ("KILL-process", "KILL-supervisor"):
             # flux-core kills a batch job that is slow to stop, and its directories stay (see docs/flux-start.rst). So
-            # the job gets a TMPDIR that we do not check.
+            # unless we are the ones who kill it, the job gets a TMPDIR that we do not check.
             (self.work / "nested").mkdir()
         self._seen: list[psutil.Process] = []
         self._terminal, device = os.openpty()
