@@ -191,6 +191,9 @@ def _find_pip() -> list[str]:
 
 def _keep_files_of_flux(directory: str) -> None:
     """Keep only the files of Flux: other files would hide the user's packages, which come later on the path."""
+    # The bindings read the C headers to explain which functions they lack.
+    for header in glob.glob(f"{glob.escape(directory)}/src/*.h"):
+        shutil.move(header, f"{directory}/_flux/{os.path.basename(header)}")
     for name in os.listdir(directory):
         if not name.startswith(("flux", "_flux")):
             shutil.rmtree(os.path.join(directory, name), ignore_errors=True)

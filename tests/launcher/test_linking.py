@@ -202,6 +202,7 @@ def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
         archive.writestr("flux/__init__.py", "from _flux._core import lib\nprint(lib.flux_core_version_string())\n")
         archive.writestr("_flux/_core.abi3.so", "for another machine")
         archive.writestr("src/__init__.py", "")
+        archive.writestr("src/_core_preproc.h", "")
         archive.writestr(
             f"{info}/METADATA",
             f"Metadata-Version: 2.1\nName: flux-python\nVersion: {python_path.FLUX_PYTHON}\nRequires-Dist: cffi\n",
@@ -225,6 +226,7 @@ def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
     assert done.returncode == 0, done.stderr
     assert f"--target {directory}" in done.stdout
     assert sorted(os.listdir(directory)) == ["_flux", "flux", info]
+    assert os.path.isfile(f"{directory}/_flux/_core_preproc.h")
     ran = machine.run(*install[:-1], "-s1", "--broker=embedded", sys.executable, "-S", "-c", "import flux")
     assert (ran.stdout, ran.stderr) == (f"b'{FOLLOWED}'\n", "")
     assert "already" in machine.run(*install, **pip).stdout

@@ -174,10 +174,12 @@ def read_header(name: str) -> str:
     """The C declarations that flux-python was built from; empty if `flux` comes from elsewhere."""
     package = sys.modules.get("flux")
     for directory in getattr(package, "__path__", ()):
-        path = os.path.join(os.path.dirname(os.path.realpath(directory)), "src", name)
-        if os.path.isfile(path):
-            with open(path, encoding="utf-8", errors="replace") as file:
-                return file.read()
+        # The second place is that of --install-bindings.
+        for place in ("src", "_flux"):
+            path = os.path.join(os.path.dirname(os.path.realpath(directory)), place, name)
+            if os.path.isfile(path):
+                with open(path, encoding="utf-8", errors="replace") as file:
+                    return file.read()
     return ""
 
 

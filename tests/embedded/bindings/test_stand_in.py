@@ -24,6 +24,7 @@ from pytest_flux.embedded.bindings.ffi import NULL, Argument, Handle, ctype, ffi
 from pytest_flux.embedded.bindings.opening import open_handle
 from pytest_flux.embedded.bindings.reactor import Reactor, TimerWatcher
 from pytest_flux.embedded.bindings.wire import Wire
+from pytest_flux.environment import python_path
 from pytest_flux.protocol.message import REQUEST
 from pytest_flux.protocol.release import FOLLOWED
 from tests.embedded.bindings.sides import instance_of, our_client
@@ -119,8 +120,9 @@ def test_a_missing_function_says_so_when_it_is_called() -> None:
 
 
 def _headers() -> list[tuple[library.Library, str]]:
-    files = [file for file in metadata.files("flux-python") or [] if file.name.endswith("_preproc.h")]
-    texts = {file.name: Path(str(file.locate())).read_text(encoding="utf-8") for file in files}
+    root = Path(python_path.own_package() or f"{python_path.find_files(os.environ)}/flux").parent
+    files = [file for place in ("src", "_flux") for file in (root / place).glob("*_preproc.h")]
+    texts = {file.name: file.read_text(encoding="utf-8") for file in files}
     names = {
         "_core": library.core,
         "_hostlist": library.hostlist,

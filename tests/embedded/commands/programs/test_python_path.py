@@ -58,7 +58,7 @@ def test_commands_set_it(instance: FluxInstance) -> None:
 @pytest.mark.usefixtures("flux_python")
 def test_another_python_needs_only_that_directory(tmp_path):
     """It has the dependencies of the bindings, but neither them nor pytest-flux."""
-    for name in ("yaml", "ply", "cffi"):
+    for name in filter(find_spec, ("yaml", "ply", "cffi")):
         (tmp_path / name).symlink_to(os.path.dirname(find_spec(name).origin))
     with pytest_flux.start(broker="embedded", rundir=tmp_path / "run") as instance:
         links = output(instance, "flux", "python", "--get-path").rstrip()
@@ -72,8 +72,9 @@ def test_another_python_needs_only_that_directory(tmp_path):
 @pytest.mark.parametrize(
     ("value", "added", "removed"), [(f"/a::{OURS}:/b", f"{OURS}:/a::/b", "/a::/b"), ("", OURS, None)]
 )
-def test_the_value_keeps_what_users_have(value, added, removed):
-    environ = {"PYTHONPATH": value, "XDG_DATA_HOME": "/nowhere"}
+def test_the_value_keeps_what_users_have(value, added, removed, monkeypatch):
+    monkeypatch.setattr(python_path, "find_files", lambda _: None)
+    environ = {"PYTHONPATH": value}
     python_path.add_bindings(environ)
     assert environ["PYTHONPATH"] == added
     python_path.remove_bindings(environ)
