@@ -64,6 +64,10 @@ def test_resolved(flux_instance):
     done = subprocess.run([os.path.realpath(flux_instance.program("solver").path)], capture_output=True, text=True)
     assert (done.returncode, "noexec" in done.stderr, "TMPDIR" in done.stderr) == (126, True, True)
 
+def test_flux_without_an_environment(flux_instance):
+    env = {"PATH": "/nowhere", "FLUX_URI": flux_instance.uri}
+    assert subprocess.check_output([f"{flux_instance.rundir}/bin/flux", "getattr", "size"], env=env) == b"1\n"
+
 def test_batch(flux_instance):
     solver = flux_instance.program("solver")
     flux_instance.run("flux batch -n1 --wrap flux run solver", check=True)
@@ -94,7 +98,7 @@ def test_stand_ins_with_noexec(pytester, short_path):
     selection = ["-k", "not sandbox"] if lacks("bubblewrap") else []
     done = run(*mount, *PYTEST, "-q", *selection, TMPDIR=str(short_path))
     assert done.returncode == 0, done.stdout + done.stderr
-    assert f"{4 if selection else 5} passed" in done.stdout
+    assert f"{5 if selection else 6} passed" in done.stdout
 
 
 @pytest.mark.slow
@@ -145,11 +149,39 @@ def test_pytest_without_locks(pytester, no_locks):
 
 
 @pytest.mark.slow
-def test_a_directory_without_sockets_is_named_with_its_setting(library, short_path):
+def test_our_statedirs_need_no_lock(pytester, no_locks):
+    pytester.makepyfile(
+        test_it="""
+        import pytest
+
+        @pytest.mark.parametrize("personality", ["full", "system"])
+        def test_kept(flux_instance_factory, personality):
+            flux_instance_factory(personality=personality).submit(["true"]).check()
+        """
+    )
+    assert_passed(run(*PYTEST, "--flux-keep=all", **no_locks), 2)
+    assert run(*FLUX_START, "-s1", "-Sstatedir-cleanup=0", "echo started", **no_locks).stdout == "started\n"
+
+
+@pytest.mark.slow
+def test_a_directory_without_sockets_is_named_with_its_setting(pytester, library, short_path):
     environ = {"LD_PRELOAD": library, "NO_SOCKETS_IN": str(short_path)}
-    done = run(*FLUX_START, "true", TMPDIR=str(short_path), **environ)
-    assert done.returncode == 1
-    assert "cannot hold UNIX sockets (Operation not permitted); set TMPDIR or the attribute rundir" in done.stderr
+    pytester.makepyfile(
+        test_it=f"""
+        def test_default(flux_instance): pass
+        def test_keyword(flux_instance_factory): flux_instance_factory(rundir="{short_path}/run")
+        """
+    )
+    with_option = run(*PYTEST, f"--flux-rundir={short_path}", **environ)
+    for setting, done in (
+        ("TMPDIR", run(*FLUX_START, "-s1", "true", TMPDIR=str(short_path), **environ)),
+        ("TMPDIR or the attribute rundir", run(*FLUX_START, "true", TMPDIR=str(short_path), **environ)),
+        ("--test-rundir", run(*FLUX_START, "-s1", f"--test-rundir={short_path}", "true", **environ)),
+        ("--flux-rundir", with_option),
+        ("rundir=", with_option),
+    ):
+        assert done.returncode == 1
+        assert f"cannot hold UNIX sockets (Operation not permitted); set {setting} to" in done.stdout + done.stderr
 
 
 @pytest.mark.slow
