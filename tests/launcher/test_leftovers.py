@@ -186,7 +186,7 @@ def test_features_keep_away_from_the_files_of_the_user(rundir):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("victims", "length"),
-    [(slice(1), 0), (slice(1, 2), 60), (slice(2), MAX_RUNDIR), (slice(None), 0)],
+    [(slice(1), 0), (slice(1, 2), MAX_RUNDIR - len("/flux-XXXXXX")), (slice(2), MAX_RUNDIR), (slice(None), 0)],
     ids=["front", "supervisor", "both", "all"],
 )
 def test_a_killed_instance_leaves_nothing(short_path, monkeypatch, victims, length):
