@@ -9,13 +9,12 @@ if "pytest" in sys.modules:
     # This module must run before tests patch anything.
     from pytest_flux import _safeguards  # noqa: F401
 
-# Save these before a conftest or a test can set any (see environment/launcher_variables.py). A `flux` command starts
-# without the module os, and has no use for them.
-_LAUNCHER_VARIABLES: dict[str, str] = {
-    name: sys.modules["os"].environ[name]
-    for name in getattr(sys.modules.get("os"), "environ", ())
-    if name.startswith(("PMI_", "PMIX_", "PALS_"))
-}
+# Save an MPI launcher's variables before a conftest or a test can set any. A `flux` command starts without the module
+# os, and has no use for them.
+if any(name.startswith(("PMI", "PALS")) for name in getattr(sys.modules.get("os"), "environ", ())):
+    from pytest_flux.environment import launcher_variables as _launcher_variables
+
+    _launcher_variables.remember()
 
 
 def __getattr__(name: str) -> object:

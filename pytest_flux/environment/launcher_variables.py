@@ -6,23 +6,28 @@ in ``os.environ``, because MPI in this process aborts without them.
 
 from __future__ import annotations
 
-import pytest_flux
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+_PREFIXES = ("PMI_", "PMIX_", "PALS_")
+_inherited: dict[str, str] = {}
+
+
+def remember() -> None:
+    """Record the present values as the launcher's. The package calls this when it is imported."""
+    _inherited.update({name: value for name, value in os.environ.items() if name.startswith(_PREFIXES)})
+
 
 def without_inherited(environ: Mapping[str, str]) -> dict[str, str]:
     """Return ``environ`` without the launcher's values. Those that a test has added or changed stay."""
-    inherited = pytest_flux._LAUNCHER_VARIABLES
-    return {name: value for name, value in environ.items() if name not in inherited or inherited[name] != value}
+    return {name: value for name, value in environ.items() if name not in _inherited or _inherited[name] != value}
 
 
 def without_copied(environ: Mapping[str, str]) -> Mapping[str, str]:
     """The same for a test's own mapping, if it is a copy of ``os.environ``. Any other one is what the test wants."""
-    inherited = pytest_flux._LAUNCHER_VARIABLES
-    names = inherited.keys() & os.environ.keys()
+    names = _inherited.keys() & os.environ.keys()
     is_copy = names and "PATH" in environ and names <= environ.keys()
     return without_inherited(environ) if is_copy else environ

@@ -20,7 +20,7 @@ def watched(environ):
 
 @pytest.mark.slow
 def test_only_inherited_values_are_hidden(engine, monkeypatch):
-    monkeypatch.setattr(pytest_flux, "_LAUNCHER_VARIABLES", LAUNCHER)
+    monkeypatch.setattr("pytest_flux.environment.launcher_variables._inherited", LAUNCHER)
     for name, value in (LAUNCHER | KEPT).items():
         monkeypatch.setenv(name, value)
     with pytest_flux.start(broker=engine) as flux:
@@ -37,7 +37,8 @@ def test_only_inherited_values_are_hidden(engine, monkeypatch):
 
 
 def test_the_values_are_saved_at_the_import():
-    code = "import os, pytest_flux; os.environ['PMI_LATE'] = '1'; print(pytest_flux._LAUNCHER_VARIABLES)"
+    code = "import os, pytest_flux; os.environ['PMI_LATE'] = '1'; "
+    code += "from pytest_flux.environment.launcher_variables import _inherited; print(_inherited)"
     environ = {name: value for name, value in os.environ.items() if not name.startswith("PALS_")} | {"PMIX_RANK": "0"}
     output = subprocess.check_output([sys.executable, "-c", code], env=environ, text=True, timeout=60)
     assert output == "{'PMIX_RANK': '0'}\n"
