@@ -11,6 +11,8 @@ SIGNALS = {
     "ctrl-c": ("INT", "group"),
     "terminal-closes": ("HUP", "process"),
     "HUP-twice": ("HUP", "process"),
+    # The jobs outlive their broker, as after `pkill flux-broker`, or Ctrl-C with --wrap.
+    "TERM-all-but-jobs": ("TERM", "all"),
     **{
         f"{name}-{target}": (name, target)
         for name, target in itertools.product(("INT", "TERM", "HUP"), ("process", "group", "all"))

@@ -18,6 +18,7 @@ from typing import TypeVar
 
 import psutil
 
+from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
 from pytest_flux.launcher.signal_pipe import COPY_INTERVAL, STOP_SIGNALS
 from tests.conftest import LEFT_OUT
 from tests.endings import actor
@@ -45,6 +46,9 @@ class Stage:
         self.work.mkdir()
         self.tmpdir.mkdir()
         self.rundir = self.work / RUNDIRS[row.directory] if row.directory in RUNDIRS else None
+        if row.directory == "existing":
+            # Just short enough for sockets, so a nested instance has to go elsewhere.
+            self.rundir = Path(str(self.rundir).ljust(MAX_RUNDIR, "r"))
         self.users_files = None
         if row.directory in ("existing", "relative", "long"):
             self.rundir.mkdir()
@@ -75,7 +79,8 @@ class Stage:
         row, dump = self.row, str(self.work / "dump.tar")
         rundir = self.rundir and (self.rundir.name if row.directory == "relative" else str(self.rundir))
         # Where the timer is a last resort, it must not expire merely because the machine is busy.
-        timeout = 1 if row.ending in KILLS else 40
+        # But a real rank 0 would give up a job that has lost a node in less than that.
+        timeout = 1 if row.ending in KILLS else 20 if row.ending == "TERM-all-but-jobs" else 40
         if row.launcher == "flux-start":
             options = [f"--broker={self.engine}", "-s2", "--test-cores=2", f"--test-exit-timeout={timeout}"]
             options += [f"-Scontent.dump={dump}", *([f"--rundir={rundir}"] if rundir else [])]
@@ -144,11 +149,12 @@ class Stage:
     def _signal(self, name: str, target: str) -> None:
         signum = signal.Signals[f"SIG{name}"]
         if target == "group":
-            # As timeout(1) does.
-            self.process.send_signal(signum)
             os.killpg(self.process.pid, signum)
             return
-        for process in self._seen if target == "all" else self._seen[:1]:
+        victims = self._seen if target == "all" else self._seen[:1]
+        if self.row.ending == "TERM-all-but-jobs":
+            victims = [*self._seen[:1], *self._supervisor().children()]
+        for process in victims:
             with suppress(psutil.NoSuchProcess):
                 process.send_signal(signum)
 

@@ -25,7 +25,7 @@ SLOW = [
     Row("flux-start", "TERM-group", "nested", "long"),
     Row("flux-start", "HUP-twice", "idle", "missing"),
     Row("flux-start", "TERM-process", "stopping", "temporary"),
-    Row("flux-start", "TERM-all", "job", "temporary"),
+    Row("flux-start", "TERM-all-but-jobs", "job", "temporary"),
     Row("flux-start", "KILL-process", "nested", "existing"),
     Row("flux-start", "KILL-supervisor", "job", "long"),
     Row("flux-start", "KILL-rank0", "starting", "temporary", 0.1),

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import errno
 import math
+import signal
 from collections.abc import Iterator
 
+import psutil
 import pytest
 
-from pytest_flux.launcher import leader_signal
+from pytest_flux.launcher import leader_signal, witness
 from pytest_flux.launcher.leader_signal import LeaderSignal
 from pytest_flux.launcher.stopping import ExitReaper
 from pytest_flux.protocol.message import Message, encode_json
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.reactor.usock import Connection, UsockServer
-from tests.launcher.sessions import DEADLINE
+from tests.launcher.sessions import DEADLINE, wait_for_witness
 
 
 @pytest.fixture
@@ -99,6 +101,26 @@ def test_cancel_disarms(reactor: Reactor) -> None:
     watched.update(1)
     watched.reaper.cancel()
     assert watched.expirations() == 0
+
+
+@pytest.mark.parametrize(
+    ("signum", "is_old", "has_signal"),
+    [(0, False, False), (signal.SIGTERM, False, True), (signal.SIGKILL, False, False), (signal.SIGTERM, True, False)],
+)
+def test_witness_waits_for_a_signal_that_reaches_the_group_late(
+    reactor: Reactor, monkeypatch: pytest.MonkeyPatch, signum: int, is_old: bool, has_signal: bool
+) -> None:
+    if is_old:
+        monkeypatch.setattr(witness, "_RECENT", 0)
+    answers = []
+    watcher = witness.Witness(reactor, 0, pytest.fail)
+    process = wait_for_witness(psutil.Process())
+    watcher.ask(lambda answer: (answers.append(answer), reactor.stop()))
+    reactor.call_soon(lambda: process.send_signal(signum))
+    reactor.call_later(DEADLINE, reactor.stop)
+    reactor.run()
+    watcher.dismiss()
+    assert answers == [has_signal]
 
 
 class ScriptedLeader:

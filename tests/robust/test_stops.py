@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+from pathlib import Path
 
 import pytest
 
@@ -42,6 +43,17 @@ def test_stop_that_the_front_is_not_waiting_for() -> None:
     for _ in range(3):
         lifecycle.begin()
         lifecycle.stop()
+
+
+@pytest.mark.slow
+def test_stop_after_a_signal_does_not_kill(tmp_path: Path) -> None:
+    dump = tmp_path / "dump.tar"
+    flux = pytest_flux.start(broker="embedded", attrs={"content.dump": str(dump)})
+    flux.run(["flux", "admin", "cleanup-push", "sleep 0.5"], check=True)
+    os.kill(flux.lifecycle.pid, signal.SIGINT)
+    with pytest.raises(pytest_flux.InstanceError, match="ended with exit code 130"):
+        flux.stop()
+    assert dump.exists()
 
 
 @pytest.mark.slow
