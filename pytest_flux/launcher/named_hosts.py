@@ -35,7 +35,8 @@ def with_named_resources(spec: LaunchSpec, engine: Engine) -> LaunchSpec:
     if saved.nodes:
         is_named = [node.hostname for node in saved.nodes.values()] == list(hosts)
         return spec._replace(conf=(_NOVERIFY, *spec.conf)) if is_named else spec
-    if find_other_source(spec, os.environ):
+    # A wrapper such as taskset may change what the brokers discover.
+    if find_other_source(spec, os.environ) or (spec.wrap and not spec.has_counts):
         return spec
     node = _discover(spec, engine, norestrict=value_at(sources.config, "resource", "norestrict") is True)
     resources = ResourceSet({rank: node._replace(hostname=host) for rank, host in enumerate(hosts)})

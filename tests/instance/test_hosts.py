@@ -3,6 +3,7 @@
 import pytest
 
 import pytest_flux
+from pytest_flux.protocol.hwloc import encode_topology
 
 pytestmark = pytest.mark.slow
 
@@ -35,6 +36,13 @@ def test_configured_resources_win(engine):
     with pytest_flux.start(2, broker=engine, hosts=HOSTS, conf={"resource": resource}) as flux:
         assert nodes(flux) == [HOSTS, "14", "0"]
         assert flux.run("flux config get resource.path").returncode
+
+
+def test_a_wrapper_still_decides_what_is_discovered(engine, tmp_path):
+    (tmp_path / "node.xml").write_text(encode_topology(9, 0))
+    wrap = ["env", f"FLUX_HWLOC_XMLFILE={tmp_path}/node.xml", "HWLOC_THISSYSTEM=0"]
+    with pytest_flux.start(2, broker=engine, hosts=HOSTS, wrap=wrap) as flux:
+        assert nodes(flux)[1] == "18"
 
 
 def test_saved_resources_win_and_are_not_drained(engine, tmp_path):
