@@ -24,5 +24,9 @@ def hide(config: pytest.Config, values: Mapping[str, str | None]) -> None:
     # Exit handlers run in reverse order, so these two surround the ones that are registered during the session.
     at_exit = ExitStack()
     atexit.register(at_exit.close)
-    config.add_cleanup(lambda: atexit.register(lambda: at_exit.callback(environ_blocks.override(values))))
-    config.add_cleanup(give_back)
+
+    def end_session() -> None:
+        give_back()
+        atexit.register(lambda: at_exit.callback(environ_blocks.override(values)))
+
+    config.add_cleanup(end_session)
