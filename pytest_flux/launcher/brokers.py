@@ -284,6 +284,7 @@ class Brokers:
             self._control.ended(broker.rank)
         self._reaper.update(self._running)
         self._stopping.broker_ended(broker.rank, code)
+        self._cancel_bootstrap()
         if not self._running:
             if self._witness is not None:
                 self._witness.dismiss()
@@ -323,6 +324,12 @@ class Brokers:
     def stop(self, signum: int) -> None:
         """Shut the instance down in an orderly way. The second call kills the instance (see Stopping)."""
         self._stopping.request(signum, self._witness)
+        self._cancel_bootstrap()
+
+    def _cancel_bootstrap(self) -> None:
+        """During a stop, let nobody wait for a dead broker in the PMI barrier, where real brokers block signals."""
+        if self._stopping.signum and any(broker.pid < 0 and broker.exit_code for broker in self._brokers):
+            self._disconnect()
 
     def signal(self, signum: int) -> list[int]:
         """Send a signal to all running brokers, and return their ranks."""

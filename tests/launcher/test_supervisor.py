@@ -95,6 +95,22 @@ def test_others_are_signalled_when_rank_0_dies_of_it(start: Start) -> None:
     assert ended.stderr.count("Terminated\n") == 3
 
 
+def test_stop_ends_the_wait_for_a_dead_broker(start: Start) -> None:
+    # Like a real broker in the PMI barrier, rank 1 hears nothing but its PMI connection.
+    broker = """import os, signal
+if os.environ["PMI_RANK"] == "1":
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+os.write(1, b"ready\\n")
+os.read(int(os.environ["PMI_FD"]), 1)
+"""
+    session = start("-s2", broker=broker, interpreter="/usr/bin/env python3")
+    wait_for_brokers(session, 2)
+    session.signal(signal.SIGTERM)
+    ended = session.end()
+    assert ended.code == 143
+    assert "killed" not in ended.stderr
+
+
 @pytest.mark.slow
 def test_second_signal_kills(start: Start) -> None:
     session = start("-s2", broker="trap 'echo caught' TERM; echo ready; while :; do sleep 0.01; done")
