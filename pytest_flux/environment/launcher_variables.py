@@ -13,12 +13,15 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 _PREFIXES = ("PMI_", "PMIX_", "PALS_")
+_OF_A_TASK = ("PMI_FD", "PMI_ID", "PMI_RANK", "PMIX_NAMESPACE", "PMIX_RANK", "PALS_APID", "PALS_RANKID")
 _inherited: dict[str, str] = {}
 
 
 def remember() -> None:
     """Record the present values as the launcher's. The package calls this when it is imported."""
-    _inherited.update({name: value for name, value in os.environ.items() if name.startswith(_PREFIXES)})
+    # Without a launcher, such variables are the user's settings for MPI, like PMIX_MCA_gds=hash in a container.
+    if any(name in os.environ for name in _OF_A_TASK):
+        _inherited.update({name: value for name, value in os.environ.items() if name.startswith(_PREFIXES)})
 
 
 def without_inherited(environ: Mapping[str, str]) -> dict[str, str]:

@@ -36,9 +36,10 @@ def test_only_inherited_values_are_hidden(engine, monkeypatch):
             assert watched(flux.run(["env"], env=dict(os.environ)).stdout) == KEPT
 
 
-def test_the_values_are_saved_at_the_import():
+@pytest.mark.parametrize(("name", "is_hidden"), [("PMIX_RANK", True), ("PMIX_MCA_gds", False)])
+def test_the_values_of_a_launcher_are_saved_at_the_import(name, is_hidden):
     code = "import os, pytest_flux; os.environ['PMI_LATE'] = '1'; "
     code += "from pytest_flux.environment.launcher_variables import _inherited; print(_inherited)"
-    environ = {name: value for name, value in os.environ.items() if not name.startswith("PALS_")} | {"PMIX_RANK": "0"}
+    environ = {each: value for each, value in os.environ.items() if not each.startswith("PALS_")} | {name: "0"}
     output = subprocess.check_output([sys.executable, "-c", code], env=environ, text=True, timeout=60)
-    assert output == "{'PMIX_RANK': '0'}\n"
+    assert output == f"{ {name: '0'} if is_hidden else {} }\n"
