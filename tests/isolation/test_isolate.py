@@ -37,7 +37,7 @@ def test_the_environment_is_that_of_a_laptop(cluster):
     """
     result = cluster.pytest(source, "--flux-isolate", "--flux-findings=error:enclosing-instance", "-n1")
     result.assert_outcomes(passed=4)
-    result.stdout.fnmatch_lines(["flux: isolated from local://*"])
+    result.stdout.fnmatch_lines(["flux: the environment hides your instance at local://*"])
 
 
 @in_allocation
@@ -186,6 +186,7 @@ def test_the_starter_on_a_login_node(cluster, pytester):
     result.assert_outcomes(errors=3)
     recipes = re.findall(r"`(bwrap .*)` before your command", result.stdout.str())
     assert len(recipes) == 3
+    result.stdout.no_fnmatch_line("*[[]isolated[]]*")
     assert f"    {recipes[0]} pytest\n" in (ROOT / "docs" / "real-jobs.rst").read_text(encoding="utf-8")
 
     cluster.add_jobs("cleared")

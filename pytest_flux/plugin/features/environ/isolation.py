@@ -15,7 +15,7 @@ import pytest
 
 from pytest_flux.environment import dead_uri, enclosing_job
 from pytest_flux.findings import Finding, text
-from pytest_flux.instance.errors import ProgramFailed
+from pytest_flux.instance.errors import InstanceError, ProgramFailed
 from pytest_flux.plugin.features.environ import hiding
 from pytest_flux.plugin.session import users_flux
 from pytest_flux.plugin.session.state import state_of
@@ -64,7 +64,7 @@ class Isolation:
 
     def pytest_report_header(self) -> str | None:
         """Explain why tests that look for an instance are skipped."""
-        return f"flux: isolated from {self._hidden}" if self._hidden else None
+        return f"flux: the environment hides your instance at {self._hidden}" if self._hidden else None
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_xdist_setupnodes(self) -> None:
@@ -81,7 +81,10 @@ class Isolation:
         """Explain a failure that looks like an attempt to use the hidden instance."""
         if not (phase.failed and self._hidden):
             return
-        errors = [each for each in chain_of(phase.error) if not isinstance(each, ProgramFailed)]
+        # Our own errors are about the test's instance.
+        if isinstance(phase.error, (InstanceError, ProgramFailed)):
+            return
+        errors = chain_of(phase.error)
         if any(map(self._signs.search, [phase.stderr, *_texts_of(errors)])):
             phase.findings.append(self._finding())
         elif any(map(_is_of_flux_command, errors)):
