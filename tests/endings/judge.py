@@ -67,9 +67,12 @@ def _shutdown_problems(stage: Stage) -> Iterator[str]:
     reaches_leader = target == "all" or (target == "group" and row.launcher == "flux-start")
     if row.moment == "stopping" and reaches_leader and stage.engine == "system":
         return
-    # flux-core's rc3 can hang after a signal has aborted rc1, whoever has started the broker.
-    may_hang = stage.engine == "system" and re.search(r"\[0\]: rc1\.0: .* \(rc=1\d\d\)", stage.output)
-    yield from _unless(bool(may_hang) or "killed rank" not in stage.output, "brokers were killed")
+    killed = set(re.findall(r"killed rank (\S+)", stage.output))
+    if stage.engine == "system" and row.moment == "starting" and not stage.has("ready"):
+        # flux-core's rc3 can hang on rank 0 if the instance has never run, as it does under `flux start`. A lost
+        # signal would leave rank 1 running too.
+        killed.discard("0")
+    yield from _unless(not killed, "brokers were killed")
     if row.moment == "starting":
         return
     yield from _dump_problems(stage, has_ended_jobs=target != "all")
