@@ -9,7 +9,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 SOURCE = """
-import atexit, threading, time
+import atexit, gc, sys, threading, time
 from concurrent.futures import ThreadPoolExecutor
 import pytest
 from pytest_flux.plugin.features.stuck import forced_exit
@@ -34,6 +34,19 @@ def impatient(*handlers):
     for handler in handlers:
         atexit.register(handler)
 
+class Pool:
+    def __init__(self):
+        self.thread, self.cycle = start(collect), self
+
+    def __del__(self):
+        self.thread.join()
+
+def pytest_unconfigure():
+    pools.clear()
+    gc.collect()
+
+pools = []
+
 def stubborn():
     while True:
         try:
@@ -49,11 +62,12 @@ def test_first(flux_instance):
     pass
 
 @pytest.mark.flux(stall_timeout=0.5)
-def test_stalls(flux_instance, {fixtures}):
+def test_stalls(flux_instance, pytestconfig, {fixtures}):
     {body}
     collect()
 """
 OPTIONS = ["--flux-broker=embedded", "-p", "no:randomly"]
+AS_PLUGIN = "pytestconfig.pluginmanager.register(sys.modules[__name__])"
 
 
 def run(pytester, body, *options, fixtures=""):
@@ -68,6 +82,7 @@ def run(pytester, body, *options, fixtures=""):
     [
         pytest.param("start(collect)", id="thread"),
         pytest.param("ThreadPoolExecutor().submit(collect)", id="pool"),
+        pytest.param(f"pools.append(Pool()); {AS_PLUGIN}", id="a destructor joins it"),
         pytest.param("impatient(start(collect).join)", id="a handler hangs too"),
         pytest.param("impatient(start(collect, daemon=True).join)", id="a handler joins a daemon"),
     ],

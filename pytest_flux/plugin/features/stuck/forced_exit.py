@@ -3,6 +3,9 @@
 Python first joins its threads and then calls the exit handlers, which may join daemon threads too. A thread of ours
 watches both steps, and makes the main thread leave its wait with a signal. So the handlers run once, and in the main
 thread, as they expect. One that hangs is interrupted, so that the others can still save their data.
+
+Before all that, pytest collects the garbage, and the destructor of a pool may join such a thread too. That wait is
+only interrupted, so that pytest still finishes its report and its cleanup.
 """
 
 from __future__ import annotations
@@ -41,6 +44,7 @@ def guard_exit(owners: dict[threading.Thread, pytest.Item]) -> None:
         with suppress(RuntimeError):
             _thread.start_new_thread(guard.watch, ())
             register(guard.begin)
+            guard.take_signal()
 
 
 class _Guard:
@@ -51,14 +55,18 @@ class _Guard:
         self._pool_shutdowns: list[Callable[[], object]] = list(getattr(threading, "_threading_atexits", ()))
         self._is_running = _thread.allocate_lock()
         self._is_running.acquire()
-        self._are_threads_joined = self._is_interrupting = False
+        self._has_begun = self._are_threads_joined = self._is_interrupting = False
 
     # -- in the main thread
 
-    def begin(self) -> None:
-        """Python is about to join its threads."""
+    def take_signal(self) -> None:
+        """Let our thread interrupt this one."""
         signal.signal(signal.SIGURG, self._leave_wait)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGURG])
+
+    def begin(self) -> None:
+        """Python is about to join its threads."""
+        self._has_begun = True
         atexit.register(self._note_handlers)
         self._is_running.release()
 
@@ -69,10 +77,8 @@ class _Guard:
         if not self._is_interrupting:
             return
         self._is_interrupting = False
-        if self._are_threads_joined:
-            raise RuntimeError(
-                "pytest-flux has interrupted this exit handler, because a stalled test blocks the exit"
-            )
+        if self._are_threads_joined or not self._has_begun:
+            raise RuntimeError("pytest-flux has interrupted this wait, because a stalled test blocks the exit")
         try:
             atexit._run_exitfuncs()
         finally:
@@ -84,14 +90,13 @@ class _Guard:
 
     def watch(self) -> None:
         """Wait for the exit, and end it if it hangs."""
-        self._is_running.acquire()
+        self._watch_session()
         time.sleep(_PATIENCE)
         while not self._is_hopeless():
             time.sleep(_POLL)
         _say(f"running the exit handlers, and exiting with status {self._status}")
         for _ in range(_HANDLER_ATTEMPTS):
-            self._is_interrupting = True
-            signal.pthread_kill(self._main, signal.SIGURG)
+            self._interrupt()
             time.sleep(_HANDLER_PATIENCE)
         _say("the exit handlers have not finished in time")
         # A stuck thread may have the lock of a stream.
@@ -99,6 +104,20 @@ class _Guard:
             _thread.start_new_thread(flush_output, ())
         time.sleep(1)
         self._exit()
+
+    def _watch_session(self) -> None:
+        blocked_since = time.monotonic()
+        while not self._is_running.acquire(timeout=_POLL):
+            if not (blockers := self._find_blockers()):
+                blocked_since = time.monotonic()
+            elif time.monotonic() - blocked_since >= _PATIENCE and not self._has_begun:
+                self._report(blockers)
+                self._interrupt()
+                blocked_since = time.monotonic()
+
+    def _interrupt(self) -> None:
+        self._is_interrupting = True
+        signal.pthread_kill(self._main, signal.SIGURG)
 
     def _is_hopeless(self) -> bool:
         if blockers := self._find_blockers():
@@ -109,7 +128,7 @@ class _Guard:
     def _find_blockers(self) -> list[threading.Thread]:
         with paused_collector:
             joined = waits.for_threads_or_futures(self._main)
-        is_joining = not self._are_threads_joined
+        is_joining = self._has_begun and not self._are_threads_joined
         return [
             each
             for each in threading.enumerate()

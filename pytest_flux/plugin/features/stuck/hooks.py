@@ -127,8 +127,12 @@ class StuckTests:
         """End a watch whose phase had no report."""
         self._end()
 
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_sessionfinish(self) -> None:
+        """From now on, the threads of stalled tests must not block the exit."""
+        self._threads.guard_exit()
+
     def pytest_unconfigure(self) -> None:
-        """Leave no thread behind, unless one of a stalled test may block the exit."""
+        """Leave no thread of the watches behind."""
         self._end()
         ticker.stop()
-        self._threads.guard_exit()
