@@ -49,7 +49,7 @@ def find_spools(environ: Mapping[str, str], parent_uri: str) -> str:
 
 
 def record(rundir: str, path: str) -> None:
-    """Have a new socket or run directory with a random name removed with the scratch directory in ``rundir``.
+    """Have a new socket or nested run directory removed with the scratch directory in ``rundir``.
 
     Such paths must be short, so they cannot be inside the scratch directory.
     """

@@ -23,7 +23,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-_SOCKET = r"start|clock|clock\.s|(local|owner|spare)-\d+|tbon-(fake)?\d+"
+_SOCKET = r"start|local-\d+|tbon-(fake)?\d+"
+# A user may well choose one of these names, so in a shared directory, they are ours only if they are recorded.
+_EMBEDDED_SOCKET = r"clock|clock\.s|(owner|spare)-\d+"
 _JOB_DIRECTORY = r"jobtmp-\d+-[fƒ][1-9A-HJ-NP-Za-km-z]{1,11}"
 _BIN = "bin"
 # Jobs can write to the scratch directory, even from a sandbox, so a record alone is no proof.
@@ -71,7 +73,7 @@ def remove_scratch(rundir: str, token: str) -> None:
             found = os.fsdecode(file.read()).split("\n")
     except (FileNotFoundError, NotADirectoryError):
         return
-    remove_files_of_brokers(rundir, found)
+    remove_files_of_brokers(rundir, found, _SOCKET)
     paths = [*_job_directories(rundir, found), *_recorded(rundir)]
     paths += [f"{directory}/{name}" for name in _entries(directory) if name != claim]
     problem = None
@@ -87,12 +89,14 @@ def remove_scratch(rundir: str, token: str) -> None:
         raise problem
 
 
-def remove_files_of_brokers(rundir: str, found: Collection[str] = ()) -> None:
-    """Remove the sockets and the `flux` command, except those in ``found``. Raises OSError."""
+def remove_files_of_brokers(
+    rundir: str, found: Collection[str] = (), sockets: str = f"{_SOCKET}|{_EMBEDDED_SOCKET}"
+) -> None:
+    """Remove the ``sockets`` and the `flux` command, except those in ``found``. Raises OSError."""
     for name, status in _entries(rundir).items():
         if _key(name, status) in found:
             continue
-        if stat.S_ISSOCK(status.st_mode) and _matches(_SOCKET, name):
+        if stat.S_ISSOCK(status.st_mode) and _matches(sockets, name):
             _remove(f"{rundir}/{name}")
         elif name == _BIN and stat.S_ISDIR(status.st_mode):
             from pytest_flux.embedded.broker.boot.rundir import remove_command

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import stat
 
+from pytest_flux.environment import scratch
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, bind, is_served, socket
 from pytest_flux.system.unpatched import os
 
@@ -20,6 +21,7 @@ def listen(path: str, setting: str = "TMPDIR or the attribute rundir") -> socket
     listener = socket(AF_UNIX, SOCK_STREAM)
     try:
         _make_way(path)
+        scratch.record(os.path.dirname(path), path)
         bind(listener, path, setting)
         # As in flux-core, peer credentials decide who may connect, not the mode of the file.
         os.chmod(path, 0o777)

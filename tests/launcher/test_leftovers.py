@@ -18,6 +18,7 @@ from pytest_flux.launcher.command import with_conf_file
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.rundir import prepare_rundir, remove_leftovers, with_short_path
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.reactor.listener import listen
 from pytest_flux.system.unpatched import fcntl
 
 # Names that an instance uses, or once used, in its run directory, and names that resemble them.
@@ -78,8 +79,10 @@ def test_files_that_were_there_stay_whatever_their_name(rundir):
     prepared = claimed(rundir)
     (rundir / "jobtmp-0-f3").mkdir(0o700)
     (rundir / "jobtmp-1-ƒ3").mkdir(0o700)
-    for name in ("start", "local-0", "tbon-0", "owner-0", "spare-0", "clock", "clock.s"):
+    for name in ("start", "local-0", "tbon-0"):
         bind(rundir / name)
+    for name in ("owner-0", "spare-0", "clock", "clock.s"):
+        listen(str(rundir / name)).close()
     remove_leftovers([prepared])
     assert content(rundir) == before
 
@@ -89,7 +92,7 @@ def test_new_files_of_the_user_stay(rundir):
     fill(rundir)
     (rundir / "bin" / "flux").write_text("mine")
     (rundir / "jobtmp-0-f2").symlink_to("flux-output")
-    for name in ("startup.sock", "local-db", "local-1st", "tbon-mine", "publisher"):
+    for name in ("startup.sock", "local-db", "local-1st", "tbon-mine", "publisher", "clock", "spare-1"):
         bind(rundir / name)
     before = {name: text for name, text in content(rundir).items() if not name.startswith(scratch.NAME)}
     remove_leftovers([prepared])

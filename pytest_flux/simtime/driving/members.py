@@ -6,7 +6,7 @@ import math
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 
-from pytest_flux.environment import following
+from pytest_flux.environment import following, scratch
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.simtime.following import board as shared
@@ -33,6 +33,7 @@ class Members:
         os.mkdir(directory, 0o700)
         self.board = shared.Board(directory, create=True)
         self._listener = socket(AF_UNIX, SOCK_STREAM)
+        scratch.record(os.path.dirname(self._path), self._path)
         self._listener.bind(self._path)
         os.chmod(self._path, 0o700)
         self._listener.listen(4096)
