@@ -50,6 +50,11 @@ def test_it_gets_the_host_names_but_not_the_instance(flux_instance_factory, tmp_
     assert output == "login1 []\n127.0.0.1\n"
 
 
+def test_a_path_that_was_made_from_scratch_stays(flux_instance):
+    with flux_instance.environ(), flux_instance.clock.follow(processes=True):
+        assert subprocess.check_output(["sh", "-c", 'echo "$PATH"'], env={"PATH": os.defpath}) == b"/bin:/usr/bin\n"
+
+
 def test_other_environments_get_no_clock(flux_instance, flux_instance_factory):
     others = flux_instance_factory(clock=None).env
     with flux_instance.environ(), flux_instance.clock.follow(processes=True):

@@ -11,6 +11,7 @@ from pytest_flux.environment import child_environment, fake_node, following, sit
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.feature_support import clock_socket
 from pytest_flux.ownership.rule import STARTED_BY
+from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -22,8 +23,9 @@ def on_clock(environ: Mapping[str, str], directory: str) -> dict[str, str] | Non
     """A copy of ``environ`` for a child that follows the clock at ``directory``; None if no change is needed."""
     result = dict(environ)
     if _needs_parents_clock(result, directory):
-        _lend_clock(result)
-        _lend_host_names(result)
+        has_path = "PATH" in result and _is_copy(result)
+        _lend_clock(result, with_commands=has_path)
+        _lend_host_names(result, with_commands=has_path)
     elif not following.lacks(result, directory):
         return None
     following.invite(result, directory)
@@ -48,17 +50,24 @@ def _is_of_other_instance(environ: Mapping[str, str]) -> bool:
     return STARTED_BY in environ and uri not in ("", instance_uri(os.environ)) and os.path.exists(path)
 
 
-def _lend_clock(environ: dict[str, str]) -> None:
+def _is_copy(environ: Mapping[str, str]) -> bool:
+    """Whether it has most of the variables with which we have started. Otherwise, its PATH was chosen on purpose."""
+    entries = filter(None, process_table.environment_of(os.getpid()).split(b"\0"))
+    names = {os.fsdecode(entry.partition(b"=")[0]) for entry in entries} & os.environ.keys()
+    return 2 * len(names & environ.keys()) >= len(names)
+
+
+def _lend_clock(environ: dict[str, str], *, with_commands: bool) -> None:
     environ[clock_socket.BORROWED] = "1"
     _copy(environ, clock_socket.VARIABLE, "PYTEST_FLUX_PYTHON")
-    if "PATH" in environ:
+    if with_commands:
         child_environment.contribute(environ, "clock", clock_socket.SLEEP_DIRECTORY, moves=False)
 
 
-def _lend_host_names(environ: dict[str, str]) -> None:
+def _lend_host_names(environ: dict[str, str], *, with_commands: bool) -> None:
     """A tool passes its host name to its child, which resolves the name and compares it with its own."""
     _copy(environ, site_environ.HOSTS_FILE, fake_node.HOST)
-    if fake_node.HOST in environ and "PATH" in environ:
+    if fake_node.HOST in environ and with_commands:
         child_environment.contribute(environ, "fake node", fake_node.COMMANDS, moves=False)
 
 
