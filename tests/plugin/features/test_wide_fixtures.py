@@ -234,6 +234,7 @@ def test_listening_to_the_kvs_does_not_hold_the_clock(run):
         ("with patch.dict(os.environ, flux.env): sh('flux kvs get absent')", 0),
         ("subprocess.check_call(['false', flux.uri])", 0),
         ("subprocess.check_call(['false'], env=saved)", 0),
+        ("subprocess.check_call(['ls', saved['FLUX_URI'].removeprefix('local://')])", 0),
         ("flux.run('true'); subprocess.run(['diff', os.devnull, request.config.rootpath], check=True)", 1),
         ("with flux.environ(): subprocess.check_call('false', shell=True, env={'PATH': os.defpath})", 1),
         ("job.check()", 1),

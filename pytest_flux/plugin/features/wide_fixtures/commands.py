@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import re
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
@@ -21,9 +21,13 @@ _recording: list[Commands] = []
 
 
 class Commands:
-    """The commands that have started during :meth:`recording`. The instances at ``other_uris`` do not count."""
+    """The commands that have started during :meth:`recording`. The instances at ``other_uris`` do not count.
 
-    def __init__(self, other_uris: Iterable[str]) -> None:
+    A path in one of the ``rundirs`` counts like an address, because it disappears with its instance.
+    """
+
+    def __init__(self, other_uris: Iterable[str], rundirs: Collection[str]) -> None:
+        self._rundirs = rundirs
         self._others = _directories_in(other_uris)
         self._started: list[tuple[list[str], bool]] = []
 
@@ -41,7 +45,8 @@ class Commands:
         """Note a command with these arguments and this environment."""
         # This variable may name an instance further out than the enclosing one, and never comes alone.
         values = _words([value for name, value in environ.items() if name != "FLUX_START_URI"])
-        self._started.append((words, bool(_directories_in([*words, *values]) - self._others)))
+        has_path = any(rundir in word for word in words for rundir in self._rundirs)
+        self._started.append((words, has_path or bool(_directories_in([*words, *values]) - self._others)))
 
     def had_no_instance(self, error: BaseException) -> bool:
         """Whether we saw the command of a ``SubprocessError`` start, and never with the address of an instance."""

@@ -17,6 +17,7 @@ import pytest
 from pytest_flux import findings
 from pytest_flux.client.job_follow import JobFailed
 from pytest_flux.environment import dead_uri
+from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.job import Job, JobTimeout
 from pytest_flux.plugin.features.wide_fixtures import notices
 from pytest_flux.plugin.features.wide_fixtures.commands import Commands
@@ -29,6 +30,8 @@ from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.system.unpatched import subprocess
 
 __tracebackhide__ = True
+_RUNDIRS = pytest.StashKey[list[str]]()
+"""The temporary run directories of this run."""
 
 
 # -- tests
@@ -74,15 +77,17 @@ def pytest_flux_before_wide_fixture(request: pytest.FixtureRequest) -> None:
     pytest_private.wrap_finalizers(request, partial(_finalize, request))
 
 
-def pytest_flux_after_start(config: pytest.Config) -> None:
+def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> None:
     """Also guard the fixtures whose setup had started before this plugin was registered."""
+    if instance.settings.rundir is None and instance.lifecycle.pid is not None:
+        config.stash.setdefault(_RUNDIRS, []).append(instance.rundir)
     for request in state_of(config).requests:
         if request.scope != "function":
             pytest_flux_before_wide_fixture(request)
 
 
 def _finalize(request: pytest.FixtureRequest, finalizer: Callable[[], object]) -> None:
-    commands = Commands(_other_uris(request.config))
+    commands = Commands(_other_uris(request.config), request.config.stash.get(_RUNDIRS, []))
     try:
         with commands.recording() if _reason_to_fail(request) else nullcontext():
             finalizer()
