@@ -15,6 +15,7 @@ OF_OTHERS = {
     *("._asdict", "._replace", "._getframe", "._current_frames", '"_execute_child'),  # the standard library
     '"_processes',  # ProcessPoolExecutor
     *("._args", "._target", "._handle_workers", '"_pool'),  # multiprocessing.Pool and its threads
+    *('"_register_atexit', '"_threading_atexits', "._run_exitfuncs", "._exit"),  # Python's exit
     "._base",  # a module of concurrent.futures
     "._register",  # execnet's Group
     "._max_worker_restart",  # pytest-xdist's DSession

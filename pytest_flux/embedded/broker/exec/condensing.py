@@ -65,7 +65,7 @@ def _special_ranks(jobspec: dict[str, Any]) -> set[int] | None:
         path = os.path.join(cwd, place, program)
         try:
             if os.access(path, os.X_OK) and os.path.isfile(path):
-                with open((find_executable(path) or path) + RANKS_SUFFIX, "rb") as file:
+                with open((find_executable(path) or os.path.realpath(path)) + RANKS_SUFFIX, "rb") as file:
                     return set(map(int, file.read().split()))
         except (OSError, ValueError):
             return None
