@@ -110,9 +110,9 @@ def prepare(
     if spec.hosts is not None and find_engine(spec.broker, environ, dry_run=True).lacks(HOST_NAMES, environ):
         spec = _with_attributes(spec, {"hostlist": spec.hosts})
     # Without counts, the personality "job" makes up its resources. The others discover none.
-    if spec.hosts is not None and (
-        settings.personality == "full" or (settings.personality == "job" and spec.has_counts)
-    ):
+    discovers = settings.personality == "full" or (settings.personality == "job" and spec.has_counts)
+    has_saved_state = any(setting.startswith(("statedir=", "content.restore=")) for setting in spec.setattrs)
+    if discovers and (spec.hosts is not None or has_saved_state):
         spec = spec._replace(names_resources=True)
     if trace:
         spec = spec._replace(verbose=2)

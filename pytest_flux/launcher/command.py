@@ -163,6 +163,10 @@ def broker_environ(
         environ.pop("PYTEST_FLUX_STARTED_BY", None)
         if spec.hosts is not None:
             environ["FLUX_FAKE_HOSTNAME"] = hostnames(spec.hosts)[rank]
+        if spec.named_resources is not None:
+            from pytest_flux.launcher.named_hosts import add_order
+
+            add_order(environ, spec.named_resources, engine, rundir)
         if spec.has_counts:
             from pytest_flux.environment import topology
 

@@ -1,7 +1,8 @@
 """``hosts=``: give the nodes in the resource set the names of their brokers.
 
 flux-core names the resources that it discovers after the machine, whatever the brokers are called. So we discover
-them first, and configure the result. Embedded brokers get the same configuration, so that tests see no difference.
+them first, and an rc script puts the result into the KVS. Unlike a configuration, that is invisible to tests, and
+does not override resources that they load themselves. Embedded brokers use the names anyway.
 """
 
 from __future__ import annotations
@@ -10,10 +11,11 @@ import json
 
 from pytest_flux.embedded.broker.resource import discovery
 from pytest_flux.launcher.counts import find_other_source, read_sources, saved_resources
+from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.launcher.spec import LaunchError, hostnames
 from pytest_flux.protocol.json_value import value_at
-from pytest_flux.protocol.release_features import CONF
 from pytest_flux.protocol.resource_set import Node, ResourceSet
+from pytest_flux.system.sockets import gethostname
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -21,40 +23,42 @@ if TYPE_CHECKING:
     from pytest_flux.launcher.engine import Engine
     from pytest_flux.launcher.spec import LaunchSpec
 
-# A broker that verifies its resources drains its node if the name is not the machine's.
-_NOVERIFY = "resource.noverify=true"
+_SCRIPTS = os.path.join(os.path.dirname(EMBEDDED_BROKER), "named-nodes")
+_SCRIPT_PATH = "FLUX_MODPROBE_PATH_APPEND"
 
 
 def with_named_resources(spec: LaunchSpec, engine: Engine) -> LaunchSpec:
-    """Set ``resources``, unless the brokers will use saved or configured ones. Raises LaunchError."""
+    """Set ``named_resources``, unless the brokers will use configured ones. Raises LaunchError."""
     sources = read_sources(spec, os.environ)
-    if sources is None or spec.recovery or (sources.path and engine.lacks(CONF, os.environ)):
-        # Brokers without --conf cannot add to a configuration file.
+    if sources is None or spec.recovery:
         return spec
-    hosts, saved = hostnames(spec.hosts or ""), saved_resources(sources)
-    if saved.nodes:
-        is_named = [node.hostname for node in saved.nodes.values()] == list(hosts)
-        return spec._replace(conf=(_NOVERIFY, *spec.conf)) if is_named else spec
+    if saved := saved_resources(sources).nodes:
+        # They keep their names, which may be those of an earlier ``hosts=``.
+        is_named = {node.hostname.partition(".")[0] for node in saved.values()} != {gethostname().partition(".")[0]}
+        return spec._replace(named_resources="") if is_named else spec
     # A wrapper such as taskset may change what the brokers discover.
-    if find_other_source(spec, os.environ) or (spec.wrap and not spec.has_counts):
+    if spec.hosts is None or find_other_source(spec, os.environ) or (spec.wrap and not spec.has_counts):
         return spec
+    if engine.kind == "embedded":
+        return spec._replace(named_resources="")
     node = _discover(spec, engine, norestrict=value_at(sources.config, "resource", "norestrict") is True)
-    resources = ResourceSet({rank: node._replace(hostname=host) for rank, host in enumerate(hosts)})
-    return spec._replace(resources=json.dumps(resources.encode()), conf=(*spec.conf, _NOVERIFY))
+    resources = ResourceSet({rank: node._replace(hostname=host) for rank, host in enumerate(hostnames(spec.hosts))})
+    return spec._replace(named_resources=json.dumps(resources.encode()))
+
+
+def add_order(environ: dict[str, str], resources: str, engine: Engine, rundir: str) -> None:
+    """Tell a broker that its nodes have their own names."""
+    environ["PYTEST_FLUX_NAMED_NODES"] = json.dumps({"rundir": rundir, "R": resources})
+    if engine.kind != "embedded":
+        environ[_SCRIPT_PATH] = ":".join(filter(None, (environ.get(_SCRIPT_PATH), _SCRIPTS)))
 
 
 def _discover(spec: LaunchSpec, engine: Engine, *, norestrict: bool) -> Node:
-    """The cores and GPUs that each broker would find."""
-    is_embedded = engine.kind == "embedded"
-    if not is_embedded and not spec.has_counts and not norestrict:
+    """The cores and GPUs that each real broker would find."""
+    if not spec.has_counts and not norestrict:
         return _ask_flux(engine)
-    cores = spec.cores or discovery.core_count(norestrict=norestrict and not spec.has_counts, obeys_quota=is_embedded)
-    if spec.has_counts:
-        gpus = (1 << (spec.gpus or 0)) - 1
-    else:
-        gpus = (1 << discovery.gpu_count(norestrict=norestrict)) - 1 if is_embedded else _ask_flux(engine).gpus
-    # Embedded brokers may be forks of this process, and must not inherit what it has found.
-    discovery.forget()
+    cores = spec.cores or discovery.core_count(norestrict=norestrict and not spec.has_counts, obeys_quota=False)
+    gpus = (1 << (spec.gpus or 0)) - 1 if spec.has_counts else _ask_flux(engine).gpus
     return Node("", (1 << cores) - 1, gpus)
 
 

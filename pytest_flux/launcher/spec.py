@@ -44,7 +44,8 @@ class LaunchSpec(NamedTuple):
     ``sandbox`` has the fields of a ``sandbox/policy.py:Policy``. It is empty until the launch has been prepared.
     ``cores`` and ``gpus`` are the counts that each broker offers. If both are None, it offers those of the machine.
     ``resources`` is an R (RFC 20) in JSON, which the brokers use instead of discovering theirs. With
-    ``names_resources``, resources that they would discover get the names in ``hosts``.
+    ``names_resources``, resources that they would discover get the names in ``hosts``. ``named_resources`` is the
+    resulting R, or empty if the brokers already have such names (see ``named_hosts.py``).
 
     ``test_options`` names the given options that need a ``size``, in Flux's order. Without a ``size``, these
     options are rejected, even if they repeat a default.
@@ -86,6 +87,7 @@ class LaunchSpec(NamedTuple):
     rundir_setting: str = "--test-rundir"
     resources: str | None = None
     names_resources: bool = False
+    named_resources: str | None = None
 
     @property
     def has_counts(self) -> bool:

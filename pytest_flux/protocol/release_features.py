@@ -43,6 +43,7 @@ NEW_CHECKPOINTS = Feature("0.77", "Starting from a statedir of 0.77 or newer", "
 RECOVERY_WITHOUT_EXECUTION = Feature(
     "0.79", "Recovery without ``job-exec`` and ``cron``", "Cron entries may run, and a warning says so"
 )
+NODE_NAMES = Feature("0.79", "``hosts=`` names the nodes", "The resource set has the name of your machine")
 REMOVING_ATTRIBUTES = Feature(
     "0.80",
     "Removing an attribute that a test has added",

@@ -5,7 +5,7 @@ import pytest
 import pytest_flux
 from pytest_flux.protocol.hwloc import encode_topology
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.since("0.79", "rc scripts from FLUX_MODPROBE_PATH_APPEND")]
 
 HOSTS = "gpu[01-02]"
 
@@ -35,7 +35,15 @@ def test_configured_resources_win(engine):
     resource = {"noverify": True, "config": [{"hosts": HOSTS, "cores": "0-6"}]}
     with pytest_flux.start(2, broker=engine, hosts=HOSTS, conf={"resource": resource}) as flux:
         assert nodes(flux) == [HOSTS, "14", "0"]
-        assert flux.run("flux config get resource.path").returncode
+
+
+def test_the_configuration_is_the_tests_own_and_so_are_resources_that_it_loads(engine):
+    with pytest_flux.start(2, broker=engine, hosts=HOSTS, scheduler="simple") as flux:
+        assert flux.run("flux config get resource").returncode
+        flux.kvs.put("resource.R", flux.run(f"flux R encode -r0-1 -c0-7 -H '{HOSTS}'", check=True).stdout)
+        for command in ("remove sched-simple", "reload resource noverify", "load sched-simple"):
+            flux.run(f"flux module {command}", check=True)
+        assert nodes(flux) == [HOSTS, "16", "0"]
 
 
 def test_a_wrapper_still_decides_what_is_discovered(engine, tmp_path):
@@ -45,8 +53,10 @@ def test_a_wrapper_still_decides_what_is_discovered(engine, tmp_path):
         assert nodes(flux)[1] == "18"
 
 
-def test_saved_resources_win_and_are_not_drained(engine, tmp_path):
+@pytest.mark.parametrize("hosts", [HOSTS, None])
+def test_saved_resources_win_and_are_not_drained(engine, tmp_path, hosts):
     with pytest_flux.start(2, broker=engine, hosts=HOSTS, cores=7, statedir=tmp_path):
         pass
-    with pytest_flux.start(2, broker=engine, hosts=HOSTS, statedir=tmp_path, pedantic=True) as flux:
+    with pytest_flux.start(2, broker=engine, hosts=hosts, statedir=tmp_path, pedantic=True) as flux:
+        flux.run("flux run -N2 true", check=True, timeout=60)
         assert nodes(flux, "up") == [HOSTS, "14", "0"]

@@ -219,7 +219,8 @@ class Subsystems:
             options = self.modules.arguments("resource")
             is_implicit = self.modules.is_implicit("resource")
             config = self._config
-            if "noverify" in options:
+            # With ``hosts=``, real brokers cannot verify their resources.
+            if "noverify" in options or "PYTEST_FLUX_NAMED_NODES" in os.environ:
                 config = {**config, "resource": {**config.get("resource", {}), "noverify": True}}
             self._inventory = Inventory(
                 self._router.apparent_size,

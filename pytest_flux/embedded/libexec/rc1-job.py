@@ -41,5 +41,6 @@ def make_up_resources(context: Any) -> None:  # noqa: ANN401
     flux.kvs.commit(context.handle)
 
 
-# Import by path, because modprobe does not make cleanup.py importable.
+# Import by path, because modprobe does not make these files importable.
+name_nodes = import_path(os.path.join(os.path.dirname(__file__), "named-nodes/rc1.d/name-nodes.py")).store_resources
 end_jobs_first = import_path(os.path.join(os.path.dirname(__file__), "modprobe/cleanup.py")).end_jobs_first

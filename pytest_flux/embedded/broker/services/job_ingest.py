@@ -204,7 +204,8 @@ class JobIngestService(Service):
         """Whether only ``--test-hosts`` names the nodes, and neither a configuration nor an enclosing instance."""
         config = self._manager.config
         is_configured = "fake-resources" in config or config.get("resource", {}).keys() & {"config", "path"}
-        if is_configured or self._attributes.get("jobid"):
+        # With ``hosts=``, real brokers get these names too.
+        if is_configured or self._attributes.get("jobid") or "PYTEST_FLUX_NAMED_NODES" in os.environ:
             return False
         return self._known_hosts() != {gethostname()}
 
