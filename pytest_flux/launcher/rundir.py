@@ -142,11 +142,13 @@ def with_short_path(rundir: Rundir) -> Rundir:
 
 def _absolute(path: str) -> str:
     """Make a path absolute. Follow only the links before a ``..``, which leads to the parent of their target."""
+    if os.path.isabs(path):
+        return path
     names = path.split("/")
     if ".." in names:
         end = len(names) - names[::-1].index("..")
         return os.path.normpath(os.path.join(os.path.realpath("/".join(names[:end])), *names[end:]))
-    return path if os.path.isabs(path) else os.path.abspath(path)
+    return os.path.abspath(path)
 
 
 def link_target(path: str) -> str | None:

@@ -280,3 +280,9 @@ def test_the_length_of_a_relative_rundir_includes_the_current_directory(rundir, 
     with pytest_flux.start(broker="embedded", rundir="run") as flux:
         assert (flux.rundir, flux.getattr("size")) == ("run", "1")
         assert flux.uri.startswith("local:///")
+
+
+def test_an_absolute_path_keeps_its_spelling(short_path):
+    (short_path / "a").mkdir()
+    with pytest_flux.start(broker="embedded", rundir=f"{short_path}/a/../a") as flux:
+        assert flux.uri == f"local://{short_path}/a/../a/local-0"
