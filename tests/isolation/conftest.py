@@ -47,6 +47,7 @@ class Cluster:
     def python(self, *arguments, prefix=(), **variables):
         environ = {**self.instance.env, **{f"JOB_{name}": str(job.id) for name, job in self._jobs.items()}}
         environ["USERS_URI"] = self.instance.uri
+        environ.pop("PYTEST_XDIST_WORKER", None)
         argv = [*prefix, sys.executable, *arguments]
         if self.place == "login":
             del environ["FLUX_URI"], environ["FLUX_START_URI"]
