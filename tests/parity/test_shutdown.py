@@ -51,11 +51,14 @@ def test_stopped_initial_program_is_hung_up_with_its_broker(engine: Engine) -> N
 
 
 def test_initial_program_that_ends_well_after_a_hangup(engine: Engine) -> None:
-    program = ("sh", "-c", "trap '' HUP; echo ready; exec cat")
+    # A shell runs a trap only between commands, so this one reads its input in a child, and waits for that.
+    script = "trap '' HUP; exec 3<&0; cat <&3 & trap 'echo hangup' HUP; echo ready; until wait; do :; done"
+    program = ("sh", "-c", script)
     with engine.running("-s1", "-o,-v", program=program) as running:
         running.kill(0, signal.SIGTERM)
         running.kill(0, signal.SIGTERM)
-        running.wait_for(r"broker\.info\[0\]: signal 15")
+        # The broker logs the signal before it acts on it.
+        assert running.stdout.line().strip() == "hangup"
         outcome = running.stop()
     assert outcome.code == 1
     line = f"<3>broker.err[0]: rc2.0: {' '.join(program)} aborted after exit with rc=0 (rc=1) <TIME>"
