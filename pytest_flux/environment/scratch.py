@@ -19,6 +19,9 @@ NAME = ".pytest-flux-scratch"
 OUTSIDE = "outside"
 """Its subdirectory with the links that :func:`record` makes."""
 
+MARK = ".pytest-flux-nested"
+"""The link in a recorded directory that leads back to the run directory with the record."""
+
 BINDINGS_LINKS = ".flux-bindings"
 """The directory beside ``bin/flux`` with links to the Python bindings."""
 
@@ -56,6 +59,8 @@ def record(rundir: str, path: str) -> None:
     parent, name = os.path.split(path)
     try:
         os.symlink(f"{os.path.realpath(parent)}/{name}", f"{rundir}/{NAME}/{OUTSIDE}/{name}")
+        if os.path.isdir(path):
+            os.symlink(os.path.realpath(rundir), f"{path}/{MARK}")
     except OSError:
         # The run directory is not the user's, or the instance has ended.
         return

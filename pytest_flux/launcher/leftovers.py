@@ -28,7 +28,6 @@ _SOCKET = r"start|local-\d+|tbon-(fake)?\d+"
 _EMBEDDED_SOCKET = r"clock|clock\.s|(owner|spare)-\d+"
 _JOB_DIRECTORY = r"jobtmp-\d+-[fƒ][1-9A-HJ-NP-Za-km-z]{1,11}"
 _BIN = "bin"
-# Jobs can write to the scratch directory, even from a sandbox, so a record alone is no proof.
 _RECORDED_DIRECTORY = r"flux-(fake-)?[0-9A-Za-z]{6}"
 
 _CLAIM = "claim-"
@@ -122,9 +121,18 @@ def _recorded(rundir: str) -> list[str]:
             continue
         parent, name = os.path.split(path)
         is_socket = stat.S_ISSOCK(status.st_mode) and parent == rundir
-        if is_socket or (_matches(_RECORDED_DIRECTORY, name) and _is_private_directory(status)):
+        is_rundir = _matches(_RECORDED_DIRECTORY, name) and _is_private_directory(status)
+        if is_socket or (is_rundir and _is_marked(path, rundir)):
             paths.append(path)
     return paths
+
+
+def _is_marked(path: str, rundir: str) -> bool:
+    """Whether a directory confirms its record, which any job could have written, even from a sandbox."""
+    try:
+        return os.path.samefile(os.readlink(f"{path}/{scratch.MARK}"), rundir)
+    except OSError:
+        return False
 
 
 def _tokens(rundir: str) -> list[str]:
