@@ -108,7 +108,20 @@ def test_a_record_removes_only_what_an_instance_could_have_made(rundir):
     for name in ("flux-abcdef", "results", "p12345678", "results/server"):
         scratch.record(str(rundir), f"{rundir}/{name}")
     remove_leftovers([prepared])
-    assert sorted(content(rundir)) == ["results", "results/server"]
+    assert sorted(content(rundir)) == ["results", f"results/{scratch.MARK}", "results/server"]
+
+
+@pytest.mark.parametrize("mark", [None, "of another instance"])
+def test_a_forged_record_removes_nothing(rundir, tmp_path, mark):
+    prepared = claimed(rundir)
+    victim = tmp_path / "flux-output"
+    victim.mkdir(0o700)
+    (victim / "data").touch()
+    if mark:
+        (victim / scratch.MARK).symlink_to(tmp_path)
+    (rundir / scratch.NAME / scratch.OUTSIDE / victim.name).symlink_to(victim)
+    remove_leftovers([prepared])
+    assert (victim / "data").exists()
 
 
 def test_the_next_session_finishes_the_cleanup_and_is_safe_from_a_late_one(rundir, monkeypatch):
@@ -237,7 +250,7 @@ def test_a_single_broker_leaves_the_users_bin(rundir):
     subprocess.run(command, check=True, timeout=60)
     assert content(rundir) == {"bin": None}
     (rundir / "bin" / "flux").symlink_to("/opt/flux")
-    assert "bin/flux: File exists" in subprocess.run(command, capture_output=True, text=True, timeout=60).stderr
+    subprocess.run(command, check=True, timeout=60)
     assert content(rundir) == {"bin": None, "bin/flux": "/opt/flux"}
 
 

@@ -171,7 +171,11 @@ def _provide_flux(rundir: str, rank: int, system_uri: str | None, cleanup: Clean
     directory, command = f"{parent}/bin", f"{parent}/bin/flux"
     # Without a scratch directory, as with -Srundir, `bin` may be the user's, or the work of another rank.
     if os.path.islink(command) and not os.readlink(command).startswith(defaults.LIBEXEC):
-        raise FluxError(errno.EEXIST, f"rundir cannot write {command}: {os.strerror(errno.EEXIST)}")
+        if system_uri is not None:
+            # Without FLUX_URI, another `flux` would connect to the system instance of the machine.
+            raise FluxError(errno.EEXIST, f"rundir cannot write {command}: {os.strerror(errno.EEXIST)}")
+        # As in flux-core, a link that is already there serves as the command.
+        return
     is_ours = parent == rundir and (not os.path.lexists(directory) or os.path.lexists(command))
     write_flux_script(parent, sys.executable, system_uri)
     if rank == 0:
