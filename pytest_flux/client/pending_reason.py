@@ -65,6 +65,17 @@ def must_wait(flux: Flux, job: dict[str, Any], jobspec: Jobspec, timeout: float)
     return not is_started or not _fits(jobspec, _eligible(flux, jobspec, timeout))
 
 
+def head_of_queue(flux: Flux, job: dict[str, Any], timeout: float) -> int | None:
+    """The id of another job that must start before this one; None if there is none, or if the scheduler backfills."""
+    config = flux.rpc("config.get", nodeid=0).get(timeout)
+    tables = [config.get(name, {}) for name in ("sched-simple", "sched-fluxion-qmanager")]
+    policies = {table.get(key, "fcfs") for table in tables for key in ("queue-policy", "queue-policy-per-queue")}
+    if job["state"] != SCHED or policies != {"fcfs"}:
+        return None
+    head = _first_ahead(flux, job["id"], job.get("queue"), timeout)
+    return head["id"] if head else None
+
+
 def _is_recovered(flux: Flux, timeout: float) -> bool:
     return "broker.recovery-mode" in flux.rpc("attr.list", nodeid=0).get(timeout)["names"]
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.client.job_archive import record_of
 from pytest_flux.client.job_follow import EXEC
 from pytest_flux.client.jobs import signal_number
-from pytest_flux.client.pending_reason import must_wait
+from pytest_flux.client.pending_reason import head_of_queue, must_wait
 from pytest_flux.feature_support import waiting
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import STATES, with_names
@@ -144,7 +144,13 @@ def _state_after_scheduling(flux: Flux, jobid: int, timeout: float) -> str:
 
 def _has_reason_to_wait(flux: Flux, jobid: int, timeout: float) -> bool:
     try:
-        return must_wait(flux, info(flux, jobid, timeout), _jobspec(flux, jobid), timeout)
+        job = info(flux, jobid, timeout)
+        if must_wait(flux, job, _jobspec(flux, jobid), timeout):
+            return True
+        if (head := head_of_queue(flux, job, timeout)) is None:
+            return False
+        is_blocked = must_wait(flux, info(flux, head, timeout), _jobspec(flux, head), timeout)
+        return is_blocked and not _has_resources(flux, head, timeout)
     except (FluxError, ProtocolError):
         # A site may hide its queues and resources from guests.
         return False

@@ -50,8 +50,7 @@ def test_kill_directly_after_the_submission(engine, pedantic):
 @pytest.mark.slow
 @pytest.mark.parametrize("obstacle", ["resources", "dependency", "begin-time", "queue", "drain", "head"])
 def test_kill_does_not_wait_for_anything_else(engine, obstacle, monkeypatch):
-    # Only the order of the queue is invisible from outside the scheduler.
-    monkeypatch.setattr(job_sync, "GRACE", 0.2 if obstacle == "head" else 600)
+    monkeypatch.setattr(job_sync, "GRACE", 600)
     clock = "manual" if engine == "embedded" else None
     with pytest_flux.start(broker=engine, cores=2, clock=clock, timeout=600) as flux:
         first = flux.submit_mock("1h", tasks=2 if obstacle == "resources" else 1)
@@ -68,6 +67,27 @@ def test_kill_does_not_wait_for_anything_else(engine, obstacle, monkeypatch):
             job.kill()
         assert time.monotonic() - started < 60
         assert (flux.clock.now() if clock else None) == before
+
+
+@pytest.mark.slow
+def test_kill_directly_after_the_submission_of_two_jobs(engine):
+    with pytest_flux.start(broker=engine, cores=3) as flux:
+        for _ in range(ROUNDS):
+            jobs = [flux.submit(["sleep", "1000"], tasks=tasks) for tasks in (2, 1)]
+            for job in reversed(jobs):
+                job.kill(9)
+            assert [job.wait().returncode for job in jobs] == [137, 137]
+
+
+@pytest.mark.slow
+def test_kill_waits_for_backfill():
+    with pytest_flux.start(broker="embedded", cores=2, conf={"sched-simple": {"queue-policy": "easy"}}) as flux:
+        flux.submit_mock("1h", time_limit="2h").wait("RUN")
+        flux.submit_mock("1h", tasks=2)
+        for _ in range(ROUNDS):
+            job = flux.submit(["sleep", "1000"], time_limit="10m")
+            job.kill(9)
+            assert job.wait().returncode == 137
 
 
 def test_states_follow_the_calls(flux):
