@@ -29,11 +29,16 @@ def system_uri(config: pytest.Config) -> str:
     return config.stash[_SYSTEM_URI]
 
 
+def default_uri(config: pytest.Config) -> str:
+    """The instance that a `flux` command would have reached when the run started; '' if there is none."""
+    return inherited_uri(config) or system_uri(config)
+
+
 def may_lead_there(config: pytest.Config, uri: str | None) -> bool:
     """Whether this value of FLUX_URI may lead to the user's Flux. One instance can have many addresses."""
     if not uri:
         return bool(system_uri(config))
-    return not dead_uri.is_dead(uri) and bool(inherited_uri(config) or system_uri(config))
+    return not dead_uri.is_dead(uri) and bool(default_uri(config))
 
 
 def enclosing_uri(config: pytest.Config) -> str:

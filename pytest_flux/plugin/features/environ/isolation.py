@@ -59,7 +59,7 @@ class Isolation:
     def __init__(self, config: pytest.Config, names: list[str]) -> None:
         self._config = config
         self._slurm_job = os.environ.get(_SLURM_JOB)
-        self._hidden = users_flux.inherited_uri(config) or users_flux.system_uri(config)
+        self._hidden = users_flux.default_uri(config)
         self._signs = re.compile("|".join([_NO_CONNECTION, "FLUX_URI", *map(re.escape, names)]))
 
     def pytest_report_header(self) -> str | None:

@@ -27,6 +27,6 @@ def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> No
     # The tests of such a session never leave its instance.
     if interface.is_given(config, "isolate") or options.value_of(config, "environ") == "session":
         return
-    if uri := users_flux.inherited_uri(config) or users_flux.system_uri(config):
+    if uri := users_flux.default_uri(config):
         fact = f"code outside environ() and run() reaches your own instance at {uri}, and can cancel its jobs"
         findings.report(findings.Finding("not-isolated", fact, _REMEDY))
