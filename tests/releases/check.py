@@ -84,9 +84,11 @@ def run_readme(wheel, directory, path):
 
 
 def compare_with_last_release(wheel, installations):
+    """Yield the problem, if there is one. So do the other long steps, so that one run reports all failures."""
     argv = [sys.executable, "-m", "tests.releases.comparison", last_release(), wheel]
     done = subprocess.run([*argv, *(f"--flux={flux}" for flux in installations)], cwd=ROOT)
-    require(done.returncode == 0, "tests that pass with the last release would break")
+    if done.returncode:
+        yield "tests that pass with the last release would break"
 
 
 def run_tox(name, flux, *arguments):
@@ -94,16 +96,17 @@ def run_tox(name, flux, *arguments):
     # A bare `--` would replace the default arguments by none.
     argv += ["--", *arguments] if arguments else []
     done = subprocess.run(argv, cwd=ROOT, env={**os.environ, VARIABLE: flux})
-    require(done.returncode == 0, f"tox -e {name} failed with {flux}")
+    if done.returncode:
+        yield f"`{shlex.join(argv[2:])}` failed with {flux}"
 
 
 def run_system_tests(flux, version):
     if parse_release(version) >= parse_release(FOLLOWED):
-        run_tox("system", flux)
-        run_tox("system", flux, "-m", "soak and system_flux", "tests/endings")
+        yield from run_tox("system", flux)
+        yield from run_tox("system", flux, "-m", "soak and system_flux", "tests/endings")
     else:
-        run_tox("system", flux, "-m", "system_flux and not slow")
-        run_tox("system", flux, "tests/plugin/test_examples.py")
+        yield from run_tox("system", flux, "-m", "system_flux and not slow")
+        yield from run_tox("system", flux, "tests/plugin/test_examples.py")
 
 
 def main():
@@ -112,11 +115,12 @@ def main():
         wheel = build(Path(outside, "dist"))
         for number, search in enumerate([path, *(f"{os.path.dirname(flux)}:{path}" for flux in versions)]):
             run_readme(wheel, Path(outside, str(number)), search)
-        compare_with_last_release(wheel, versions)
-    run_tox("oldest", next(iter(versions)))
-    run_tox("system", next(iter(versions)), "-m", "soak and not system_flux", "tests/endings")
+        problems = list(compare_with_last_release(wheel, versions))
+    problems += run_tox("oldest", next(iter(versions)))
+    problems += run_tox("system", next(iter(versions)), "-m", "soak and not system_flux", "tests/endings")
     for flux, version in versions.items():
-        run_system_tests(flux, version)
+        problems += run_system_tests(flux, version)
+    require(not problems, "; ".join(problems))
     print(f"release check passed with flux-core {', '.join(versions.values())}")
 
 
