@@ -25,7 +25,8 @@ def variables_for(path: str) -> dict[str, str]:
 
 def variables_in(environ: Mapping[str, str]) -> dict[str, str]:
     """The variables for the generated topology that ``environ`` selects; empty if it selects none."""
-    path = str(environ.get(XML_FILE, ""))
+    # With ``hosts=``, each real broker has a copy with its name, and with its rank as a suffix.
+    path = str(environ.get(XML_FILE, "")).rstrip("0123456789").removesuffix(".")
     return variables_for(path) if path.endswith(f"/{FILE}") else {}
 
 

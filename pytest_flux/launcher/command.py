@@ -166,7 +166,7 @@ def broker_environ(
         if spec.named_resources is not None:
             from pytest_flux.launcher.named_hosts import add_order
 
-            add_order(environ, spec.named_resources, engine, rundir)
+            add_order(environ, spec, engine, rundir)
         if spec.has_counts:
             from pytest_flux.environment import topology
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 
 from pytest_flux.embedded.broker.resource import discovery
+from pytest_flux.environment import scratch, topology
 from pytest_flux.launcher.counts import find_other_source, read_sources, saved_resources
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.launcher.spec import LaunchError, hostnames
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 
 _SCRIPTS = os.path.join(os.path.dirname(EMBEDDED_BROKER), "named-nodes")
 _SCRIPT_PATH = "FLUX_MODPROBE_PATH_APPEND"
+_DISCOVERED = "discovered-topology.xml"
 
 
 def with_named_resources(spec: LaunchSpec, engine: Engine) -> LaunchSpec:
@@ -46,9 +48,11 @@ def with_named_resources(spec: LaunchSpec, engine: Engine) -> LaunchSpec:
     return spec._replace(named_resources=json.dumps(resources.encode()))
 
 
-def add_order(environ: dict[str, str], resources: str, engine: Engine, rundir: str) -> None:
-    """Tell a broker that its nodes have their own names."""
-    environ["PYTEST_FLUX_NAMED_NODES"] = json.dumps({"rundir": rundir, "R": resources})
+def add_order(environ: dict[str, str], spec: LaunchSpec, engine: Engine, rundir: str) -> None:
+    """Tell a broker that its nodes have their own names, and where to keep a topology with its name."""
+    name = topology.FILE if spec.has_counts else _DISCOVERED
+    order = {"rundir": rundir, "R": spec.named_resources, "topology": f"{scratch.directory_of(rundir)}/{name}"}
+    environ["PYTEST_FLUX_NAMED_NODES"] = json.dumps(order)
     if engine.kind != "embedded":
         environ[_SCRIPT_PATH] = ":".join(filter(None, (environ.get(_SCRIPT_PATH), _SCRIPTS)))
 

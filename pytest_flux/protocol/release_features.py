@@ -43,7 +43,6 @@ NEW_CHECKPOINTS = Feature("0.77", "Starting from a statedir of 0.77 or newer", "
 RECOVERY_WITHOUT_EXECUTION = Feature(
     "0.79", "Recovery without ``job-exec`` and ``cron``", "Cron entries may run, and a warning says so"
 )
-NODE_NAMES = Feature("0.79", "``hosts=`` names the nodes", "The resource set has the name of your machine")
 REMOVING_ATTRIBUTES = Feature(
     "0.80",
     "Removing an attribute that a test has added",
@@ -54,6 +53,7 @@ PYPI_BINDINGS = Feature(
     "0.82", "``import flux`` from PyPI's ``flux-python``", "Use the bindings of the installed Flux"
 )
 SLURM_LIMIT = Feature("0.83", "Inheriting the time limit of a Slurm job", "The instance has no time limit")
+NODE_NAMES = Feature("0.83", "``hosts=`` names the nodes", "The resource set has the name of your machine")
 CONF = Feature(
     "0.84",
     "``conf=`` and ``--conf``",

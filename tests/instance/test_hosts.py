@@ -5,7 +5,7 @@ import pytest
 import pytest_flux
 from pytest_flux.protocol.hwloc import encode_topology
 
-pytestmark = [pytest.mark.slow, pytest.mark.since("0.79", "rc scripts from FLUX_MODPROBE_PATH_APPEND")]
+pytestmark = [pytest.mark.slow, pytest.mark.since("0.83", "an rc script can set variables in its broker")]
 
 HOSTS = "gpu[01-02]"
 
@@ -29,6 +29,21 @@ def test_nodes_have_the_names_and_the_same_counts_as_without(engine, settings):
         flux.run("flux run --requires=host:gpu02 true", check=True)
         flux.drain("gpu02")
         assert nodes(flux, "up")[0] == "gpu01"
+
+
+@pytest.mark.parametrize("settings", [{}, {"cores": 5, "gpus": 2}, {"personality": "job", "cores": 5}], ids=str)
+def test_reloading_the_resource_module_drains_nothing(engine, settings):
+    with pytest_flux.start(2, broker=engine, hosts=HOSTS, scheduler="simple", **settings) as flux:
+        before = nodes(flux)
+        flux.run("flux module remove sched-simple", check=True)
+        for rank in (0, 1):
+            flux.run(f"flux exec -r{rank} flux module reload resource", check=True)
+        flux.run("flux module load sched-simple", check=True)
+        flux.run("flux run -N2 true", check=True, timeout=30)
+        assert nodes(flux, "up") == before
+        # Jobs get the topology of cores=, and never one with the name of a node.
+        path = flux.run("flux run printenv FLUX_HWLOC_XMLFILE").stdout.strip()
+        assert path == (f"{flux.rundir}/pytest-flux-topology.xml" if settings else "")
 
 
 def test_configured_resources_win(engine):

@@ -1,18 +1,24 @@
-"""``hosts=`` on an installed Flux: store the resources that ``launcher/named_hosts.py`` has named.
+"""``hosts=`` on an installed Flux: use the resources that ``launcher/named_hosts.py`` has named.
 
 `flux modprobe` executes this file after flux-core's own rc1.
 """
 
 import json
 import os
+import re
 from typing import Any
+from xml.sax.saxutils import quoteattr
 
 import flux.kvs
 from flux.modprobe import task
+from flux.resource import ResourceSet
 
 
 def _order(context: Any) -> dict[str, Any]:  # noqa: ANN401 - Flux has no types
     """The launcher's order; empty for a nested instance, which may have inherited it."""
+    # Before 0.83, name_topology cannot work, and so a test that reloads the resource module would drain its nodes.
+    if not hasattr(context, "setenv"):
+        return {}
     order: dict[str, Any] = json.loads(os.environ.get("PYTEST_FLUX_NAMED_NODES", "{}"))
     return order if order.get("rundir") == context.attr_get("rundir") else {}
 
@@ -30,3 +36,23 @@ def store_resources(context: Any) -> None:  # noqa: ANN401
     if resources and not flux.kvs.exists(context.handle, "resource.R"):
         flux.kvs.put(context.handle, "resource.R", json.loads(resources))
         flux.kvs.commit(context.handle)
+
+
+@task("pytest-flux-topology-name", after=["resource"], needs=["resource"])  # type: ignore[untyped-decorator]
+def name_topology(context: Any) -> None:  # noqa: ANN401
+    """Put the node's name into the broker's topology, because a reloaded resource module verifies that name."""
+    if not (order := _order(context)):
+        return
+    rank = context.rank
+    try:
+        [host] = ResourceSet(context.rpc("resource.get").get()["R"]).copy_ranks(str(rank)).nodelist
+    except (OSError, ValueError):
+        # The resources are being discovered after all, or do not include this rank.
+        return
+    topology = re.sub(r'<info name="HostName" [^>]*/>', "", context.rpc("resource.topo-get").get_str())
+    name = f'<info name="HostName" value={quoteattr(host)}/>'
+    topology = re.sub(r'<object type="Machine"[^>]*>', lambda machine: machine[0] + name, topology, count=1)
+    path = f"{order['topology']}.{rank}"
+    with open(path, "w", encoding="utf-8") as file:
+        file.write(topology)
+    context.setenv("FLUX_HWLOC_XMLFILE", path)
