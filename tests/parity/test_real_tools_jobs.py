@@ -94,7 +94,7 @@ SCRIPTS = {
         flux submit --wait true; echo $?
         flux submit --wait sh -c 'exit 3'; echo $?
         flux run sh -c 'echo out; echo err >&2; exit 3' 2>&1 | sort; flux run sh -c 'exit 3'; echo $?
-        flux run -t 0.2s sleep 60 2>/dev/null; echo $?
+        flux run -t 3s sleep 60 2>/dev/null; echo $?
         ID=$(flux submit sleep 60); flux job wait-event -q -W -p exec $ID shell.start; flux cancel $ID
         flux job attach $ID 2>/dev/null; echo $?
         flux jobs -a -no '{name} {ntasks} {ncores} {nnodes} {result} {returncode} {exception.type} {state} {priority}'
