@@ -8,7 +8,14 @@ import signal
 import sys
 import tempfile
 
-pytest_plugins = ["pytester", "tests.slow_callbacks", "tests.leaks", "tests.time_limit", "tests.skip_summary"]
+pytest_plugins = [
+    "pytester",
+    "tests.slow_callbacks",
+    "tests.leaks",
+    "tests.time_limit",
+    "tests.skip_summary",
+    "tests.login_node",
+]
 
 # Containers often set it. Tests start over a thousand Python processes; without compiled files each would compile
 # all it imports again, which takes longer than what is tested.

@@ -49,6 +49,9 @@ _ACCEPTS_CONNECTIONS = 0x10000
 # Files of the test tools themselves, which they open when they first have something to write.
 _TOOLS = re.compile(r"/\.coverage|/\.hypothesis/|/\.pytest_cache/")
 
+# flux-core keeps these for five seconds after a submission.
+_INGEST_WORKER = re.compile(r"/flux-job-(validator|frobnicator)\.py$")
+
 
 class Snapshot(NamedTuple):
     """What there is at one moment, each by the name that the system knows it under."""
@@ -117,7 +120,8 @@ def _leaked_processes(before: frozenset[int]) -> list[str]:
 def _is_spare(process: psutil.Process, before: frozenset[int]) -> bool:
     """Whether a broker that was there before keeps this process, which has no task, for its next job."""
     try:
-        return process.name() == "flux-shell" and process.ppid() in before and not descendants(process.pid)
+        is_helper = process.name() == "flux-shell" or any(map(_INGEST_WORKER.search, process.cmdline()))
+        return is_helper and process.ppid() in before and not descendants(process.pid)
     except psutil.Error:
         return False
 

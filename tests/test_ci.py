@@ -7,6 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from tests import sampling
+from tests.releases import check
+
 ROOT = Path(__file__).parent.parent
 
 pytestmark = pytest.mark.skipif(not (ROOT / ".ci").exists(), reason="the sdist has no files for CI")
@@ -76,7 +79,7 @@ FLUX = "not run: 0 quick and 0 slow tests that need a real Flux (PYTEST_FLUX_SYS
         ({"FAILING": "pip *hatchling"}, "install all extras"),
         ({"FAILING": "mypy*"}, "types"),
         ({"FAILING": "*compileall*"}, "quick tests of Python 3.13"),
-        ({"FAILING": "pytest *slow and not soak"}, "slow tests"),
+        ({"FAILING": "pytest *slow and not heavy and not soak"}, "slow tests"),
     ],
 )
 def test_a_failure_fails_the_run(run_ci, variables, gate):
@@ -97,3 +100,24 @@ def test_a_tag_is_published_only_after_the_tests():
     jobs = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text(encoding="utf-8"))["jobs"]
     assert "tests" in jobs["publish"]["needs"]
     assert "\n  workflow_call:\n" in (ROOT / jobs["tests"]["uses"]).read_text(encoding="utf-8")
+
+
+def test_the_release_check_runs_the_named_steps_and_reports_all_failures(monkeypatch, capsys):
+    steps = {"raises": lambda _: check.require(False, "one"), "passes": lambda _: [], "fails": lambda _: ["two"]}
+    monkeypatch.setattr(check, "STEPS", steps)
+    check.main(["passes"])
+    assert capsys.readouterr().out.endswith("steps passed: passes\n")
+    with pytest.raises(SystemExit, match="raises: one\nfails: two"):
+        check.main([])
+    with pytest.raises(SystemExit):
+        check.main(["typo"])
+    assert "unknown step 'typo'" in capsys.readouterr().err
+
+
+def test_a_sample_depends_only_on_its_seed(monkeypatch):
+    def sample(seed):
+        monkeypatch.setenv(sampling.VARIABLE, seed)
+        return sampling.sample(list(range(100)), one_in=5)
+
+    assert sample("1.0") == sample("1.0") != sample("1.1")
+    assert (len(sample("1.0")), len(sample(""))) == (20, 100)

@@ -1,8 +1,13 @@
-"""The plugins that make a run of this suite end, and keep its summary short."""
+"""The plugins that make a run of this suite end, keep its summary short, and let it pass on a login node."""
 
+import sys
 from pathlib import Path
 
 import pytest
+
+import pytest_flux
+from pytest_flux.launcher.role import BESIDE_SYSTEM
+from tests.isolation.conftest import with_system_socket
 
 HANGING = """
 import signal, pytest, tests.time_limit
@@ -43,3 +48,25 @@ def test_skips_are_counted_by_reason(pytester, run_pytest):
     )
     result = run_pytest("-p", "tests.skip_summary")
     result.stdout.fnmatch_lines(["    3 no h", *["    1 no ?"] * 5, "    2 for other reasons"], consecutive=True)
+
+
+@pytest.mark.slow
+@pytest.mark.needs("bubblewrap")
+def test_only_refused_guests_are_skipped_on_a_login_node(pytester, monkeypatch):
+    monkeypatch.delenv(BESIDE_SYSTEM, raising=False)
+    pytester.makepyfile(
+        """
+        import pytest_flux
+
+        def test_guest():
+            pytest_flux.start(broker="embedded", role="guest").stop()
+
+        def test_wrong():
+            assert False
+        """
+    )
+    with pytest_flux.start(broker="embedded") as system:
+        prefix = with_system_socket(system.uri)
+        result = pytester.run(*prefix, sys.executable, "-m", "pytest", "-rs", "-p", "tests.login_node")
+    result.assert_outcomes(skipped=1, failed=1)
+    result.stdout.fnmatch_lines(["SKIPPED * `bwrap --dev-bind / / --tmpfs /run/flux` *"])

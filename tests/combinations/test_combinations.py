@@ -17,7 +17,9 @@ from pytest_flux.instance.settings import MarkerKeywords
 from tests.capabilities import require
 from tests.combinations import axes, rows
 from tests.conftest import find_system_flux
+from tests.sampling import sample
 
+WITH_FLUX = [pytest.mark.system_flux, pytest.mark.since("0.86", "fake nodes")]
 FILES = {
     "pytest.ini": "[pytest]\nflux_timeout = 30\nflux_stall_timeout = 40\n",
     ".coveragerc": "[run]\npatch = subprocess\n",
@@ -36,11 +38,16 @@ def rows_of(name):
 
 def parameters():
     for machine in axes.MACHINES:
-        marks = [] if machine == "no-flux" else [pytest.mark.system_flux, pytest.mark.since("0.86", "fake nodes")]
-        if marks and find_system_flux().path is None:
-            yield pytest.param(None, id=machine, marks=marks)
+        if machine == "no-flux":
+            for number, row in enumerate(rows_of(machine)):
+                # The rows with a bystander test ownership, which every change must pass.
+                is_heavy = row["bystander"] == "nobody" and number % 10 != 0
+                yield pytest.param(row, id=rows.name_of(row), marks=pytest.mark.heavy if is_heavy else ())
+        elif find_system_flux().path is None:
+            yield pytest.param(None, id=machine, marks=WITH_FLUX)
         else:
-            yield from (pytest.param(row, id=rows.name_of(row), marks=marks) for row in rows_of(machine))
+            for row in sample(rows_of(machine), one_in=5):
+                yield pytest.param(row, id=rows.name_of(row), marks=WITH_FLUX)
 
 
 @pytest.fixture(scope="module")

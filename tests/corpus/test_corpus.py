@@ -10,21 +10,41 @@ from tests.conftest import find_system_flux
 from tests.corpus import running
 from tests.corpus.bugs import BUGS, KINDS
 from tests.corpus.setups import EXCEPTIONS, RECOMMENDED, SETUPS, expected_outcome
+from tests.sampling import sample
 from tests.verdicts import Session
 
 PAGE = Path(__file__).parents[2] / "docs" / "proof.rst"
 WITH_FLUX = [pytest.mark.system_flux, pytest.mark.since("0.88", "the outcomes were measured with that release")]
+# The ways to a verdict: an assertion, check(), findings in different phases, a leak, and a mere notice.
+FEW_BUGS = ("gpus_forgotten", "copy_fails", "directory_not_created", "module_left_loaded", "fault_after_the_job")
+FEW_BUGS += ("program_called_by_path", "job_of_fixture_fails")
+
+
+def setups():
+    for name, setup in SETUPS.items():
+        if not setup.has_flux:
+            yield pytest.param(name, marks=() if name == "no-flux" else pytest.mark.heavy)
+    for name in sample([name for name, setup in SETUPS.items() if setup.has_flux], one_in=3):
+        yield pytest.param(name, marks=WITH_FLUX)
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("flux_python")
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=WITH_FLUX if setup.has_flux else ()) for name, setup in SETUPS.items()]
-)
+@pytest.mark.parametrize("name", list(setups()))
 def test_verdicts(name, tmp_path):
+    check_verdicts(name, running.runnable(BUGS.values()), tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("flux_python")
+@pytest.mark.parametrize("name", [name for name, setup in SETUPS.items() if setup.plugin])
+def test_other_plugins_keep_the_verdicts_of_a_few_bugs(name, tmp_path):
+    check_verdicts(name, [BUGS[each] for each in FEW_BUGS], tmp_path)
+
+
+def check_verdicts(name, bugs, tmp_path):
     if SETUPS[name].plugin:
         pytest.importorskip(SETUPS[name].plugin)
-    bugs = running.runnable(BUGS.values())
     session = running.run(name, bugs, tmp_path, find_system_flux().path)
     print(session.output)
     assert list(running.find_problems(name, bugs, session)) == []

@@ -141,6 +141,7 @@ def _features(release):
 
 @pytest.mark.slow
 @pytest.mark.skipif(not _CLONE, reason="UPSTREAM_CLONE must name a clone of flux-core with its tags")
+@pytest.mark.tools
 def test_the_table_matches_the_tags():
     releases = [f"0.{minor}" for minor in range(69, parse_release(FOLLOWED)[1] + 1)]
     known, added = set(_features(releases[0])), {}

@@ -28,7 +28,17 @@ def test_readme_shows_a_test_of_the_workflow():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("tool", "module"), [("maestro", "maestrowf"), ("pysqa", "pysqa")])
+@pytest.mark.tools
+@pytest.mark.parametrize(
+    ("tool", "module"),
+    [
+        ("executorlib", "executorlib"),
+        ("maestro", "maestrowf"),
+        ("pysqa", "pysqa"),
+        ("reframe", "reframe"),
+        ("snakemake", "snakemake_executor_plugin_flux"),
+    ],
+)
 def test_public_tools(pytester, tool, module):
     if importlib.util.find_spec(module) is None:
         pytest.skip(f"{module} is not installed")
@@ -37,6 +47,7 @@ def test_public_tools(pytester, tool, module):
 
 
 @pytest.mark.slow
+@pytest.mark.tools
 @pytest.mark.parametrize(
     ("tool", "module", "count"), [("maestro_guest", "maestrowf", 3), ("hpc_launcher", "hpc_launcher", 2)]
 )

@@ -1,8 +1,11 @@
 """Check a release, for ``tox -e release``: build it, compare it with the last one, and run the README and the tests.
 
+``tox -e release -- STEP...`` runs only some steps.
 PYTEST_FLUX_SYSTEM may name several `flux` commands here, separated by colons.
 """
 
+import argparse
+import functools
 import os
 import re
 import shlex
@@ -11,15 +14,22 @@ import subprocess
 import sys
 import tempfile
 import textwrap
+import time
 from pathlib import Path
 
+import pytest_flux
 from pytest_flux.protocol.release import FOLLOWED, parse_release
+from tests import sampling
 from tests.releases.comparison.installing import last_release
 
 ROOT = Path(__file__).parents[2]
 VARIABLE = "PYTEST_FLUX_SYSTEM"
 # The README's second example is an excerpt from a module with these imports.
 IMPORTS = "from datetime import timedelta\nimport pytest\nimport tool\n"
+
+
+class StepFailed(Exception):
+    pass
 
 
 def run(*argv, **options):
@@ -32,9 +42,10 @@ def run(*argv, **options):
 
 def require(condition, problem):
     if not condition:
-        sys.exit(f"release check failed: {problem}")
+        raise StepFailed(problem)
 
 
+@functools.cache
 def find_installations():
     """The version of each real `flux`. Without one, tests would be skipped, and the check would pass."""
     versions = {}
@@ -47,6 +58,7 @@ def find_installations():
     return versions
 
 
+@functools.cache
 def build(directory):
     """Return the wheel. It is built from the sdist, so a file that the sdist lacks is noticed."""
     run(sys.executable, "-m", "build", "--outdir", directory, ROOT)
@@ -83,45 +95,79 @@ def run_readme(wheel, directory, path):
     run_tests("test_tool.py", IMPORTS + second)
 
 
-def compare_with_last_release(wheel, installations):
-    """Yield the problem, if there is one. So do the other long steps, so that one run reports all failures."""
-    argv = [sys.executable, "-m", "tests.releases.comparison", last_release(), wheel]
-    done = subprocess.run([*argv, *(f"--flux={flux}" for flux in installations)], cwd=ROOT)
-    if done.returncode:
-        yield "tests that pass with the last release would break"
-
-
-def run_tox(name, flux, *arguments):
+def run_tox(name, *arguments, flux=""):
     argv = [sys.executable, "-m", "tox", "run", "--skip-missing-interpreters=false", "-e", name]
     # A bare `--` would replace the default arguments by none.
     argv += ["--", *arguments] if arguments else []
-    done = subprocess.run(argv, cwd=ROOT, env={**os.environ, VARIABLE: flux})
-    if done.returncode:
-        yield f"`{shlex.join(argv[2:])}` failed with {flux}"
+    environ = {sampling.VARIABLE: pytest_flux.__version__, **os.environ, VARIABLE: flux}
+    if subprocess.run(argv, cwd=ROOT, env=environ).returncode:
+        yield f"`{shlex.join(argv[2:])}` failed" + (f" with {flux}" if flux else "")
 
 
-def run_system_tests(flux, version):
-    if parse_release(version) >= parse_release(FOLLOWED):
-        yield from run_tox("system", flux)
-        yield from run_tox("system", flux, "-m", "soak and system_flux", "tests/endings")
-    else:
-        yield from run_tox("system", flux, "-m", "system_flux and not slow")
-        yield from run_tox("system", flux, "tests/plugin/test_examples.py")
+def is_current(version):
+    return parse_release(version) >= parse_release(FOLLOWED)
 
 
-def main():
-    versions, path = find_installations(), os.environ["PATH"]
-    with tempfile.TemporaryDirectory(prefix="release-") as outside:
-        wheel = build(Path(outside, "dist"))
-        for number, search in enumerate([path, *(f"{os.path.dirname(flux)}:{path}" for flux in versions)]):
-            run_readme(wheel, Path(outside, str(number)), search)
-        problems = list(compare_with_last_release(wheel, versions))
-    problems += run_tox("oldest", next(iter(versions)))
-    problems += run_tox("system", next(iter(versions)), "-m", "soak and not system_flux", "tests/endings")
-    for flux, version in versions.items():
-        problems += run_system_tests(flux, version)
-    require(not problems, "; ".join(problems))
-    print(f"release check passed with flux-core {', '.join(versions.values())}")
+def check_readme(scratch):
+    path = os.environ["PATH"]
+    for number, search in enumerate([path, *(f"{os.path.dirname(flux)}:{path}" for flux in find_installations())]):
+        run_readme(build(scratch / "dist"), scratch / str(number), search)
+    return []
+
+
+def compare_with_last_release(scratch):
+    argv = [sys.executable, "-m", "tests.releases.comparison", last_release(), build(scratch / "dist")]
+    if subprocess.run([*argv, *(f"--flux={flux}" for flux in find_installations())], cwd=ROOT).returncode:
+        yield "tests that pass with the last release would break"
+
+
+def run_system_tests(_scratch):
+    for flux, version in find_installations().items():
+        if is_current(version):
+            yield from run_tox("system", flux=flux)
+        else:
+            yield from run_tox("system", "-m", "system_flux and not slow", flux=flux)
+            yield from run_tox("system", "tests/plugin/test_examples.py", flux=flux)
+
+
+def run_endings(_scratch):
+    yield from run_tox("system", "-m", "soak and not system_flux", "tests/endings")
+    for flux, version in find_installations().items():
+        if is_current(version):
+            yield from run_tox("system", "-m", "soak and system_flux", "tests/endings", flux=flux)
+
+
+STEPS = {
+    "readme": check_readme,
+    "comparison": compare_with_last_release,
+    "system": run_system_tests,
+    "endings": run_endings,
+    "oldest": lambda _: run_tox("oldest"),
+    "heavy": lambda _: run_tox("heavy"),
+    "elsewhere": lambda _: run_tox("elsewhere"),
+}
+"""Each takes a scratch directory and returns its problems, so that one run reports all failures."""
+
+
+def main(arguments=None):
+    parser = argparse.ArgumentParser(prog="tox -e release --", description=__doc__)
+    parser.add_argument("steps", nargs="*", metavar="STEP", help=f"{', '.join(STEPS)} (default: all)")
+    names = list(dict.fromkeys(parser.parse_args(arguments).steps or STEPS))
+    if unknown := [name for name in names if name not in STEPS]:
+        parser.error(f"unknown step {unknown[0]!r}; valid steps: {', '.join(STEPS)}")
+    problems = []
+    with tempfile.TemporaryDirectory(prefix="release-") as scratch:
+        for name in names:
+            started = time.monotonic()
+            try:
+                found = list(STEPS[name](Path(scratch)))
+            except StepFailed as error:
+                found = [str(error)]
+            print(f"=== {name}: {'; '.join(found) or 'passed'} ({time.monotonic() - started:.0f} s)", flush=True)
+            problems += [f"{name}: {problem}" for problem in found]
+    if problems:
+        sys.exit("\n".join(["release check failed:", *problems]))
+    print("release check passed" if len(names) == len(STEPS) else f"steps passed: {', '.join(names)}")
 
 
 if __name__ == "__main__":

@@ -37,6 +37,7 @@ REPORT = """
 
 
 @pytest.mark.slow
+@pytest.mark.tools
 def test_a_large_fake_cluster(pytester, run_pytest, tmp_path):
     pytester.makepyfile(test_it=SOURCE)
     run_pytest("--flux-report=report.html").assert_outcomes(passed=1)

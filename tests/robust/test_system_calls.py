@@ -56,6 +56,7 @@ SENTENCE = r"ERROR: cannot start threads, but pytest-xdist .*\n+"
 
 pytestmark = [
     pytest.mark.slow,
+    pytest.mark.tools,
     pytest.mark.skipif(shutil.which("strace") is None, reason="no strace on PATH"),
 ]
 

@@ -70,6 +70,7 @@ def test_waits(flux, wait):
 
 
 @pytest.mark.slow
+@pytest.mark.tools
 def test_uvloop(pytester):
     """In a process of its own, because libuv never closes its signal pipe."""
     pytest.importorskip("uvloop")

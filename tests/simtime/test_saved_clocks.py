@@ -34,6 +34,7 @@ def savers(clock):
 
 
 @pytest.mark.flux(broker="embedded", clock="manual")
+@pytest.mark.tools
 def test_saved_clocks_follow_and_a_local_variable_does_not(flux_instance):
     pytest.importorskip("time_machine")
     real = unpatched.time.perf_counter

@@ -46,6 +46,7 @@ schedule.dispatchEvent(new PointerEvent("pointermove", spot));
 
 
 @pytest.mark.slow
+@pytest.mark.tools
 def test_a_page_in_a_browser(tmp_path: Path) -> None:
     """It draws 100,000 jobs, shows which one is under the pointer, and the browser has nothing to complain about."""
     jobs = [
@@ -69,6 +70,7 @@ def test_a_page_in_a_browser(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.tools
 def test_the_legend_names_the_largest_users(tmp_path: Path) -> None:
     jobs = [TraceJob(str(size), 0.0, 10.0, size, 10.0, f"<b>{size}") for size in range(1, 13)]
     pytest_flux.replay(jobs, 16).write_html(tmp_path / "page.html")

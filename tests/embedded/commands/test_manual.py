@@ -77,6 +77,7 @@ def test_page_of_the_plugin_has_every_option(installed: Path) -> None:
     assert "flux_instance_factory" in text
 
 
+@pytest.mark.tools
 @pytest.mark.skipif(shutil.which("groff") is None, reason="no groff on PATH")
 def test_pages_are_without_mistakes(installed: Path) -> None:
     pages = [str(path) for path in sorted(installed.glob("**/man[0-9]/*"))]
@@ -90,6 +91,7 @@ def test_text_is_no_command() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.tools
 @pytest.mark.skipif(shutil.which("man") is None, reason="no man on PATH")
 def test_help_shows_the_page_on_a_terminal(tmp_path: Path) -> None:
     environ = {**os.environ, "MANPAGER": "cat", "TERM": "dumb", "MANWIDTH": "80", "TMPDIR": str(tmp_path)}

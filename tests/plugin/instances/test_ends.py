@@ -1,4 +1,4 @@
-"""The kill table: however pytest ends, nothing of an instance is left two seconds later."""
+"""The kill table: however pytest ends, its instances exit within two seconds, and their files are removed."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import select
 import signal
 import subprocess
 import sys
+import time
 import uuid
 from collections.abc import Iterator
 from contextlib import suppress
@@ -23,6 +24,7 @@ from tests.leaks import wait_for_end
 from tests.plugin.conftest import Run
 
 LIMIT = 2.0
+SWEEP_LIMIT = 10.0
 START_LIMIT = 30.0
 SOURCE = """
 import os, signal, sys, time
@@ -184,6 +186,10 @@ def check(project: Project, way: str, scope: str, workers: str, engine: str) -> 
     # pytest-xdist gives its own workers some seconds more when their controller is killed.
     left = [process for process in left if "sys.stdin.readline" not in " ".join(process.cmdline())]
     assert [(process.pid, process.name()) for process in left] == []
+    # The sweeper has an empty environment, so it is not among these processes, and may still be at work.
+    deadline = time.monotonic() + SWEEP_LIMIT
+    while any(project.tmpdir.iterdir()) and time.monotonic() < deadline:
+        time.sleep(0.01)
     assert [path.name for path in project.tmpdir.iterdir()] == []
 
 

@@ -215,6 +215,7 @@ def test_times_are_by_the_clock_of_the_instance(run: Run, pytester: pytest.Pytes
 
 
 @pytest.mark.slow
+@pytest.mark.tools
 def test_log_of_a_test_that_moves_time_in_chromium(run: Run, pytester: pytest.Pytester, tmp_path: Path) -> None:
     run(CLOCK, "--flux-report=page.html")
     shown = open_page(pytester.path / "page.html", tmp_path, "#test=test_it.py%3A%3Atest_two")
@@ -348,6 +349,7 @@ addEventListener("hashchange", () => {
 
 
 @pytest.mark.slow
+@pytest.mark.tools
 def test_page_in_chromium(run: Run, pytester: pytest.Pytester, tmp_path: Path) -> None:
     """A run with 3 failures and 5,000 jobs: tree, timeline and log are drawn, and can be used."""
     run(BIG, "--flux-report=page.html").assert_outcomes(passed=1, failed=3)

@@ -1,0 +1,36 @@
+# The tests that .ci/run leaves out. `tox list` describes the environments.
+name: weekly
+
+on:
+  schedule:
+    - cron: "17 4 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  tox:
+    strategy:
+      fail-fast: false
+      matrix:
+        environment: [elsewhere, heavy, soak, tools, upstream]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version: "3.13"
+      - name: Packages and user namespaces
+        run: sudo bash .ci/prepare-runner
+      - name: Tools that pip cannot install
+        if: matrix.environment == 'tools'
+        run: |
+          sudo apt-get -qq install -y --no-install-recommends graphviz groff man-db strace
+          git clone --bare https://github.com/flux-framework/flux-core "$RUNNER_TEMP/flux-core"
+          echo "UPSTREAM_CLONE=$RUNNER_TEMP/flux-core" >>"$GITHUB_ENV"
+      - name: Tests
+        run: |
+          python3 -m pip install tox
+          tox -e ${{ matrix.environment }}

@@ -1,0 +1,31 @@
+"""A pytest plugin that skips the tests of guests on a machine with a Flux system instance.
+
+There, pytest-flux refuses to start an instance for a guest, whose programs could submit real jobs. Tests start such
+instances in many ways, so they are recognized by that refusal. On other machines, this plugin does nothing.
+"""
+
+import os
+
+import pytest
+
+from pytest_flux.launcher.engine import find_system_socket
+
+SOCKET = find_system_socket(os.environ)
+REASON = (
+    f"a Flux system instance is at {SOCKET}: to hide it, put"
+    f" `bwrap --dev-bind / / --tmpfs {os.path.dirname(SOCKET)}` before the command"
+)
+_REFUSAL = f"role 'guest': this machine has a Flux system instance at {SOCKET}."
+
+skip_on_login_node = pytest.mark.skipif(bool(SOCKET), reason=REASON)
+"""For a test that would hide the refusal, or that expects to find no instance without FLUX_URI."""
+
+
+@pytest.hookimpl(hookwrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item, call):
+    report = (yield).get_result()
+    if not SOCKET or not report.failed or call.when == "teardown":
+        return
+    if _REFUSAL in report.longreprtext + report.capstdout + report.capstderr:
+        report.outcome = "skipped"
+        report.longrepr = (str(item.path), item.location[1] + 1, f"Skipped: {REASON}")
