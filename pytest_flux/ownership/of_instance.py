@@ -7,6 +7,7 @@ fixtures and pools, and only other instances have a claim.
 
 from __future__ import annotations
 
+from pytest_flux.ownership.paths import belongs_to
 from pytest_flux.ownership.process import Process, identify
 from pytest_flux.ownership.rule import BESIDE, STARTED_BY, Owner, is_exiting, is_part_of_flux, lineage, variable_of
 from pytest_flux.system import process_table
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def marks_of(rundir: str) -> tuple[str, str]:
-    """The marks of an instance's programs, and of its jobs."""
+    """The marks of an instance's programs, and of its jobs. They also match any instance in a subdirectory."""
     return f"FLUX_START_URI=local://{rundir}/", f"FLUX_JOB_TMPDIR={rundir}/"
 
 
@@ -38,7 +39,8 @@ def find_programs(rundirs: Sequence[str], started_by: str) -> list[Process]:
     entry = f"{STARTED_BY}={started_by}" + ("" if started_by.endswith("-") else "\0")
     found = Owner([entry], rundirs, int(started_by.partition("-")[0])).find()
     is_entered = Owner(mark for rundir in rundirs for mark in marks_of(rundir)).has_marked
-    return [process for process, place in found.items() if place == BESIDE and is_entered(process.pid)]
+    entered = [process for process, place in found.items() if place == BESIDE and is_entered(process.pid)]
+    return [process for process in entered if not _is_of_unrelated_instance(process.pid, rundirs)]
 
 
 def find_marked(marks: Sequence[str], rundirs: Sequence[str]) -> list[Process]:
@@ -53,11 +55,24 @@ def find_marked(marks: Sequence[str], rundirs: Sequence[str]) -> list[Process]:
         # A nested instance moves from its job's directory to our rundir if the path is too long for sockets.
         if os.path.dirname(os.path.dirname(job)) in rundirs and os.getpid() in process_table.ancestors_of(pid):
             return True
+        of_flux = [each for each in lineage(pid, os.getpid()) if is_part_of_flux(each)]
+        if any(_is_of_unrelated_instance(each, rundirs) for each in (pid, *of_flux)):
+            return False
         starter, _, token = variable_of(pid, STARTED_BY).partition("-")
         if starter.isdecimal() and not is_exiting(int(starter)):
             # The program of a test or fixture is left to its teardown, which obeys the settings and reports it.
             return not token and Owner(marks, rundirs, int(starter)).place_of(pid) is not None
-        return all(has_marked(each) for each in lineage(pid, os.getpid()) if is_part_of_flux(each))
+        return all(map(has_marked, of_flux))
 
     marked = [identify(pid) for pid in process_table.process_ids() if pid != os.getpid() and has_marked(pid)]
     return [process for process in marked if is_ours(process.pid)]
+
+
+def _is_of_unrelated_instance(pid: int, rundirs: Sequence[str]) -> bool:
+    """Whether a process is marked by an instance whose directory lies below ``rundirs``, but which is not nested."""
+    if not Owner(mark for rundir in rundirs for mark in marks_of(rundir)).has_marked(pid):
+        return False
+    # A nested instance may be given any directory. Its launcher still has the marks of the enclosing one.
+    line = {pid, *lineage(pid, os.getpid())}
+    paths = {variable_of(each, name) for each in line for name in ("FLUX_START_URI", "FLUX_JOB_TMPDIR")}
+    return not any(belongs_to(path, rundir) for path in paths for rundir in rundirs)

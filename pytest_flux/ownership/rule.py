@@ -11,6 +11,7 @@ alone. Only the owner's own instances are searched further.
 
 from __future__ import annotations
 
+from pytest_flux.ownership.paths import belongs_to
 from pytest_flux.ownership.process import Process, identify
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
@@ -86,7 +87,7 @@ class Owner:
         return directory if is_of_shell and directory != variable_of(self._starter, "FLUX_JOB_TMPDIR") else ""
 
     def _names_own_instance(self, path: str) -> bool:
-        return path.removeprefix("local://").startswith(tuple(f"{rundir}/" for rundir in self._rundirs))
+        return any(belongs_to(path, rundir) for rundir in self._rundirs)
 
 
 def lineage(pid: int, starter: int) -> list[int]:

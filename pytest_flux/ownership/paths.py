@@ -1,0 +1,27 @@
+"""Tell the paths of an instance from those of another one that merely runs in a subdirectory."""
+
+from __future__ import annotations
+
+from pytest_flux.environment import scratch
+from pytest_flux.system.unpatched import os
+
+
+def belongs_to(path: str, rundir: str) -> bool:
+    """Whether a socket's URI or a job's directory is that of the instance in ``rundir``, or of one nested in it."""
+    path = path.removeprefix("local://")
+    if not path.startswith(f"{rundir}/"):
+        return False
+    name, _, rest = path.removeprefix(rundir).lstrip("/").partition("/")
+    return not rest or name.startswith("jobtmp-") or _is_nested(rundir, name)
+
+
+def _is_nested(rundir: str, name: str) -> bool:
+    """Whether a subdirectory was created for a nested instance (``environment/temporary_rundir.py``)."""
+    import re
+
+    if not re.fullmatch(r"flux-(fake-)?[0-9A-Za-z]{6}", name):
+        return False
+    if os.path.basename(rundir).startswith("flux-") and scratch.directory_of(rundir) == rundir:
+        return True
+    # The user's directory may also be the TMPDIR of an unrelated instance.
+    return os.path.realpath(f"{rundir}/{name}/{scratch.MARK}") == os.path.realpath(rundir)
