@@ -20,15 +20,17 @@ from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.directories import make_directory, remove_tree
-from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
 LINK = "flux-long-rundir"
 """The name of the link. The prefix lets nested instances move up into its directory (see temporary_parent)."""
+
+# Seconds that an exiting launcher gets to close its socket.
+_LAUNCHER_EXIT = 0.5
 
 
 class Rundir(NamedTuple):
@@ -71,32 +73,52 @@ class Rundir(NamedTuple):
             except OSError as error:
                 raise LaunchError(f"cannot remove {location}: {error.strerror}") from None
 
-    def claim(self) -> None:
+    def claim(self, sockets: Iterable[str] = ()) -> None:
         """Lock the directory for this session until this process ends, and create the scratch directory.
 
-        Raises LaunchError if another session uses the directory, and OSError.
+        Raises OSError, and LaunchError if another session uses the directory, or serves one of the ``sockets`` in it.
         """
-        if not self._lock():
+        if not self._lock(sockets):
             raise LaunchError(f"{self.path}: another instance is running in this directory")
         if self.token:
             leftovers.make_scratch(self.location, self.token)
 
-    def _lock(self) -> bool:
+    def _lock(self, sockets: Iterable[str] = ()) -> bool:
         from pytest_flux.system.unpatched import fcntl
 
         descriptor = os.open(self.location, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        is_locked = False
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            is_locked = True
         except BlockingIOError:
             os.close(descriptor)
             return False
         except OSError:
-            # The file system does not support locks, so look for the other session's socket.
-            is_short = len(os.fsencode(self.path)) <= MAX_RUNDIR
-            is_used = is_served(f"{self.path if is_short else f'/proc/self/fd/{descriptor}'}/start")
+            # The file system does not support locks.
+            pass
+        is_used = self._is_served(descriptor, sockets)
+        if is_used or not is_locked:
             os.close(descriptor)
-            return not is_used
-        return True
+        return not is_used
+
+    def _is_served(self, descriptor: int, sockets: Iterable[str]) -> bool:
+        """Look for an instance that holds no lock: one in a temporary directory, a single broker or `flux start`."""
+        from pytest_flux.reactor.listener import BROKER_EXIT, stays_served
+
+        directory = self.path if len(os.fsencode(self.path)) <= MAX_RUNDIR else f"/proc/self/fd/{descriptor}"
+        if stays_served(f"{directory}/start", _LAUNCHER_EXIT):
+            return True
+        # The brokers of a killed session may still listen. Their sockets go with its scratch directory.
+        has_killed_session = leftovers.is_superseded(self.location, self.token)
+        return not has_killed_session and any(stays_served(f"{directory}/{name}", BROKER_EXIT) for name in sockets)
+
+
+def required_sockets(spec: LaunchSpec, kind: str) -> Iterator[str]:
+    """Yield the sockets that must be free for brokers of this kind to start. Real brokers replace any socket."""
+    if kind == "embedded" and not any("local-uri=" in word for word in (*spec.setattrs, *spec.broker_opts)):
+        for rank in range((spec.size or 0) if spec.start_mode == "all" else 1):
+            yield f"local-{rank}"
 
 
 def prepare_rundir(spec: LaunchSpec) -> Rundir:

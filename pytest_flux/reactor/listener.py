@@ -7,9 +7,12 @@ import stat
 
 from pytest_flux.environment import scratch
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, bind, is_served, socket
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import os, time
 
 _BACKLOG = 128
+
+BROKER_EXIT = 3.0
+"""Seconds that a stopping broker gets to make way. This exceeds the time that its successor waits for a statedir."""
 
 
 def listen(path: str, setting: str = "TMPDIR or the attribute rundir") -> socket:
@@ -35,6 +38,18 @@ def listen(path: str, setting: str = "TMPDIR or the attribute rundir") -> socket
         raise OSError(error.errno, error.strerror, path) from None
     listener.setblocking(False)
     return listener
+
+
+def stays_served(path: str, timeout: float) -> bool:
+    """Whether a server listens at ``path``, and does not exit within ``timeout`` seconds."""
+    deadline, interval = time.monotonic() + timeout, 0.1
+    while is_served(path):
+        if (remaining := deadline - time.monotonic()) <= 0:
+            return True
+        time.sleep(min(interval, remaining))
+        # Connect rarely: the server is not ours, and may log each attempt.
+        interval *= 2
+    return False
 
 
 def _make_way(path: str) -> None:

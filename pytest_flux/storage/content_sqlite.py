@@ -19,7 +19,7 @@ from pytest_flux.protocol.blobref import DIGEST_SIZES, decode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.json_value import compact_ascii
 from pytest_flux.storage.lz4 import decompress_block
-from pytest_flux.system.file_locks import has_locks
+from pytest_flux.system.file_locks import has_locks, locking_database
 from pytest_flux.system.unpatched import os
 
 try:
@@ -433,29 +433,35 @@ def checkpoint_tables(path: str) -> set[str]:
 
 @contextmanager
 def replace_database(path: str, temporary: str, max_checkpoints: int = MAX_CHECKPOINTS) -> Iterator[SqliteBacking]:
-    """Yield a new database at ``temporary``. It replaces ``path`` if the block succeeds, and is removed otherwise."""
+    """Yield a new database at ``temporary``. It replaces ``path`` if the block succeeds, and is removed otherwise.
+
+    Raises FluxError EBUSY if another process uses ``path``, before or after the block.
+    """
+    with locking_database(path, _LOCK_TIMEOUT):
+        has_old_table = "checkpt" in checkpoint_tables(path)
     remove_database(temporary)
     backing = SqliteBacking(temporary, volatile=True, max_checkpoints=max_checkpoints)
     try:
-        if "checkpt" in checkpoint_tables(path):
+        if has_old_table:
             backing.add_old_table()
         yield backing
+        backing.close()
+        remove_database(path)
     except BaseException:
         backing.close()
         remove_database(temporary)
         raise
-    backing.close()
-    remove_database(path)
     os.rename(temporary, path)
 
 
 def remove_database(path: str) -> None:
-    """Remove a database and the files that SQLite keeps next to it, if they exist."""
-    for suffix in ("", "-wal", "-shm", "-journal"):
-        try:
-            os.unlink(path + suffix)
-        except FileNotFoundError:
-            continue
+    """Remove a database and the files that SQLite keeps next to it, if they exist. FluxError EBUSY if in use."""
+    with locking_database(path, _LOCK_TIMEOUT):
+        for suffix in ("", "-wal", "-shm", "-journal"):
+            try:
+                os.unlink(path + suffix)
+            except FileNotFoundError:
+                continue
 
 
 def _translated(error: sqlite3.Error) -> FluxError:

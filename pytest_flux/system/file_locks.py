@@ -1,8 +1,18 @@
-"""Find out whether a file system has locks. Lustre without ``flock`` and NFS without its lock daemon have none."""
+"""File locks, where they exist. Lustre without ``flock`` and NFS without its lock daemon have none."""
 
 from __future__ import annotations
 
-from pytest_flux.system.unpatched import fcntl, os
+import errno
+from contextlib import contextmanager
+
+from pytest_flux.protocol.errors import FluxError
+from pytest_flux.system.unpatched import fcntl, os, time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_INTERVAL = 0.02
 
 
 def has_locks(directory: str, *, of_records: bool = False) -> bool:
@@ -26,3 +36,43 @@ def has_locks(directory: str, *, of_records: bool = False) -> bool:
     finally:
         os.close(descriptor)
     return True
+
+
+@contextmanager
+def locking_database(path: str, timeout: float = 0.0) -> Iterator[None]:
+    """Exclude other processes from an SQLite database, even a damaged one. Raises FluxError EBUSY if it stays in use.
+
+    The lock ends early if this process closes any descriptor of the file. A file that is missing, or that cannot be
+    locked at all, counts as unused.
+    """
+    deadline = time.monotonic() + timeout
+    while True:
+        try:
+            # Open the file anew for each attempt, because its holder may replace it.
+            descriptor = _open_locked(path)
+            break
+        except FluxError:
+            if time.monotonic() >= deadline:
+                raise
+        time.sleep(_INTERVAL)
+    try:
+        yield
+    finally:
+        if descriptor is not None:
+            os.close(descriptor)
+
+
+def _open_locked(path: str) -> int | None:
+    try:
+        descriptor = os.open(path, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
+    except OSError:
+        return None
+    try:
+        fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError as error:
+        os.close(descriptor)
+        if error.errno in (errno.EAGAIN, errno.EACCES):
+            text = f"{path} is in use by a running instance; stop it, or choose another statedir"
+            raise FluxError(errno.EBUSY, text) from None
+        return None
+    return descriptor

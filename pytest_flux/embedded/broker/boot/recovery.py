@@ -14,7 +14,7 @@ from __future__ import annotations
 import errno
 import os
 
-from pytest_flux.embedded.broker.boot.rundir import Cleanup, create_directory
+from pytest_flux.embedded.broker.boot.rundir import DATABASE, Cleanup, create_directory
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.environment import scratch
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
 
 _RESTORE = "content.restore"
-_DATABASE = "content.sqlite"
 _STATE = ".state"
 _SKIPPED_SHOWN = 10
 
@@ -61,7 +60,7 @@ def provide_state(attributes: Attributes, rundir: str, log: BrokerLog) -> list[C
 
     Return the clean-ups of the new directories. Raises FluxError if a database cannot be used.
     """
-    if _uses_copy(attributes) and os.path.exists(f"{attributes.get('statedir')}/{_DATABASE}"):
+    if _uses_copy(attributes) and os.path.exists(f"{attributes.get('statedir')}/{DATABASE}"):
         # Do not remove the original statedir at the end: only the copy is temporary.
         attributes.setdefault("statedir-cleanup", "0")
         return [_copy_state(attributes, log)]
@@ -110,7 +109,7 @@ def _copy_state(attributes: Attributes, log: BrokerLog) -> Cleanup:
         cleanup = Cleanup.of(directory)
     except OSError as error:
         raise _because(error, directory) from None
-    if _RESTORE not in attributes and os.path.exists(f"{attributes.get('statedir')}/{_DATABASE}"):
+    if _RESTORE not in attributes and os.path.exists(f"{attributes.get('statedir')}/{DATABASE}"):
         from pytest_flux.storage.salvage import copy_state
 
         try:
@@ -130,7 +129,7 @@ def restore(attributes: Attributes, log: BrokerLog) -> None:
     from pytest_flux.storage.dump_archive import unpack
 
     log.write(LOG_INFO, f"restoring content from {path}")
-    database = f"{place(attributes)[0]}/{_DATABASE}"
+    database = f"{place(attributes)[0]}/{DATABASE}"
 
     def complain(line: str) -> None:
         log.write(LOG_ERR, f"{_RESTORE}: {line}")

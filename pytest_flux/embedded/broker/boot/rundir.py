@@ -19,7 +19,11 @@ from pytest_flux.environment import scratch
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR, make_temporary_directory
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.reactor.listener import BROKER_EXIT, stays_served
 from pytest_flux.system.directories import remove_tree
+
+DATABASE = "content.sqlite"
+"""The name of the database in a statedir."""
 
 
 class Cleanup(NamedTuple):
@@ -42,14 +46,39 @@ class Cleanup(NamedTuple):
         return cls(path, (status.st_dev, status.st_ino), os.getpid())
 
     def remove(self) -> bool:
-        """Remove the directory with its content (see remove_tree). Return False if that fails."""
+        """Remove the directory with its content (see remove_tree). Return False if it is in use, or that fails."""
         if os.getpid() != self.pid:
             return True
         try:
+            _check_database_unused(f"{self.path}/{DATABASE}")
             remove_tree(self.path, self.identity)
         except OSError:
             return False
         return True
+
+
+def _check_database_unused(path: str) -> None:
+    if os.path.exists(path):
+        from pytest_flux.system.file_locks import locking_database
+
+        # Do not keep the lock for the removal: NFS cannot remove a directory that contains an open file.
+        with locking_database(path):
+            pass
+
+
+def check_socket_unused(attributes: Attributes, rank: int) -> None:
+    """Raise FluxError if another broker serves this one's socket. Call this before changing any directory."""
+    path, rundir = (attributes.get("local-uri") or "").removeprefix("local://"), attributes.get("rundir")
+    if not path and rundir and os.path.isdir(rundir) and not _is_sticky(rundir):
+        path = f"{rundir}/local-{rank}"
+    if path and stays_served(path, BROKER_EXIT):
+        name = "local-uri" if "local-uri" in attributes else "rundir"
+        text = f"{path}: {os.strerror(errno.EADDRINUSE)}; stop the instance that runs there, or choose another {name}"
+        raise FluxError(errno.EADDRINUSE, text)
+
+
+def _is_sticky(path: str) -> bool:
+    return bool(_status(path).st_mode & stat.S_ISVTX)
 
 
 def create_directory(attributes: Attributes, name: str, base: str) -> Cleanup | None:
@@ -90,7 +119,7 @@ def _find(attributes: Attributes, name: str, base: str) -> tuple[str, bool]:
     if name in attributes:
         if not os.path.exists(path):
             return path, _make_missing(path)
-        if not os.stat(path).st_mode & stat.S_ISVTX:
+        if not _is_sticky(path):
             return path, False
     path = _make_temporary(path)
     attributes.set(name, path)

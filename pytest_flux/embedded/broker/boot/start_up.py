@@ -9,7 +9,12 @@ from collections.abc import Callable
 
 from pytest_flux.embedded.broker.boot import recovery
 from pytest_flux.embedded.broker.boot.boot import Boot, interface_hint, mapping
-from pytest_flux.embedded.broker.boot.rundir import check_directory, create_directory, remove_command
+from pytest_flux.embedded.broker.boot.rundir import (
+    check_directory,
+    check_socket_unused,
+    create_directory,
+    remove_command,
+)
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.core.log import BrokerLog
@@ -124,6 +129,7 @@ def create_directories(attributes: Attributes, rank: int, log: BrokerLog, cleanu
 
     Raises StartError or FluxError.
     """
+    check_socket_unused(attributes, rank)
     is_named = "rundir" in attributes
     made = create_directory(attributes, "rundir", temporary_parent(os.environ))
     rundir = attributes.get("rundir") or ""
