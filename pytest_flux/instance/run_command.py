@@ -31,10 +31,13 @@ class RunCommand:
     """The command, in a new ``directory`` below ``parent``. Raises OSError.
 
     If this process is killed, the fork server removes the directory. If that is killed too, a sweeper does.
+
+    Calls whose environment names no instance go to ``default_uri`` instead of the machine's system instance.
     """
 
-    def __init__(self, parent: str) -> None:
+    def __init__(self, parent: str, default_uri: str | None = None) -> None:
         self._pid = os.getpid()
+        self._default_uri = default_uri
         # The URIs of the guests' instances that are in use. The most recently used one comes last.
         self._guests: dict[str, None] = {}
         self._system_uri: str | None = None
@@ -55,6 +58,7 @@ class RunCommand:
             os.mkdir(self.directory)
             self._link = f"{self.directory}/.system-uri"
             install_script(f"{self.directory}/flux", sys.executable, _PREAMBLE.format(link=self._link))
+            self.update_link()
         except BaseException:
             self.close()
             raise
@@ -80,7 +84,7 @@ class RunCommand:
             return
         with self._lock, suppress(OSError):
             guests, entered = list(self._guests), os.environ.get(SYSTEM_URI)
-            uri = entered if entered in guests else next(reversed(guests), None)
+            uri = entered if entered in guests else next(reversed(guests), self._default_uri)
             if uri == self._system_uri:
                 return
             if uri is None:

@@ -33,6 +33,11 @@ def risk_to_cluster(environ: Mapping[str, str]) -> str:
     return (
         f"role 'guest': this machine has a Flux system instance at {path}. A guest has no FLUX_URI, so code that"
         " clears its environment and runs the installed Flux would submit real jobs. Hide the socket by putting"
-        f" `bwrap --dev-bind / / --tmpfs {os.path.dirname(path)}` before your command, run the tests elsewhere, or"
+        f" `{command_to_hide(path)}` before your command, run the tests elsewhere, or"
         f" set {BESIDE_SYSTEM}=1 if the tested code passes its environment on"
     )
+
+
+def command_to_hide(socket: str) -> str:
+    """The command prefix under which the socket of a system instance does not exist."""
+    return f"bwrap --dev-bind / / --tmpfs {os.path.dirname(socket)}"

@@ -63,7 +63,9 @@ def test_options_still_give_the_enclosing_instance(cluster, options):
     """
     cluster.add_jobs("attached")
     options = options.format(uri=cluster.instance.uri).split()
-    cluster.pytest(source, "--flux-isolate", *options).assert_outcomes(passed=1)
+    result = cluster.pytest(source, "--flux-isolate", *options)
+    result.assert_outcomes(passed=1)
+    result.stdout.no_fnmatch_line("*hides your instance*")
     assert cluster.reached() == {"attached"}
 
 
@@ -134,6 +136,8 @@ def test_a_failure_is_explained_if_the_isolation_may_have_caused_it(cluster, pyt
     explained = {name for name, text in zip(reports[1::2], reports[2::2], strict=True) if "[isolated]" in text}
     assert explained == {f"test_{name}" for name in "import teardown captured silent asserted client".split()}
     result.stdout.fnmatch_lines(["*hides your own instance at local://*environ()*flux_isolate = false"])
+    advice = re.search(r"`bwrap --dev-bind / / --tmpfs /run/flux` .*sudo.*environ\(\)", result.stdout.str())
+    assert bool(advice) == (cluster.place == "login")
 
 
 @produces("not-isolated")

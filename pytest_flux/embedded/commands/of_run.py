@@ -11,7 +11,7 @@ _SUBCOMMANDS = "/libexec/flux/cmd"
 
 
 def find_instance(link: str) -> None:
-    """Behave like the `flux` of the current instance. If that is a guest's, the target of ``link`` is its URI."""
+    """Behave like the `flux` of the current instance. The target of ``link`` is a guest's URI, or a dead one."""
     if not instance_uri(os.environ):
         # On a login node, `flux` finds the system instance even if the environment has been cleared.
         try:

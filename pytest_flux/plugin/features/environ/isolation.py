@@ -16,7 +16,10 @@ import pytest
 from pytest_flux.environment import dead_uri, enclosing_job
 from pytest_flux.findings import Finding, text
 from pytest_flux.instance.errors import InstanceError, ProgramFailed
+from pytest_flux.launcher.engine import find_system_socket
+from pytest_flux.launcher.role import command_to_hide
 from pytest_flux.plugin.features.environ import hiding
+from pytest_flux.plugin.features.environ.removed_uri import RemovedUri
 from pytest_flux.plugin.session import users_flux
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import chain_of
@@ -47,6 +50,8 @@ def pytest_flux_before_conftests(config: pytest.Config) -> None:
     hiding.hide(config, {**dict.fromkeys([*names, _INHERITED]), "FLUX_URI": uri})
     state.is_isolated = True
     config.pluginmanager.register(Isolation(config, names), "flux-isolation")
+    if uri:
+        config.pluginmanager.register(RemovedUri(config), "flux-removed-uri")
 
 
 # A conftest may have set the option, or loaded our plugin.
@@ -60,11 +65,18 @@ class Isolation:
         self._config = config
         self._slurm_job = os.environ.get(_SLURM_JOB)
         self._hidden = users_flux.default_uri(config)
+        self._login_socket = "" if users_flux.inherited_uri(config) else find_system_socket(os.environ)
         self._signs = re.compile("|".join([_NO_CONNECTION, "FLUX_URI", *map(re.escape, names)]))
 
     def pytest_report_header(self) -> str | None:
         """Explain why tests that look for an instance are skipped."""
-        return f"flux: the environment hides your instance at {self._hidden}" if self._hidden else None
+        if not self._hidden or self._is_instance_given():
+            return None
+        return f"flux: the environment hides your instance at {self._hidden}"
+
+    def _is_instance_given(self) -> bool:
+        """Whether the tests may get the hidden instance. One instance can have many addresses."""
+        return any(options.value_of(self._config, name) for name in ("uri", "attach"))
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_xdist_setupnodes(self) -> None:
@@ -99,7 +111,13 @@ class Isolation:
         return report
 
     def _finding(self) -> Finding:
-        return Finding("isolated", f"flux_isolate hides your own instance at {self._hidden}", _REMEDY)
+        remedy = _REMEDY
+        if self._login_socket and not self._is_instance_given():
+            remedy = (
+                f"put `{command_to_hide(self._login_socket)}` before pytest, which hides that instance without a "
+                f"dead FLUX_URI (sudo does not work under it); if the test needs an instance, {remedy}"
+            )
+        return Finding("isolated", f"flux_isolate hides your own instance at {self._hidden}", remedy)
 
 
 def _texts_of(errors: list[BaseException]) -> Iterator[str]:

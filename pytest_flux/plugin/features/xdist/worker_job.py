@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from pytest_flux.client import Flux
+from pytest_flux.client.connection import SYSTEM_URI
 from pytest_flux.client.job_follow import JobFollower
 from pytest_flux.client.resources import ResourceList
 from pytest_flux.client.story import tell
@@ -378,7 +379,10 @@ def uri_of(config: pytest.Config) -> str:
     """The URI of the instance that runs the workers. Raises UsageError."""
     uri: str = options.value_of(config, "uri") or users_flux.enclosing_uri(config)
     if not uri:
+        # Do not fall back to the system instance: the user may have forgotten `flux alloc`. Nor advise --flux-uri,
+        # which also gives that instance to the tests.
         raise pytest.UsageError(
-            "--flux-workers: FLUX_URI is not set: run pytest inside an instance, or pass --flux-uri"
+            "--flux-workers: FLUX_URI is not set: run pytest inside an instance; or, on a login node, set "
+            f"FLUX_URI={users_flux.system_uri(config) or SYSTEM_URI} and pass --flux-isolate"
         )
     return uri

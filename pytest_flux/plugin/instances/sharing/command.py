@@ -6,8 +6,11 @@ from contextlib import suppress
 
 import pytest
 
+from pytest_flux.environment import dead_uri
 from pytest_flux.instance.run_command import RunCommand
 from pytest_flux.ownership.rule import variable_of
+from pytest_flux.plugin.session import users_flux
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system.unpatched import os
 
 _COMMAND = pytest.StashKey[RunCommand]()
@@ -18,11 +21,13 @@ def command_of(config: pytest.Config) -> RunCommand | None:
     command = config.stash.get(_COMMAND, None)
     if command is not None and command.exists():
         return command
+    # The address leaks into the environment of jobs, so only a run that needs it gets it.
+    default_uri = dead_uri.ISOLATED if state_of(config).is_isolated and users_flux.system_uri(config) else None
     # Use the TMPDIR with which pytest was started. The present one may be removed after the current test.
     for parent in (variable_of(os.getpid(), "TMPDIR"), "/tmp"):
         if os.path.isabs(parent) and os.pathsep not in parent:
             with suppress(OSError):
-                command = config.stash[_COMMAND] = RunCommand(parent)
+                command = config.stash[_COMMAND] = RunCommand(parent, default_uri)
                 config.add_cleanup(command.close)
                 return command
     return None
