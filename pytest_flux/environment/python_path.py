@@ -53,6 +53,11 @@ def holds_files(place: str) -> bool:
     return str(place).endswith(f"/{FILES}")
 
 
+def has_package(directory: str) -> bool:
+    """Whether a directory contains `flux`. ``pip uninstall flux-python`` leaves the directory with the C headers."""
+    return os.path.isfile(f"{directory}/flux/__init__.py")
+
+
 def find_files(environ: Mapping[str, str]) -> str | None:
     """The files of ``--install-bindings``, if there are any, for a program with this environment."""
     # Tests change HOME and XDG_DATA_HOME, so also use the values that pytest has started with.
@@ -60,7 +65,7 @@ def find_files(environ: Mapping[str, str]) -> str | None:
     places = list(sys.path)
     for each in (environ, os.environ, *([snapshot.environ] if snapshot else [])):
         places += [*child_environment.entries(each, "PYTHONPATH"), installed_files(each)]
-    return next(filter(os.path.isdir, filter(holds_files, dict.fromkeys(places))), None)
+    return next(filter(has_package, filter(holds_files, dict.fromkeys(places))), None)
 
 
 def directories(environ: Mapping[str, str]) -> list[str]:

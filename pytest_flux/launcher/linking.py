@@ -92,7 +92,7 @@ def install_bindings() -> None:
 
 
 def _install_once(directory: str) -> None:
-    if os.path.isdir(directory):
+    if python_path.has_package(directory):
         print(f"flux-python {python_path.FLUX_PYTHON} is already in {directory}; remove it to reinstall")
         return
     print(f"Installing the Python files of flux-python {python_path.FLUX_PYTHON} ({_PLATFORM}):", flush=True)
@@ -115,7 +115,7 @@ def _add_to_this_python(directory: str) -> None:
     packages = sysconfig.get_path("purelib")
     copy = f"{packages}/{python_path.FILES}"
     try:
-        if not os.path.isdir(copy):
+        if not python_path.has_package(copy):
             with _new_directory(copy) as draft:
                 shutil.copytree(directory, draft)
                 _make_portable(draft)
@@ -147,9 +147,12 @@ def _new_directory(directory: str) -> Iterator[str]:
     os.makedirs(os.path.dirname(directory), exist_ok=True)
     try:
         yield draft
+        if not python_path.has_package(directory):
+            # Remove what `pip uninstall` has left.
+            shutil.rmtree(directory, ignore_errors=True)
         os.rename(draft, directory)
     except OSError:
-        if not os.path.isdir(directory):
+        if not python_path.has_package(directory):
             raise
     finally:
         shutil.rmtree(draft, ignore_errors=True)

@@ -260,6 +260,27 @@ def test_bindings_that_pip_does_not_find(machine: Machine) -> None:
     assert [path for path in (machine.home / ".local/share/pytest-flux").iterdir() if path.suffix != ".lock"] == []
 
 
+@pytest.mark.parametrize("uninstalled", ["packages", "data"])
+def test_the_headers_of_uninstalled_bindings_are_ignored_and_replaced(tmp_path, monkeypatch, uninstalled):
+    def install_wheel(directory):
+        for name in ("flux/__init__.py", "_flux/__init__.py", "src/core.h"):
+            Path(directory, name).parent.mkdir(parents=True)
+            Path(directory, name).touch()
+
+    copies = {name: tmp_path / name / python_path.FILES for name in ("packages", "data")}
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "data"))
+    monkeypatch.setattr(sysconfig, "get_path", lambda _: str(tmp_path / "packages"))
+    monkeypatch.setattr(python_path, "own_package", lambda: None)
+    monkeypatch.setattr(linking, "_install_newest_wheel", install_wheel)
+    linking.install_bindings()
+    broken, (intact,) = copies.pop(uninstalled), copies.values()
+    shutil.rmtree(broken / "flux")
+    monkeypatch.setattr(sys, "path", [str(broken), str(intact), *sys.path])
+    assert python_path.find_files({}) == str(intact)
+    linking.install_bindings()
+    assert python_path.find_files({}) == str(broken)
+
+
 def test_pip_is_found_outside_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(linking, "find_spec", lambda _: None)
     monkeypatch.setitem(sysconfig.get_config_vars(), "WHEEL_PKG_DIR", str(tmp_path))
