@@ -64,6 +64,13 @@ def resolve(target: str, *, wait: bool = False, force_local: bool = False) -> st
     return local_uri(uri) if "local" in wants else uri
 
 
+def resolve_argument(target: str) -> str:
+    """As :func:`resolve`, for the target of a command. If FLUX_URI_RESOLVE_LOCAL is set, the URI is local."""
+    if "FLUX_URI_RESOLVE_LOCAL" in os.environ:
+        return local_uri(resolve(target, force_local=True))
+    return resolve(target)
+
+
 def _find(target: str, *, wait: bool, force_local: bool) -> str:
     scheme, colon, rest = target.partition(":")
     if colon and scheme == "pid":

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+import pytest_flux
 from pytest_flux.embedded.commands.flux import main
 from pytest_flux.protocol.release import FOLLOWED
 from tests.client.scripted_broker import ScriptedBroker
@@ -174,3 +175,16 @@ def test_refusals(words: list[str], text: str, capsys: pytest.CaptureFixture[str
 def test_builtin_paths(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["config", "builtin", "exec_path"]) == 0
     assert os.path.isdir(capsys.readouterr().out.strip())
+
+
+@pytest.mark.slow
+def test_proxy_uses_no_ssh_if_uris_are_resolved_locally(engine):
+    script = """
+        export FLUX_SSH=false FLUX_URI_RESOLVE_LOCAL=t
+        job=$(flux alloc --bg -n1)
+        flux proxy $job flux getattr instance-level
+        flux proxy ssh://localhost${FLUX_URI#local://} flux getattr instance-level
+        flux shutdown --quiet $job
+    """
+    with pytest_flux.start(broker=engine) as flux:
+        assert flux.run(["sh", "-ec", script], check=True).stdout.split() == ["1", "0"]

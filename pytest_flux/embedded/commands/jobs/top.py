@@ -15,7 +15,7 @@ from pytest_flux.client import Flux
 from pytest_flux.client.handle import instance_time
 from pytest_flux.client.job_record import JobRecord
 from pytest_flux.client.resources import Resources
-from pytest_flux.client.uri import resolve
+from pytest_flux.client.uri import resolve_argument
 from pytest_flux.embedded.commands.broker.attr import find_attribute
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.dates import brief_duration
@@ -265,7 +265,7 @@ def top(options: Options, context: Context) -> int:
     uri = None
     if options.arguments:
         try:
-            uri = resolve(options.arguments[0])
+            uri = resolve_argument(options.arguments[0])
         except (OSError, ValueError) as error:
             raise CommandError(f"failed to resolve target to a Flux URI: {error}") from None
     when = options.get("color", "auto") or "always"

@@ -78,13 +78,11 @@ def shutdown(options: Options, context: Context) -> int:
 def _find_uri(options: Options) -> str | None:
     if not options.arguments:
         return None
-    from pytest_flux.client.uri import local_uri, resolve
+    from pytest_flux.client.uri import resolve_argument
 
     target = options.arguments[0]
-    force_local = "FLUX_URI_RESOLVE_LOCAL" in os.environ
     try:
-        uri = resolve(target, force_local=force_local)
-        return local_uri(uri) if force_local else uri
+        return resolve_argument(target)
     except (OSError, ValueError) as error:
         # Begin the message with `flux-uri`, because flux-core runs `flux uri` here.
         sys.stderr.write(f"flux-uri: ERROR: {getattr(error, 'strerror', None) or error}\n")

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 from pytest_flux.client import Flux
 from pytest_flux.client.connection import connect, relay
-from pytest_flux.client.uri import host_of, local_uri, remote_uri, resolve
+from pytest_flux.client.uri import host_of, local_uri, remote_uri, resolve, resolve_argument
 from pytest_flux.embedded.commands.argument_values import positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
@@ -57,7 +57,7 @@ def proxy(options: Options, context: Context) -> int:
     """Run a command or a shell that is connected to another instance, and return its exit code."""
     target, *words = options.arguments
     try:
-        uri = resolve(target)
+        uri = resolve_argument(target)
     except (OSError, ValueError) as error:
         raise CommandError(f"Unable to resolve {target} to a URI: {error}") from None
     try:
