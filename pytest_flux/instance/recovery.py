@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.releases import ask
@@ -41,8 +42,16 @@ def recovery_advice(settings: Settings) -> str:
         path, note = SYSTEM_STATEDIR, "recovery=True opens the state of this machine's system instance"
     elif _is_other_file(settings):
         return f"recovery={os.fspath(settings.recovery)!r} is not an archive; expected a dump or a statedir\n"
+    elif not os.path.exists(path := os.fspath(settings.recovery)):
+        # The working directory may be gone too.
+        with suppress(OSError):
+            path = os.path.abspath(path)
+        note = f"recovery={os.fspath(settings.recovery)!r}: cannot find {path}"
+        # A name with a suffix is meant as a dump. Any other may be a directory that was removed with its instance.
+        if os.path.splitext(path)[1]:
+            return f"{note}\n"
     else:
-        path, note = find_statedir(os.fspath(settings.recovery)), "recovery= takes a dump or a statedir, not a rundir"
+        path, note = find_statedir(path), "recovery= takes a dump or a statedir, not a rundir"
     if os.path.isfile(path) or os.path.exists(f"{path}/content.sqlite"):
         return ""
     return f"{note}; to recover an instance of your own, start it with statedir=DIR, then pass recovery=DIR\n"

@@ -58,6 +58,14 @@ def test_recovery_without_state_names_statedir(target, tmp_path, monkeypatch):
         pytest_flux.start(broker="embedded", recovery=target)
 
 
+def test_a_missing_dump_is_named_by_its_absolute_path(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(InstanceError, match="No such file or directory") as error:
+        pytest_flux.start(broker="embedded", recovery="typo.tar")
+    assert str(error.value).splitlines()[-1] == f"recovery='typo.tar': cannot find {tmp_path}/typo.tar"
+    assert "rundir" not in str(error.value)
+
+
 def test_sticky_statedir_is_rejected(tmp_path):
     tmp_path.chmod(0o1700)
     with pytest.raises(InstanceError, match="use a subdirectory"):
