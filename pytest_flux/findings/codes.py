@@ -87,6 +87,12 @@ CODES = {
         " refers to the real program by its path or puts that program on ``PATH``. Create a stand-in for the "
         "path, or give the code the stand-in's ``path``.",
     ),
+    "job-without-path": Code(
+        NOTICE,
+        "jobs that would not find their program",
+        "The command of a job without ``PATH`` was the name of a stand-in. Flux would look for the real program only "
+        "in ``/bin`` and ``/usr/bin``, and this machine does not have it there.",
+    ),
     "leaked-state": Code(
         NOTICE,
         "state leaked by tests (restored)",
@@ -198,6 +204,12 @@ CODES = {
         NOTICE,
         "the installed Flux is too old",
         "This release of flux-core cannot be kept from running the configured scripts during a recovery.",
+    ),
+    "database-reused": Code(
+        NOTICE,
+        "the installed Flux is too old",
+        "The ``rundir`` contains the ``content.sqlite`` of an earlier instance. flux-core before 0.78 keeps its "
+        "database there, so the test may have seen old jobs and keys.",
     ),
     "needs-embedded": Code(
         NOTICE,

@@ -23,7 +23,7 @@ from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.job_history import History as JobHistory
 from pytest_flux.instance.log import InstanceLog, LogText, last_words, progress, tail, without_shutdown
-from pytest_flux.instance.old_releases import report_recovery_risk, report_unsupported
+from pytest_flux.instance.old_releases import report_recovery_risk, report_reused_database, report_unsupported
 from pytest_flux.instance.ownership import mark
 from pytest_flux.instance.preparation import Preparation, prepare
 from pytest_flux.instance.recovery import check_restored, recovery_advice
@@ -139,6 +139,7 @@ class Lifecycle:
             )
             spec, output = self._preparation.spec, self.output.fileno()
             report_recovery_risk(spec, self._preparation.environ)
+            report_reused_database(spec, self._preparation.environ)
             self._session = DetachedSession(spec, self._preparation.environ, output, lifeline=self._lifeline)
         except (LaunchError, OSError) as error:
             raise self._failure(str(error)) from None

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from pytest_flux import findings
 from pytest_flux.client.releases import version_without
 from pytest_flux.launcher.engine import find_engine
+from pytest_flux.launcher.old_broker import find_reused_database
 from pytest_flux.launcher.recovery_risk import find_recovery_risk
 from pytest_flux.protocol.release_features import SUPPORT
 
@@ -29,6 +30,14 @@ def report_recovery_risk(spec: LaunchSpec, environ: Mapping[str, str]) -> None:
     """Report the scripts that a recovery may run, before it starts. Raises LaunchError."""
     if spec.recovery and (risk := find_recovery_risk(spec, find_engine(spec.broker, environ, dry_run=True), environ)):
         _report(risk)
+
+
+def report_reused_database(spec: LaunchSpec, environ: Mapping[str, str]) -> None:
+    """Report earlier state in the user's run directory, before the instance starts. Raises LaunchError."""
+    if spec.rundir is None or spec.rundir_is_ours:
+        return
+    if finding := find_reused_database(spec, find_engine(spec.broker, environ, dry_run=True), environ):
+        _report(finding)
 
 
 def _report(finding: findings.Finding) -> None:

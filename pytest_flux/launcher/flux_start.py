@@ -123,7 +123,7 @@ OPTIONS = (
         argument="PROFILE",
         exact=True,
         group=3,
-        usage="Run brokers with libcaliper.so and this profile",
+        usage="Profile embedded brokers with libcaliper.so, using this Caliper profile",
     ),
     Option(
         "broker",
@@ -252,8 +252,8 @@ def run(argv: Sequence[str]) -> int:
             spec = _recover_in_place(spec, engine)
         if options.has("recovery-rollback"):
             spec = _allow_rollback(spec)
-        if spec.recovery and engine.kind != "embedded":
-            _warn_of_scripts(spec, engine)
+        if engine.kind != "embedded":
+            _warn_of_real_brokers(spec, engine)
         if spec.size is None:
             return _become_broker(spec, engine)
         if spec.noexec:
@@ -284,6 +284,15 @@ def _warn_of_detached_target(word: str) -> None:
     # `flux` may be on PATH only inside the instance.
     if not (is_command_line or word == "flux" or shutil.which(word)):
         report(f"Warning: {word} is taken as the command; to recover from it, write --recovery={shlex.quote(word)}")
+
+
+def _warn_of_real_brokers(spec: LaunchSpec, engine: Engine) -> None:
+    from pytest_flux.launcher.old_broker import find_reused_database
+
+    if spec.recovery:
+        _warn_of_scripts(spec, engine)
+    if finding := find_reused_database(spec, engine, os.environ):
+        report(f"Warning: {finding}")
 
 
 def _warn_of_scripts(spec: LaunchSpec, engine: Engine) -> None:

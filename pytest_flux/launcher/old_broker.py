@@ -1,10 +1,11 @@
-"""Keep a statedir away from an installed Flux that is too old for its format, and would take it for empty."""
+"""Find saved state that an old installed Flux would take for empty, or would load without being asked to."""
 
 from __future__ import annotations
 
 import itertools
 
-from pytest_flux.protocol.release_features import NEW_CHECKPOINTS
+from pytest_flux.findings import Finding
+from pytest_flux.protocol.release_features import NEW_CHECKPOINTS, TEMPORARY_STATEDIR
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
 from pytest_flux.system.unpatched import os
 
@@ -32,11 +33,40 @@ def unreadable_statedir(spec: LaunchSpec, engine: Engine, environ: Mapping[str, 
     )
 
 
+def find_reused_database(spec: LaunchSpec, engine: Engine, environ: Mapping[str, str]) -> Finding | None:
+    """Name the database of an earlier instance that the broker will find in its run directory.
+
+    A temporary statedir would hide the database, but ``content.dump=auto`` would then put the user's dump there.
+    """
+    attributes = _attributes_of(spec)
+    rundir = attributes.get("rundir") if spec.size is None else spec.rundir
+    has_other_state = spec.recovery or "statedir" in attributes or _restores_archive(attributes)
+    # Without rc1, no module opens the database.
+    if not rundir or has_other_state or attributes.get("broker.rc1_path") == "":
+        return None
+    database = os.path.join(rundir, "content.sqlite")
+    if not os.path.isfile(database) or not engine.lacks(TEMPORARY_STATEDIR, environ):
+        return None
+    return Finding(
+        "database-reused",
+        f"flux-core before {TEMPORARY_STATEDIR.since} loads an earlier instance's jobs and keys from {database}",
+        "use a new run directory to start empty, or a statedir to keep them",
+    )
+
+
 def _statedir_of(spec: LaunchSpec) -> str:
     """The directory whose database rank 0 will start from."""
     if spec.recovery:
         return find_statedir(spec.recovery_target or SYSTEM_STATEDIR)
+    attributes = _attributes_of(spec)
+    return "" if _restores_archive(attributes) else attributes.get("statedir", "")
+
+
+def _attributes_of(spec: LaunchSpec) -> dict[str, str]:
     options = (option.removeprefix("-S").removeprefix("--setattr=") for option in spec.broker_opts)
-    attributes = dict(setting.partition("=")[::2] for setting in itertools.chain(spec.setattrs, options))
-    # An archive replaces the database.
-    return attributes.get("statedir", "") if attributes.get("content.restore", "auto") == "auto" else ""
+    return dict(setting.partition("=")[::2] for setting in itertools.chain(spec.setattrs, options))
+
+
+def _restores_archive(attributes: Mapping[str, str]) -> bool:
+    """Whether an archive will replace the database."""
+    return attributes.get("content.restore", "auto") != "auto"

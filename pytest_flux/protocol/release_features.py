@@ -39,6 +39,9 @@ MODPROBE = Feature(
     "0.77", "``flux modprobe``", "A startup script loads the broker modules that ``personality=`` selects"
 )
 NEW_CHECKPOINTS = Feature("0.77", "Starting from a statedir of 0.77 or newer", "Needs the embedded broker, or a dump")
+TEMPORARY_STATEDIR = Feature(
+    "0.78", "Starting empty in a reused run directory", "Earlier jobs and keys return, and a warning says so"
+)
 # 0.77 and 0.78 have `flux modprobe`, but their rc1 does not use it by default.
 RECOVERY_WITHOUT_EXECUTION = Feature(
     "0.79", "Recovery without ``job-exec`` and ``cron``", "Cron entries may run, and a warning says so"

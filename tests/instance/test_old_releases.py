@@ -16,6 +16,7 @@ from pytest_flux.feature_support.embedded_need import find_need
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, find_engine
+from pytest_flux.launcher.old_broker import find_reused_database
 from pytest_flux.launcher.recovery_risk import find_recovery_risk
 from pytest_flux.launcher.spec import LaunchSpec
 from tests.findings.support import avoids, produces, recorded
@@ -171,3 +172,37 @@ def test_the_release_check_accepts_several_installations(install, monkeypatch):
     monkeypatch.setenv("PYTEST_FLUX_SYSTEM", ":".join([*versions, "/missing/flux"]))
     with pytest.raises(SystemExit, match="/missing/flux"):
         find_installations()
+
+
+@avoids("database-reused")
+@pytest.mark.parametrize(
+    ("version", "settings", "is_reused"),
+    [
+        ("0.77.0", {}, True),
+        ("0.77.0", {"size": None, "rundir": None, "broker_opts": ("-Srundir=.",)}, True),
+        ("0.78.0", {}, False),
+        ("0.77.0", {"rundir": "new"}, False),
+        ("0.77.0", {"recovery": True}, False),
+        ("0.77.0", {"setattrs": ("statedir=.",)}, False),
+        ("0.77.0", {"setattrs": ("content.restore=dump.tar",)}, False),
+        ("0.77.0", {"setattrs": ("broker.rc1_path=",)}, False),
+    ],
+)
+def test_a_database_counts_only_if_the_broker_loads_it(install, tmp_path, monkeypatch, version, settings, is_reused):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "content.sqlite").touch()
+    spec = LaunchSpec(size=1, rundir=".")._replace(**settings)
+    assert bool(find_reused_database(spec, find_engine(install(version), os.environ), os.environ)) == is_reused
+
+
+@pytest.mark.slow
+@produces("database-reused")
+def test_a_reused_database_is_reported_and_kept(install, tmp_path):
+    install("0.77.0")
+    (database := tmp_path / "content.sqlite").touch()
+    command = [sys.executable, "-m", "pytest_flux", "-s1", f"--test-rundir={tmp_path}", "true"]
+    assert f"jobs and keys from {database};" in subprocess.run(command, capture_output=True, text=True).stderr
+    with recorded() as found, pytest.raises(pytest_flux.InstanceError, match="broker started"):
+        pytest_flux.start(rundir=tmp_path)
+    assert [each.code for each in found] == ["database-reused"]
+    assert database.exists()

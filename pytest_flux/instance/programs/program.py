@@ -27,6 +27,7 @@ from pytest_flux.instance.programs.executable import (
     write_executable,
 )
 from pytest_flux.instance.programs.launches import Launch, Launches
+from pytest_flux.instance.programs.missing_path import find_missing_path
 from pytest_flux.instance.programs.origin import Origins
 from pytest_flux.instance.programs.outcome import Behaviour, Outcome, Plan
 from pytest_flux.instance.programs.server import Request, Server
@@ -122,6 +123,7 @@ class Program(Hinting):
         self._launches = Launches(self.calls, instance.job)
         self._inputs: list[Input] = []
         self._most_tasks = 0
+        self._has_reported_path = False
         self._errors: list[BaseException] = []
         self._server: Server | None = None
         if lifecycle.history.is_foreign:
@@ -206,6 +208,7 @@ class Program(Hinting):
             with launch.lock:
                 is_recorded = launch.offer_input(rank, stdin)
                 if launch.plan is None:
+                    self._report_missing_path(launch.call)
                     with sharing_waits(request, self._clock):
                         launch.plan = self._make_plan(launch)
                 outcome = launch.outcome_of(rank)
@@ -225,6 +228,12 @@ class Program(Hinting):
             launch = self._launches.join([self.name, *request.argv[1:]], request.cwd, request.env, origin)
             self._most_tasks = max(self._most_tasks, launch.size)
             return launch, origin.rank or 0
+
+    def _report_missing_path(self, call: Call) -> None:
+        with self._lock:
+            if not self._has_reported_path and (finding := find_missing_path(call)):
+                self._has_reported_path = True
+                self._lifecycle.findings.add(finding)
 
     def _make_plan(self, launch: Launch) -> Plan:
         try:
