@@ -73,7 +73,7 @@ class Brokers:
         size = spec.size or 0
         # Create the spawner first: it checks whether the limit of open files is high enough for all brokers.
         at_once = size if spec.start_mode == "all" else 1
-        # Only a newly executed program loads the library in LD_PRELOAD.
+        # Caliper writes its profile in an exit handler, which a forked broker does not run.
         is_wrapped = bool(spec.wrap) or spec.caliper_profile is not None
         if spec.sandbox is None:
             self._spawner = Spawner(engine, size, group, lifeline, wrap=is_wrapped, at_once=at_once)

@@ -52,6 +52,8 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
         from pytest_flux.launcher.role import role_options
 
         argv += role_options(spec, os.environ)
+    if engine.kind == "embedded" and spec.caliper_profile is not None:
+        argv.append("-Sbroker.caliper=1")
     argv += spec.broker_opts
     if spec.recovery:
         argv += _recovery_options(spec, engine)
@@ -151,8 +153,10 @@ def broker_environ(
         # These resources are not the Slurm job's, so flux-core must not give them its time limit.
         environ.pop("SLURM_JOB_ID", None)
     if spec.caliper_profile is not None:
-        preloaded = environ.get("LD_PRELOAD")
-        environ["LD_PRELOAD"] = f"{preloaded} libcaliper.so" if preloaded else "libcaliper.so"
+        # Embedded brokers load the library themselves, which keeps the loader's errors out of the stderr of jobs.
+        if engine.kind != "embedded":
+            preloaded = environ.get("LD_PRELOAD")
+            environ["LD_PRELOAD"] = f"{preloaded} libcaliper.so" if preloaded else "libcaliper.so"
         environ["CALI_CONFIG_PROFILE"] = spec.caliper_profile
         environ.setdefault("CALI_LOG_VERBOSITY", "0")
     if rank is not None:

@@ -289,6 +289,11 @@ def _warn_of_detached_target(word: str) -> None:
 def _warn_of_real_brokers(spec: LaunchSpec, engine: Engine) -> None:
     from pytest_flux.launcher.old_broker import find_reused_database
 
+    if spec.caliper_profile is not None:
+        report(
+            "Warning: --caliper-profile needs a flux-core older than 0.70 that was built with --enable-caliper; "
+            "otherwise, use --broker=embedded"
+        )
     if spec.recovery:
         _warn_of_scripts(spec, engine)
     if finding := find_reused_database(spec, engine, os.environ):

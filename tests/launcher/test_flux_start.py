@@ -164,7 +164,7 @@ def test_normal_mode_becomes_the_broker(place: Place) -> None:
     result = place.run("-Sa=1", "-v", "--caliper-profile=p", "prog", "arg", LD_PRELOAD="")
     assert result.status == 7
     assert result.stdout.split("\n")[:3] == ["-Sa=1 prog arg", "p", "0"]
-    assert result.stderr.startswith("flux-start: <BROKER> -Sa=1 prog arg\n")
+    assert "flux-start: <BROKER> -Sa=1 prog arg" in result.stderr.splitlines()
 
 
 def test_the_broker_keeps_the_process_and_gets_default_signals(place: Place) -> None:

@@ -37,7 +37,7 @@ NO_SETTING = {
     "sysconfig": "the system's configuration would make a test contact the real cluster's hosts",
     "recovery_in_place": "statedir= restarts an instance in place",
     "recovery_rollback": "a repair for administrators, which loses jobs",
-    "caliper_profile": "it only sets environment variables, which wrap= can do",
+    "caliper_profile": "it profiles the brokers, not the tested code",
     "verbose": "--flux-pmi-trace",
     "report": "--flux-report",
     **dict.fromkeys(("noexec", "attach", "link", "install_bindings", "version"), "starts no instance"),

@@ -206,6 +206,10 @@ def _create(attributes: Attributes, options: Options, log: BrokerLog, clock: Clo
         boot.give_up()
         raise SystemExit(1) from None
     reporter.begin(boot.rank)
+    if "broker.caliper" in attributes:
+        from pytest_flux.embedded.broker.caliper import profile_requests
+
+        profile_requests(broker.router, log)
     if clock.is_virtual:
         from pytest_flux.embedded.broker.exec import forked_tasks
 

@@ -110,6 +110,8 @@ _REGISTERED = {
     "broker.statedir-private": IMMUTABLE,
     # See modules/personality.py.
     "broker.personality": IMMUTABLE,
+    # See caliper.py.
+    "broker.caliper": IMMUTABLE,
     # See guests/role.py.
     "guests.mode": IMMUTABLE,
 }

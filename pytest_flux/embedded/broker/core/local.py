@@ -287,15 +287,9 @@ class LocalConnector:
             return
         if self._role is not None and self._role.intercept(message, client.connection.pid):
             return
-        intercepted = self._intercepted.get(topic)
-        if intercepted is not None:
-            request = Request(message, self._router.respond)
-            try:
-                request.respond(intercepted(client, request))
-            except FluxError as error:
-                request.error(error.errnum, error.text)
-            except ProtocolError:
-                request.error(errno.EPROTO)
+        if topic in self._intercepted:
+            if not self._router.call_service(partial(self._answer, client), message):
+                self._router.refuse(message, errno.EIO)
             return
         # Only now do we know that the connection is not the plugin's own.
         if client.origin is not None and self._node_socket is not None and not client.is_spared:
@@ -330,6 +324,15 @@ class LocalConnector:
         self._router.request(message)
 
     # -- requests that this module answers itself (flux-core's librouter)
+
+    def _answer(self, client: Client, message: Message) -> None:
+        request = Request(message, self._router.respond)
+        try:
+            request.respond(self._intercepted[message.topic or ""](client, request))
+        except FluxError as error:
+            request.error(error.errnum, error.text)
+        except ProtocolError:
+            request.error(errno.EPROTO)
 
     def _subscribe(self, client: Client, request: Request) -> None:
         topic = request.field("topic", str)

@@ -61,6 +61,8 @@ class Router:
 
     def __init__(self, uuid: str, rank: int, topology: Topology, call: Callable[..., bool] = _call_directly) -> None:
         self._call = call
+        self.call_service: Callable[[Receiver, Message], bool] = call
+        """Passes a request to a local service. A profiler may wrap it."""
         self.uuid = uuid
         self.rank = rank
         self.topology = topology
@@ -132,7 +134,7 @@ class Router:
     def _serve(self, service: Receiver, message: Message) -> None:
         if self.on_request is not None and self.on_request(message):
             return
-        if not self._call(service, message):
+        if not self.call_service(service, message):
             self.refuse(message, errno.EIO, _EIO_TEXT)
 
     def _to_parent(self, message: Message) -> None:

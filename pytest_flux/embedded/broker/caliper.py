@@ -1,0 +1,47 @@
+"""``--caliper-profile``: record the requests that a broker serves as regions of Caliper.
+
+The launcher asks for this with the attribute ``broker.caliper``. The ``CALI_*`` variables cannot be the trigger,
+because users set them for their own programs. Caliper writes its output when the process exits; an explicit flush
+would create a second file.
+"""
+
+from __future__ import annotations
+
+from pytest_flux.embedded.broker.core.log import BrokerLog
+from pytest_flux.embedded.broker.core.router import Receiver, Router
+from pytest_flux.protocol.message import Message
+from pytest_flux.protocol.stdlog import LOG_ERR
+
+_LIBRARY = "libcaliper.so"
+_TOPIC = b"flux.message.topic"
+_CALI_TYPE_STRING = 4
+# Caliper's reports treat only attributes with this property as regions.
+_CALI_ATTR_NESTED = 256
+
+
+def profile_requests(router: Router, log: BrokerLog) -> None:
+    """Record the rank, and each request from now on. Without a usable library, log an error instead."""
+    try:
+        # Python can be built without this module.
+        import ctypes
+
+        library = ctypes.CDLL(_LIBRARY)
+        begin, end = library.cali_begin_string_byname, library.cali_end_byname
+        library.cali_create_attribute(_TOPIC, _CALI_TYPE_STRING, _CALI_ATTR_NESTED)
+        library.cali_begin_int_byname(b"flux.rank", router.rank)
+    except (ImportError, OSError, AttributeError) as error:
+        # All ranks run on one host, so the others would only repeat the line.
+        if router.rank == 0:
+            need = "a Python with ctypes" if isinstance(error, ImportError) else f"{_LIBRARY} on LD_LIBRARY_PATH"
+            log.write(LOG_ERR, f"--caliper-profile is ignored: {error}; it needs {need}")
+        return
+    call_service = router.call_service
+
+    def call_in_region(service: Receiver, message: Message) -> bool:
+        begin(_TOPIC, (message.topic or "").encode(errors="replace"))
+        try:
+            return call_service(service, message)
+        finally:
+            end(_TOPIC)
+
+    router.call_service = call_in_region
