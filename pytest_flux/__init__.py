@@ -11,7 +11,7 @@ if "pytest" in sys.modules:
 
 # Save an MPI launcher's variables before a conftest or a test can set any. A `flux` command starts without the module
 # os, and has no use for them.
-if any(name.startswith(("PMI", "PALS")) for name in getattr(sys.modules.get("os"), "environ", ())):
+if any(name.startswith(("PMI", "PALS", "I_MPI_PMI")) for name in getattr(sys.modules.get("os"), "environ", ())):
     from pytest_flux.environment import launcher_variables as _launcher_variables
 
     _launcher_variables.remember()

@@ -10,18 +10,38 @@ from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
 _PREFIXES = ("PMI_", "PMIX_", "PALS_")
 _OF_A_TASK = ("PMI_FD", "PMI_ID", "PMI_RANK", "PMIX_NAMESPACE", "PMIX_RANK", "PALS_APID", "PALS_RANKID")
+# A site's module points this at Slurm's library, with which Intel MPI aborts in a Flux job.
+_INTEL_LIBRARY = "I_MPI_PMI_LIBRARY"
 _inherited: dict[str, str] = {}
+
+
+def _is_of_launcher(name: str) -> bool:
+    # PMIX_MCA_* are the user's settings, like PMIX_MCA_gds=hash in a container.
+    return name == _INTEL_LIBRARY or (name.startswith(_PREFIXES) and not name.startswith("PMIX_MCA_"))
 
 
 def remember() -> None:
     """Record the present values as the launcher's. The package calls this when it is imported."""
-    # Without a launcher, such variables are the user's settings for MPI, like PMIX_MCA_gds=hash in a container.
     if any(name in os.environ for name in _OF_A_TASK):
-        _inherited.update({name: value for name, value in os.environ.items() if name.startswith(_PREFIXES)})
+        _inherited.update({name: value for name, value in os.environ.items() if _is_of_launcher(name)})
+    elif _INTEL_LIBRARY in os.environ:
+        # Without a launcher, the other variables are the user's settings for MPI.
+        _inherited[_INTEL_LIBRARY] = os.environ[_INTEL_LIBRARY]
+
+
+def chosen_names() -> list[str]:
+    """The variables that could be a launcher's, but have the user's values."""
+    return list(filter(_is_of_launcher, without_inherited(os.environ)))
+
+
+def forget(names: Iterable[str]) -> None:
+    """Stop hiding these variables."""
+    for name in names:
+        _inherited.pop(name, None)
 
 
 def without_inherited(environ: Mapping[str, str]) -> dict[str, str]:
@@ -31,6 +51,11 @@ def without_inherited(environ: Mapping[str, str]) -> dict[str, str]:
 
 def without_copied(environ: Mapping[str, str]) -> Mapping[str, str]:
     """The same for a test's own mapping, if it is a copy of ``os.environ``. Any other one is what the test wants."""
-    names = _inherited.keys() & os.environ.keys()
-    is_copy = names and "PATH" in environ and names <= environ.keys()
+    if not _inherited or "PATH" not in environ:
+        return environ
+    # Tests remove Intel's variable from their copies, so it proves nothing.
+    if names := (_inherited.keys() & os.environ.keys()) - {_INTEL_LIBRARY}:
+        is_copy = names <= environ.keys()
+    else:
+        is_copy = _INTEL_LIBRARY in os.environ and len(os.environ.keys() & environ.keys()) > len(os.environ) / 2
     return without_inherited(environ) if is_copy else environ

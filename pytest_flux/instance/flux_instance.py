@@ -316,7 +316,8 @@ class FluxInstance(Hinting):
     def env(self) -> dict[str, str]:
         """A copy of ``os.environ`` with the instance's ``FLUX_URI``, and its `flux` command on ``PATH``.
 
-        It lacks the ``PMI_*``, ``PMIX_*`` and ``PALS_*`` values that this process has inherited from an MPI launcher.
+        It lacks the ``PMI_*``, ``PMIX_*`` and ``PALS_*`` values that this process has inherited from an MPI launcher,
+        except for ``PMIX_MCA_*``. It also lacks an inherited ``I_MPI_PMI_LIBRARY``.
         """
         return self._entered(without_inherited(os.environ))
 

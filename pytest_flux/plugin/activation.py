@@ -29,6 +29,7 @@ WHEN_ACTIVE = (
     "features.threads",
     "features.xdist.flux_workers",
     "features.xdist.groups",
+    "features.xdist.mpi_settings",
     "features.xdist.shared_instances",
     "verdict.retries",
 )

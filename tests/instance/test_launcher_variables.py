@@ -7,9 +7,11 @@ import sys
 import pytest
 
 import pytest_flux
+from pytest_flux.environment.launcher_variables import without_copied
 
-LAUNCHER = {"PMI_ID": "7", "PMIX_NAMESPACE": "1234", "PMIX_MCA_gds": "ds21", "PALS_APID": "a"}
-KEPT = {"PMIX_MCA_gds": "hash", "PALS_OWN": "1", "SLURM_CLUSTER_NAME": "c"}
+INTEL = "I_MPI_PMI_LIBRARY"
+LAUNCHER = {"PMI_ID": "7", "PMIX_NAMESPACE": "1234", "PMIX_GDS_MODULE": "ds21", "PALS_APID": "a"}
+KEPT = {"PMIX_GDS_MODULE": "hash", "PALS_OWN": "1", "SLURM_CLUSTER_NAME": "c"}
 
 
 def watched(environ):
@@ -36,10 +38,40 @@ def test_only_inherited_values_are_hidden(engine, monkeypatch):
             assert watched(flux.run(["env"], env=dict(os.environ)).stdout) == KEPT
 
 
-@pytest.mark.parametrize(("name", "is_hidden"), [("PMIX_RANK", True), ("PMIX_MCA_gds", False)])
-def test_the_values_of_a_launcher_are_saved_at_the_import(name, is_hidden):
+@pytest.mark.parametrize(
+    ("hidden", "kept"),
+    [([INTEL, "PMIX_RANK"], ["PMIX_MCA_gds"]), ([INTEL], []), ([INTEL], ["PMIX_MCA_gds", "PMI_DEBUG"])],
+    ids=str,
+)
+def test_the_values_of_a_launcher_are_saved_at_the_import(hidden, kept):
     code = "import os, pytest_flux; os.environ['PMI_LATE'] = '1'; "
-    code += "from pytest_flux.environment.launcher_variables import _inherited; print(_inherited)"
-    environ = {each: value for each, value in os.environ.items() if not each.startswith("PALS_")} | {name: "0"}
+    code += "from pytest_flux.environment.launcher_variables import _inherited; print(sorted(_inherited))"
+    environ = {name: value for name, value in os.environ.items() if not name.startswith("PALS_")}
+    environ |= dict.fromkeys(hidden + kept, "0")
     output = subprocess.check_output([sys.executable, "-c", code], env=environ, text=True, timeout=60)
-    assert output == f"{ {name: '0'} if is_hidden else {} }\n"
+    assert output == f"{hidden}\n"
+
+
+@pytest.mark.parametrize("launcher", [{}, LAUNCHER], ids=["alone", "launched"])
+def test_a_copy_is_recognized_with_or_without_the_intel_library(launcher, monkeypatch):
+    inherited = launcher | {INTEL: "libpmi2.so"}
+    monkeypatch.setattr("pytest_flux.environment.launcher_variables._inherited", inherited)
+    for name, value in inherited.items():
+        monkeypatch.setenv(name, value)
+    copy = dict(os.environ)
+    assert inherited.keys().isdisjoint(without_copied(copy))
+    chosen = {"PATH": os.defpath, INTEL: copy.pop(INTEL)}
+    assert inherited.keys().isdisjoint(without_copied(copy))
+    assert without_copied(chosen) == chosen
+
+
+@pytest.mark.slow
+def test_xdist_workers_keep_only_the_values_of_a_conftest(pytester, monkeypatch):
+    monkeypatch.setenv("PMIX_NAMESPACE", "outer")
+    pytester.makeconftest(f"import os; os.environ[{INTEL!r}] = 'mine'")
+    pytester.makepyfile(f"""
+        def test_it(flux_instance):
+            assert flux_instance.env[{INTEL!r}] == "mine"
+            assert "PMIX_NAMESPACE" not in flux_instance.env
+    """)
+    pytester.runpytest_subprocess("-n1", "--flux-broker=embedded").assert_outcomes(passed=1)
