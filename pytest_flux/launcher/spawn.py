@@ -110,12 +110,19 @@ class Spawner:
         """
         return self._group if launch.rank == 0 or self._wrap else 0
 
+    def _mask_of(self, launch: Launch) -> tuple[int, ...]:
+        """The signals that a broker starts with blocked. Brokers unblock all signals for their programs.
+
+        Our group is in the background, where `stty tostop` would suspend all ranks when one prints an error.
+        """
+        return () if self._group_of(launch) == self._group else (_signal.SIGTTOU,)
+
     def _execute(self, launch: Launch) -> int:
         argv = launch.argv
         os.set_inheritable(launch.channel, True)
         self._limits.lower()
         try:
-            spawn = partial(os.posix_spawnp, setsigmask=(), setsigdef=_SETTABLE)
+            spawn = partial(os.posix_spawnp, setsigmask=self._mask_of(launch), setsigdef=_SETTABLE)
             if group := self._group_of(launch):
                 spawn = partial(spawn, setpgroup=group)
             return spawn(argv[0], argv, launch.environ)
@@ -164,8 +171,7 @@ class Spawner:
         signal.set_wakeup_fd(-1)
         for number, action in signals.items():
             _signal.signal(number, action)
-        # Our group is in the background, where `stty tostop` would suspend a broker that prints an error.
-        _signal.pthread_sigmask(_signal.SIG_SETMASK, () if group == self._group else (_signal.SIGTTOU,))
+        _signal.pthread_sigmask(_signal.SIG_SETMASK, self._mask_of(launch))
         self._limits.lower()
         for name, value in environ.items():
             if value is None:

@@ -127,7 +127,8 @@ class Supervisor:
         wake_with_parent()
         for signum in STOP_SIGNALS:
             self._reactor.on_signal(signum, self._take_signal)
-        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        # With `stty tostop`, our own messages would suspend this group, which no shell resumes.
+        signal.pthread_sigmask(signal.SIG_SETMASK, (signal.SIGTTOU,))
         os.set_blocking(self._links.signals, False)
         os.set_blocking(self._links.notes, False)
         self._reactor.on_readable(self._links.signals, self._read_signals)

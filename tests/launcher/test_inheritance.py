@@ -101,3 +101,12 @@ def test_inherited_state(engine, mode, request, tmp_path):
         assert of_user(variables) == of_user(environ)
         if engine == "system":
             assert observe([request.getfixturevalue("system_flux"), *theirs], environ) == (expected, variables)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not can_observe(), reason="needs the /proc of Linux")
+def test_programs_of_other_ranks_can_receive_sigttou(engine):
+    with pytest_flux.start(2, broker=engine) as flux:
+        for command in ("run -N2", "exec -r0-1"):
+            output = flux.run(f"flux {command} grep -E '^Sig(Blk|Ign)' /proc/self/status", check=True).stdout
+            assert [signal.SIGTTOU in signals_in(mask) for mask in output.split()[1::2]] == [False] * 4

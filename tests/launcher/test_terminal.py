@@ -238,6 +238,20 @@ def test_all_ranks_stop_and_continue_together(on_terminal: OpenTerminals, tmp_pa
 
 @pytest.mark.slow
 @pytest.mark.needs("signals of terminals")
+@pytest.mark.parametrize("redirection", ["", "</dev/null"], ids=["terminal", "no-input"])
+def test_errors_suspend_nobody_with_tostop(
+    on_terminal: OpenTerminals, tmp_path: Path, engine: str, redirection: str
+) -> None:
+    terminal = on_terminal(tmp_path, "", shell=True)
+    command = shlex.join([*FLUX_START, f"--broker={engine}", "-s3", "-o,--mistyped", "true"])
+    terminal.type(f"unset FLUX_EXEC_PATH_PREPEND; stty tostop; {command} {redirection}; echo code $?\n")
+    assert terminal.expect("code ([0-9]+)\r")[1] == b"1"
+    terminal.type("exit\n")
+    terminal.wait()
+
+
+@pytest.mark.slow
+@pytest.mark.needs("signals of terminals")
 def test_every_wrapper_can_read_the_terminal(on_terminal: OpenTerminals, tmp_path: Path) -> None:
     broker = "#!/bin/sh\n[ $PMI_RANK = 0 ] || { read x; echo got $x; }\n"
     terminal = on_terminal(tmp_path, broker, "-s2", "--wrap=env")
