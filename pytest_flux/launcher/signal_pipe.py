@@ -55,6 +55,6 @@ class Debounce:
             return False
         last, since = self._signum, self._time
         self._signum, self._time = signum, time.monotonic()
-        # systemd sends SIGTERM together with SIGHUP, which we receive first because its number is lower.
-        is_same = signum == last or (last, signum) == (signal.SIGHUP, signal.SIGTERM)
-        return not is_same or self._time - since >= COPY_INTERVAL
+        # One request may cause different signals: systemd sends SIGTERM with SIGHUP, and a script's EXIT trap adds
+        # SIGTERM to Ctrl-C. Pending signals arrive in the order of their numbers, so a lower one was sent later.
+        return not last or signum < last or self._time - since >= COPY_INTERVAL

@@ -11,6 +11,8 @@ SIGNALS = {
     "ctrl-c": ("INT", "group"),
     "terminal-closes": ("HUP", "process"),
     "HUP-twice": ("HUP", "process"),
+    # A script's EXIT trap adds SIGTERM to the SIGINT of Ctrl-C.
+    "INT-and-TERM": ("INT", "group"),
     # The jobs outlive their broker, as after `pkill flux-broker`, or Ctrl-C with --wrap.
     "TERM-all-but-jobs": ("TERM", "all"),
     **{

@@ -127,6 +127,13 @@ class Stage:
             os.write(self._terminal, b"\x03")
         elif ending == "terminal-closes":
             self._close_terminal()
+        elif ending == "INT-and-TERM" and self.row.launcher == "flux-start":
+            # Suspend the front, so that it gets both together however busy the machine is. pytest would just die of
+            # SIGTERM, so it gets only SIGINT.
+            self.process.send_signal(signal.SIGSTOP)
+            self._signal(*SIGNALS[ending])
+            self.process.terminate()
+            self.process.send_signal(signal.SIGCONT)
         elif ending in SIGNALS:
             self._signal(*SIGNALS[ending])
             if ending == "HUP-twice":

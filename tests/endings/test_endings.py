@@ -24,6 +24,7 @@ SLOW = [
     Row("flux-start", "ctrl-c", "job", "relative"),
     Row("flux-start", "TERM-group", "nested", "long"),
     Row("flux-start", "HUP-twice", "idle", "missing"),
+    Row("flux-start", "INT-and-TERM", "job", "temporary"),
     Row("flux-start", "TERM-process", "stopping", "temporary"),
     Row("flux-start", "TERM-all-but-jobs", "job", "temporary"),
     Row("flux-start", "KILL-process", "nested", "existing"),

@@ -7,9 +7,11 @@ import signal
 import sys
 import time
 
+import psutil
 import pytest
 
-from tests.launcher.sessions import PROMPT, Session, Start, start
+from pytest_flux.launcher.signal_pipe import COPY_INTERVAL
+from tests.launcher.sessions import DEADLINE, PROMPT, Session, Start, start
 
 __all__ = ["start"]
 
@@ -117,7 +119,7 @@ def test_second_signal_kills(start: Start) -> None:
     wait_for_brokers(session, 2)
     session.signal(signal.SIGTERM)
     assert session.stdout.line() == "caught"
-    # Not the same signal: that would be taken for a copy if it came at once.
+    # A lower number: any other would be taken for a copy if it came at once.
     session.signal(signal.SIGINT)
     ended = session.end(PROMPT)
     assert ended.code == 143
@@ -166,10 +168,25 @@ def test_nohup_is_respected(start: Start) -> None:
 
 @pytest.mark.slow
 def test_supervisor_that_does_not_answer_is_killed(start: Start) -> None:
-    session = start("-s1", broker=f"echo ready; {FOREVER}")
+    # The broker fills the pipe of stderr, so the supervisor blocks when it reports the second signal.
+    broker = """import contextlib, os, signal
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
+os.set_blocking(2, False)
+with contextlib.suppress(BlockingIOError):
+    while True:
+        os.write(2, b"x" * 512)
+os.set_blocking(2, True)
+os.write(1, b"ready\\n")
+signal.pause()
+"""
+    session = start("-s1", broker=broker, interpreter="/usr/bin/env python3")
     wait_for_brokers(session, 1)
-    os.kill(session.supervisor, signal.SIGSTOP)
-    # The front resumes the supervisor with the first signal. So let it get all three at once.
-    for signum in (signal.SIGSTOP, signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCONT):
-        session.signal(signum)
-    assert session.end(PROMPT).code == 137
+    supervisor = psutil.Process(session.supervisor)
+    deadline = time.monotonic() + DEADLINE
+    while supervisor.is_running():
+        assert time.monotonic() < deadline
+        session.signal(signal.SIGTERM)
+        time.sleep(2 * COPY_INTERVAL)
+    assert session.stderr.line().endswith(f"supervisor (pid {supervisor.pid}) Killed: killed all brokers")
+    # A signal that is still pending ends the front after its cleanup.
+    assert session.end().code in (137, -signal.SIGTERM)
