@@ -48,13 +48,21 @@ class LeaderSignal:
     def deliver(self, *, has_signal: bool) -> None:
         """Make rank 0 stop. ``has_signal`` says that it has received the signal from somebody else."""
         if not has_signal and not os.path.exists(self._path):
-            # The broker has hardly started, or has almost exited.
+            # The broker cannot be asked: it has hardly started, or its socket is gone.
             self._send()
             has_signal = True
         if not has_signal:
             self._timer = self._reactor.call_later(_ANSWER_LIMIT, self._send_unasked)
         if not has_signal or self._is_starting:
             self._ask("state-machine.get", partial(self._take_state, ""), _INTERVAL if has_signal else 0)
+
+    def has_lost_socket(self) -> bool:
+        """Whether the socket is missing, although :meth:`watch_start` is no longer waiting for the broker."""
+        return not self._is_starting and not os.path.exists(self._path)
+
+    def deliver_after(self, delay: float) -> None:
+        """Send the signal in ``delay`` seconds, unless :meth:`cancel` is called first."""
+        self._timer = self._reactor.call_later(delay, self._send_unasked)
 
     def cancel(self) -> None:
         """Send nothing more."""

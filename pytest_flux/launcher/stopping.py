@@ -48,6 +48,9 @@ _JOB_GRACE, _JOB_INTERVAL = 3.5, 0.1
 _SHELL_GRACE = 4.5
 # The signal that stops the instance is also sent to ranks that still run this many seconds after the end of rank 0.
 _FOLLOW_GRACE = 1.0
+# A real rank 0 that has removed its socket has this many seconds to exit. It still gets the signal afterwards,
+# because somebody else may have deleted the socket.
+_EXIT_GRACE = 2.0
 # A real rank 0 waits longer than we do for a job that has lost a node. So the shells are killed this many seconds
 # after another rank has left.
 _LOSS_GRACE = 5.0
@@ -137,10 +140,18 @@ class Stopping:
         self._leader.cancel()
 
     def _deliver(self, has_signal: bool) -> None:
-        if self._brokers.pid(0) >= 0:
-            self._leader.deliver(has_signal=has_signal)
-        else:
+        if self._brokers.pid(0) < 0:
             self._forward()
+        elif not has_signal and self._is_leader_exiting():
+            self._wait(_EXIT_GRACE)
+            self._leader.deliver_after(_EXIT_GRACE)
+        else:
+            self._leader.deliver(has_signal=has_signal)
+
+    def _is_leader_exiting(self) -> bool:
+        """Whether a real rank 0 seems to have finished its shutdown, so that a signal would kill it."""
+        # If our own socket is missing too, the rundir has been deleted, and the broker may still be running.
+        return self._is_real and self._leader.has_lost_socket() and os.path.exists(f"{self._rundir}/start")
 
     def _forward(self) -> None:
         """Signal rank 0, which then shuts down the other ranks. If rank 0 has ended, signal the other ranks."""

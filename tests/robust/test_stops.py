@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
+import time
 from pathlib import Path
 
 import pytest
 
 import pytest_flux
+from pytest_flux.launcher.signal_pipe import COPY_INTERVAL
 from tests.plugin.conftest import Run, run
 
 __all__ = ["run"]
@@ -46,11 +49,37 @@ def test_stop_that_the_front_is_not_waiting_for() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.system_flux
+def test_stop_lets_an_exiting_rank_0_finish(system_flux: str, tmp_path: Path) -> None:
+    # The wrapper prolongs the time between the removal of the socket and the exit.
+    os.mkfifo(fifo := tmp_path / "exiting")
+    wrapper = tmp_path / "wrapper"
+    wrapper.write_text(f'#!/bin/sh\n"$@" || exit\n: > {fifo}\nsleep 0.5\n')
+    wrapper.chmod(0o755)
+    with pytest_flux.start(broker=system_flux, wrap=[str(wrapper)]) as flux:
+        flux.run("flux shutdown", check=True)
+        fifo.read_text()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("deleted", ["rundir", "socket"])
+def test_rank_0_without_a_socket_stops_within_a_short_exit_timeout(engine: str, deleted: str) -> None:
+    # A real rc3 would fail without the socket.
+    with pytest_flux.start(broker=engine, personality="minimal", exit_timeout=1.5) as flux:
+        if deleted == "rundir":
+            shutil.rmtree(flux.rundir)
+        else:
+            os.unlink(f"{flux.rundir}/local-0")
+
+
+@pytest.mark.slow
 def test_stop_after_a_signal_does_not_kill(tmp_path: Path) -> None:
     dump = tmp_path / "dump.tar"
     flux = pytest_flux.start(broker="embedded", attrs={"content.dump": str(dump)})
     flux.run(["flux", "admin", "cleanup-push", "sleep 0.5"], check=True)
     os.kill(flux.lifecycle.pid, signal.SIGINT)
+    # An earlier SIGTERM would only be a copy.
+    time.sleep(2 * COPY_INTERVAL)
     with pytest.raises(pytest_flux.InstanceError, match="ended with exit code 130"):
         flux.stop()
     assert dump.exists()
