@@ -1,5 +1,7 @@
 """``hosts=`` names the nodes of the resource set, on real and embedded brokers."""
 
+import socket
+
 import pytest
 
 import pytest_flux
@@ -66,6 +68,20 @@ def test_a_wrapper_still_decides_what_is_discovered(engine, tmp_path):
     wrap = ["env", f"FLUX_HWLOC_XMLFILE={tmp_path}/node.xml", "HWLOC_THISSYSTEM=0"]
     with pytest_flux.start(2, broker=engine, hosts=HOSTS, wrap=wrap) as flux:
         assert nodes(flux)[1] == "18"
+
+
+@pytest.mark.system_flux
+def test_wrap_env_gives_real_nodes_the_name_of_the_machine(system_flux):
+    machine = socket.gethostname()
+    with pytest_flux.start(broker=system_flux, hosts="gpu01", wrap="env") as flux:
+        assert flux.run("flux getattr hostlist", check=True).stdout == "gpu01\n"
+        assert flux.run("flux run flux hostlist -n0 local", check=True).stdout == f"{machine}\n"
+        flux.run(f"flux alloc -N1 flux run --requires=host:{machine} true", check=True)
+
+
+def test_wrap_env_keeps_the_names_with_cores(engine):
+    with pytest_flux.start(broker=engine, hosts="gpu01", wrap="env", cores=1) as flux:
+        assert nodes(flux)[0] == "gpu01"
 
 
 @pytest.mark.parametrize("hosts", [HOSTS, None])
