@@ -28,6 +28,7 @@ from pytest_flux.plugin import hooks
 from pytest_flux.plugin.settings import interface
 from pytest_flux.protocol import release_features
 from pytest_flux.protocol.release import parse_release
+from pytest_flux.settings.row import Setting
 from pytest_flux.settings.table import GROUPS, OF_INSTANCE, OF_TEST, OPTIONS
 
 DOCS = Path(__file__).parent
@@ -41,9 +42,12 @@ This page lists the plugin's fixtures, settings, options and hooks. For classes 
 <api.rst>`_.
 """
 SETTINGS = """\
-These keywords configure an instance in a marker, a custom fixture, ``flux_instance_factory`` or ``start()``.
+These keywords configure an instance in a marker, a custom fixture, ``flux_instance_factory`` or ``start()``. An
+`option <#options>`_ changes the default for the fixtures of a whole run.
 
-{keywords}
+{tables}
+Paths and inheritance
+~~~~~~~~~~~~~~~~~~~~~
 
 A relative path is resolved against the working directory, with these exceptions for fixtures and markers:
 
@@ -59,6 +63,13 @@ Only one instance at a time can use a directory ({exclusive}). An instance there
 the marker's directory while another instance is running in it. Nor does it inherit a directory that conflicts with
 its own keywords: for example, an instance with ``recovery=`` ignores the marker's ``statedir=``.
 """
+# The tables of settings, and the keywords with which each starts. Other keywords follow the group of their option.
+SETTING_TABLES = {
+    "common": ("Common settings", ("size", "recovery", "rundir", "statedir")),
+    "brokers": ("Broker settings", ("hosts",)),
+    "site": ("Settings for tools and scripts", ("cluster", "clock")),
+    "other": ("Other settings", ()),
+}
 ENVIRONMENT = """\
 The environment of programs and jobs
 ====================================
@@ -343,10 +354,7 @@ def _embedded() -> str:
 
     def table(kind: str) -> str:
         rows = [(each.here, each.there + _releases(each.since)) for each in differences if each.kind == kind]
-        cells = (
-            _item("   * - ", here) + _item("     - ", there) for here, there in [("Embedded", "flux-core"), *rows]
-        )
-        return ".. list-table::\n   :header-rows: 1\n\n" + "".join(cells)
+        return _table([("Embedded", "flux-core"), *rows])
 
     return EMBEDDED.format(
         supported=_supported(),
@@ -367,6 +375,12 @@ def _embedded() -> str:
 
 def _releases(since: str) -> str:
     return f" (Since {since}.)" if since else ""
+
+
+def _table(rows: Iterable[tuple[str, ...]]) -> str:
+    """A table whose first row is its header."""
+    cells = (_item("     - " if column else "   * - ", text) for row in rows for column, text in enumerate(row))
+    return ".. list-table::\n   :header-rows: 1\n\n" + "".join(cells)
 
 
 def _item(bullet: str, text: str) -> str:
@@ -448,7 +462,7 @@ def _fixtures() -> Iterator[str]:
 def _settings() -> Iterator[str]:
     yield _heading("Settings", "-")
     yield SETTINGS.format(
-        keywords=TYPED_SETTINGS["describe"](OF_INSTANCE),
+        tables="\n".join(_setting_tables()),
         source=_names(each.name for each in OF_INSTANCE if each.relative_to == "source"),
         both=_names(each.name for each in OF_INSTANCE if each.relative_to == "cwd, then source"),
         exclusive=_names(each.name for each in OF_INSTANCE if each.is_exclusive),
@@ -468,6 +482,25 @@ def _settings() -> Iterator[str]:
     for group, title in GROUPS.items():
         yield _heading(title[0].upper() + title[1:], "~")
         yield from (f"``{each.usage}``\n    {each.help}\n" for each in OPTIONS.values() if each.group == group)
+
+
+def _setting_tables() -> Iterator[str]:
+    remaining = {each.name: each for each in OF_INSTANCE}
+    tables = {group: [remaining.pop(name) for name in first] for group, (_, first) in SETTING_TABLES.items()}
+    for setting in remaining.values():
+        tables.get(setting.group, tables["other"]).append(setting)
+    for group, (title, _) in SETTING_TABLES.items():
+        yield _heading(title, "~")
+        yield _table([("Keyword", "Default", "Option", "Description"), *map(_setting_row, tables[group])])
+
+
+def _setting_row(setting: Setting) -> tuple[str, ...]:
+    option = f"`{setting.option}`" if setting.group else "—"
+    if setting.name == "rundir":
+        option = f"`{OPTIONS['rundir'].option}` sets its parent"
+    default = repr(setting.default).replace("'", '"')
+    text = (setting.doc or setting.text).replace("``", "`")
+    return f"`{setting.name}`", f"`{default}`", option, f"{text[0].upper()}{text[1:]}."
 
 
 def _hooks() -> Iterator[str]:

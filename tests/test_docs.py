@@ -124,6 +124,12 @@ def test_lists_of_options_and_keywords_are_complete() -> None:
     assert [name for name in own if not re.search(rf"^``--{name}\b", page, re.MULTILINE)] == []
 
 
+def test_each_setting_has_one_row_in_the_reference() -> None:
+    rows = re.findall(r"\* - ``(\w+)``\n +- ``(.+)``\n +- (.+)", (DOCS / "reference.rst").read_text(encoding="utf-8"))
+    assert rows[0] == ("size", "1", "``--flux-size``")
+    assert sorted(name for name, _, _ in rows) == sorted(NAMES)
+
+
 def test_the_followed_release_is_named_in_one_place() -> None:
     """Other files may name it only for a fact about that very release, which stays true after the next one."""
     package = ROOT / "pytest_flux"

@@ -46,11 +46,14 @@ def _configured_scope(fixture_name: str, config: pytest.Config) -> Any:  # noqa:
 
 @pytest.fixture(scope=_configured_scope)
 def flux_instance(request: pytest.FixtureRequest) -> Generator[FluxInstance, None, None]:
-    """A running Flux instance. By default, each test gets a new one.
+    """A running Flux instance. Call it to start another: ``flux_instance(size=4, recovery=PATH, rundir=DIR)``.
 
-    Configure it with ``@pytest.mark.flux(...)`` on the test, class or module, or with options such as
-    ``--flux-size``. Passing a list parametrizes the test. With ``--flux-scope``, tests reuse the instance, and its
-    state is restored after each one.
+    By default, each test gets a new instance. In a call, ``size`` is the number of brokers, ``recovery`` a dump or
+    state directory to start from, and ``rundir`` a directory for the sockets. All settings are optional.
+
+    Configure the fixture's own instance with ``@pytest.mark.flux(...)`` on the test, class or module, or with options
+    such as ``--flux-size``. Passing a list parametrizes the test. With ``--flux-scope``, tests reuse the instance,
+    and its state is restored after each one.
     """
     from pytest_flux.plugin.instances import run
     from pytest_flux.plugin.settings import options

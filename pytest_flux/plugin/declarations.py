@@ -37,6 +37,9 @@ def define(
     See :class:`Settings` for the keywords. Passing a list parametrizes the fixture. A function is called with
     pytest's ``request`` to compute the value. With ``shared=True``, the scope is ``session`` and all pytest-xdist
     workers use the same instance. Raises UsageError for an invalid keyword.
+
+    To start an instance inside a test, call the fixture of the same name instead:
+    ``flux_instance(size=4, recovery="dump.tar", rundir=tmp_path)``.
     """
     from pytest_flux.plugin.settings import resolve_settings
 

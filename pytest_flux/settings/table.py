@@ -303,7 +303,8 @@ OF_RUN = (
         Flag(),
         False,
         "common",
-        "hide the enclosing and the system instance, so that tests cannot reach your real jobs (recommended)",
+        "hide the enclosing and the system instance, to keep tests away from your real jobs (recommended, but not "
+        "part of --flux-preset)",
     ),
     Setting(
         "rundir",
