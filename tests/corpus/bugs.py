@@ -176,7 +176,7 @@ KINDS = [
         Bug("marker_misses_fixture", "checks.py", "fixture\ndef cluster", 'fixture(scope="module")\ndef cluster',
             "test_count_nodes", "marker-ignored"),
     ]),
-    Kind("Test that forgets ``environ()``", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CAUGHT), [
+    Kind("Test that forgets ``environ()``, away from a cluster", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CAUGHT), [
         Bug("environ_forgotten", "checks.py", "    with flux_instance.environ():\n        commands.log",
             "    commands.log", "test_log", r"FileNotFoundError|CalledProcessError|environ\(\)"),
     ]),

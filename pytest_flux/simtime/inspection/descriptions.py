@@ -21,12 +21,12 @@ USE_THE_CLOCK = "give it a wait that follows the clock (see docs/clock-limits.rs
 
 # From outside, a loop that polls without a pause looks like any other computation, so the advice covers both.
 _BUSY_THREAD = (
-    "a thread that polls without sleeping holds the clock, so a job that it waits for cannot finish: call "
+    "a thread that polls without sleeping holds the clock, so a job that it waits for runs at real speed: call "
     "time.sleep() between its polls, or call clock.advance() before waiting for the thread"
 )
 _BUSY_PROCESS = (
     "a computation holds the clock until it ends, unless a stand-in replaces it; a loop that polls without sleeping "
-    "holds it for ever, so sleep between the polls"
+    "makes jobs run at real speed, so sleep between the polls"
 )
 _JUMPED_OVER = "wait for it first, as wait_all() does for jobs, use a stand-in, or let it sleep between its polls"
 _JOIN = (
