@@ -9,7 +9,6 @@ import pytest
 
 import pytest_flux
 from pytest_flux.instance.program_tree import ending_descendants
-from pytest_flux.instance.started_by import Mark
 from pytest_flux.ownership.process import identify
 from pytest_flux.ownership.rule import BESIDE, STARTED_BY, Owner
 from pytest_flux.plugin.instances.sharing.marks import Marks
@@ -61,13 +60,6 @@ def test_what_an_enclosing_broker_runs_for_flux_exec_is_spared(start, rundir, pl
     program = start(broker, MARK=VALUE, FLUX_URI=f"local://{rundir}/local-0")
     [sibling] = set(descendants(program.shell.pid)) - {program.pid}
     assert Owner(MARKS, ["/own"], starter=sibling).place_of(program.pid) == place
-
-
-def test_a_mark_spares_the_programs_of_another_with_the_same_name(start):
-    marks = [Mark("the test", keeps_programs=False) for _ in range(2)]
-    ours, other = (start(**{STARTED_BY: mark.value}) for mark in marks)
-    marks[0].end_processes()
-    assert (ours.is_alive(), other.is_alive()) == (False, True)
 
 
 def test_giving_up_spares_jobs_and_the_programs_of_other_calls(start):

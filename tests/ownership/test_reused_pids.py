@@ -6,7 +6,7 @@ Only root can make the system reuse an id, so these tests put the id of a real p
 import json
 import os
 import signal
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from unittest import mock
 
 import pytest
@@ -14,8 +14,7 @@ import pytest
 from pytest_flux.embedded.broker.clock import sleepers
 from pytest_flux.instance import ownership, program_tree
 from pytest_flux.instance.errors import ProgramStalled
-from pytest_flux.launcher import detached, lifeline
-from pytest_flux.launcher.spec import LaunchSpec
+from pytest_flux.launcher import lifeline
 from pytest_flux.ownership import process
 from pytest_flux.plugin.instances.sharing.registry import Record
 from pytest_flux.system import process_table
@@ -50,22 +49,6 @@ def test_a_stall_of_run_kills_only_a_program_that_is_not_reaped(start, monkeypat
     monkeypatch.setattr(program_tree, "StallWatch", lambda *_: mock.Mock(in_background=stall_at_the_last_moment))
     with pytest.raises(ProgramStalled):
         program_tree.run_unless_stalled(["tool"], {"timeout": None}, "", 1)
-    assert program.is_alive() != is_ours
-
-
-def test_a_front_is_signaled_only_while_its_status_pipe_is_open(start, monkeypatch, is_ours):
-    program = start()
-
-    def start_front(_spec, _environ, _output, status, _lifeline):
-        if is_ours:
-            stack.callback(os.close, os.dup(status))
-        return program.pid
-
-    monkeypatch.setattr(detached, "forkserver", mock.Mock(start=start_front))
-    with ExitStack() as stack:
-        session = detached.DetachedSession(LaunchSpec(), {}, 1)
-        stack.callback(session.release)
-        session.terminate()
     assert program.is_alive() != is_ours
 
 

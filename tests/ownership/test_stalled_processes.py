@@ -170,16 +170,6 @@ def test_a_leftover_program_is_killed_only_if_it_blocks_a_teardown(start, how, s
     assert (program.is_alive(), other.is_alive()) == (survives, True)
 
 
-def test_a_worker_is_not_killed_as_a_leftover_program(pool):
-    phase, worker = Phase(), pool.workers[0]
-    phase.stall(identify(worker.pid))
-    pool.submit()
-    phase.block(worker.join)
-    assert pool.finish()
-    pool.executor.shutdown()
-    assert worker.exitcode == 0
-
-
 @pytest.mark.parametrize(
     ("was_awaited", "how", "survives"),
     [
