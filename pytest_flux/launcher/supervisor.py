@@ -37,7 +37,7 @@ from pytest_flux.launcher.brokers import Brokers
 from pytest_flux.launcher.descendants import end_descendants, end_orphans, kill_descendants, kill_marked, reap
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
-from pytest_flux.launcher.rundir import Rundir, prepare_rundir, remove_leftovers, with_short_path
+from pytest_flux.launcher.rundir import Rundir, prepare_rundir, remove_leftovers, required_sockets, with_short_path
 from pytest_flux.launcher.signal_pipe import STOP_SIGNALS, Debounce, Links
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
@@ -76,7 +76,7 @@ class Supervisor:
             if self._spec.rundir is not None:
                 # Lock the rundir before the front records it for removal: if another session uses the rundir, its
                 # sockets must not be removed.
-                rundir.claim()
+                rundir.claim(required_sockets(self._spec, self._engine.kind))
                 rundir = with_short_path(rundir)
             self._remember(rundir)
             self._links.sweeper.mark(rundir.path)
