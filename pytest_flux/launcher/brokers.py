@@ -159,11 +159,16 @@ class Brokers:
             self._spec.pmi_clique,
             self._abort,
             self._break_protocol,
-            lambda rank: self._notify(f"booted {rank}"),
+            self._booted,
             trace=self._spec.verbose >= 2,
         )
         for rank, connection in self._connections.items():
             self._pmi.serve(rank, connection)
+
+    def _booted(self, rank: int) -> None:
+        if rank == 0 and self._spec.wrap:
+            self._stopping.wrapped_leader_booted()
+        self._notify(f"booted {rank}")
 
     def _start_witness(self) -> None:
         """Start the witness. It comes after rank 0, so that rank 0 has received every signal that it sees."""

@@ -48,7 +48,7 @@ _JOB_GRACE, _JOB_INTERVAL = 3.5, 0.1
 _SHELL_GRACE = 4.5
 # The signal that stops the instance is also sent to ranks that still run this many seconds after the end of rank 0.
 _FOLLOW_GRACE = 1.0
-# A real rank 0 that has removed its socket has this many seconds to exit. It still gets the signal afterwards,
+# A rank 0 that has removed its socket has this many seconds to exit. It still gets the signal afterwards,
 # because somebody else may have deleted the socket.
 _EXIT_GRACE = 2.0
 # A real rank 0 waits longer than we do for a job that has lost a node. So the shells are killed this many seconds
@@ -72,6 +72,7 @@ class Stopping:
         self._patience = patience if math.isfinite(patience) else _DEFAULT_PATIENCE
         self._rundir = rundir
         self._is_real = is_real
+        self._needs_exit_grace = is_real
         self._leader = LeaderSignal(reactor, f"{rundir}/local-0", self._forward)
         self._timer: Timer | None = None
         self._job_timer: Timer | None = None
@@ -84,8 +85,13 @@ class Stopping:
 
     def leader_started(self) -> None:
         """Handle the start of rank 0."""
+        self._needs_exit_grace = self._is_real
         if self._is_real:
             self._leader.watch_start()
+
+    def wrapped_leader_booted(self) -> None:
+        """Handle the boot of a wrapped rank 0. An exiting embedded broker blocks signals, but not its wrapper's."""
+        self._needs_exit_grace = True
 
     def request(self, signum: int, witness: Witness | None = None) -> None:
         """Stop the brokers with ``signum``. The second call kills everything.
@@ -149,9 +155,9 @@ class Stopping:
             self._leader.deliver(has_signal=has_signal)
 
     def _is_leader_exiting(self) -> bool:
-        """Whether a real rank 0 seems to have finished its shutdown, so that a signal would kill it."""
+        """Whether rank 0 seems to have finished its shutdown, so that a signal would kill it."""
         # If our own socket is missing too, the rundir has been deleted, and the broker may still be running.
-        return self._is_real and self._leader.has_lost_socket() and os.path.exists(f"{self._rundir}/start")
+        return self._needs_exit_grace and self._leader.has_lost_socket() and os.path.exists(f"{self._rundir}/start")
 
     def _forward(self) -> None:
         """Signal rank 0, which then shuts down the other ranks. If rank 0 has ended, signal the other ranks."""

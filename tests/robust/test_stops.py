@@ -49,14 +49,13 @@ def test_stop_that_the_front_is_not_waiting_for() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.system_flux
-def test_stop_lets_an_exiting_rank_0_finish(system_flux: str, tmp_path: Path) -> None:
+def test_stop_lets_an_exiting_rank_0_finish(engine: str, tmp_path: Path) -> None:
     # The wrapper prolongs the time between the removal of the socket and the exit.
     os.mkfifo(fifo := tmp_path / "exiting")
     wrapper = tmp_path / "wrapper"
     wrapper.write_text(f'#!/bin/sh\n"$@" || exit\n: > {fifo}\nsleep 0.5\n')
     wrapper.chmod(0o755)
-    with pytest_flux.start(broker=system_flux, wrap=[str(wrapper)]) as flux:
+    with pytest_flux.start(broker=engine, wrap=[str(wrapper)]) as flux:
         flux.run("flux shutdown", check=True)
         fifo.read_text()
 
