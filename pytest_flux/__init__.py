@@ -1,5 +1,25 @@
 """Flux instances for pytest: the `flux start` launcher, a pytest plugin and an embedded broker.
 
+A test requests the fixture ``flux_instance``, and can call it to start more instances::
+
+    def test_recovery(flux_instance, tmp_path):
+        flux_instance.submit(["echo", "hello"]).check()
+        flux_instance.dump(tmp_path / "dump.tar")
+        recovered = flux_instance(size=1, recovery=tmp_path / "dump.tar", rundir=tmp_path / "run")
+        assert recovered.run("flux jobs -a -no {name}").stdout.split() == ["echo"]
+
+Outside pytest, use ``with pytest_flux.start(size=4) as flux:``. See ``FluxInstance``, ``Settings`` and ``Job``.
+
+The public modules are ``pytest_flux``, ``pytest_flux.faults`` and ``pytest_flux.bindings``. All others are internal,
+and may change between releases. The main ones are:
+
+* ``plugin``: the fixtures, markers, options and reports.
+* ``instance``: the object that a test receives, and its jobs.
+* ``launcher``: ``flux-start``, with the broker spawner, the PMI server and the exit timeout.
+* ``client``: the connection to a broker.
+* ``embedded``: the broker and the ``flux`` command for machines without Flux.
+* ``protocol``: Flux's messages and formats, without I/O.
+
 PYTEST_DONT_REWRITE
 """
 

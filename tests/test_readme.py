@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+import pytest_flux
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from tests.conftest import LEFT_OUT, find_system_flux, system_version
 
@@ -108,5 +109,12 @@ def test_first_screen_shows_the_fixture_and_it_works(pytester):
     assert first_screen.count("python3 -m venv") == 2
     (code,) = (block for block in _blocks(first_screen + "\n\n") if "def test" in block)
     assert "flux_instance" in code
+    pytester.makepyfile(code)
+    pytester.runpytest_subprocess("--flux-broker=embedded").assert_outcomes(passed=1)
+
+
+@pytest.mark.slow
+def test_example_in_the_docstring_of_the_package_passes(pytester):
+    [code] = _blocks(pytest_flux.__doc__)
     pytester.makepyfile(code)
     pytester.runpytest_subprocess("--flux-broker=embedded").assert_outcomes(passed=1)

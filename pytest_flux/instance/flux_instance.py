@@ -98,8 +98,11 @@ _OTHER_NAMES = {
 class FluxInstance(Hinting):
     """A Flux instance with ``settings.size`` brokers.
 
-    Use it as a context manager, or call :meth:`start` and :meth:`stop`. The instance is killed if the process that
-    started it exits.
+    In a test, the fixture ``flux_instance`` is already running. Call it to start another instance, with any keywords
+    of :class:`Settings`: ``flux_instance(size=4, recovery="dump.tar", rundir=tmp_path)``.
+
+    Elsewhere, use it as a context manager, or call :meth:`start` and :meth:`stop`. The instance is killed if the
+    process that started it exits.
 
     With ``keep``, the rundir, state and log are kept after shutdown, at :attr:`kept_at`. If ``keep`` is later set to
     False, they are kept only after an error. ``durable`` stores the state on disk so that it survives the death of

@@ -161,7 +161,7 @@ OPTIONS = (
         "pedantic",
         exact=True,
         group=3,
-        usage="Make embedded brokers reject what flux-core rejects, and lose every race that flux-core has",
+        usage="Make embedded brokers reject what flux-core rejects, and expose its known race conditions",
     ),
     Option(
         "role",
