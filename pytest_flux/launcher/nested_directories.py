@@ -60,10 +60,7 @@ def _is_nested(pid: int) -> bool:
 
 def _sockets_of(pid: int) -> set[str]:
     """The paths at which a broker accepts clients."""
-    held = process_table.open_files(pid)
-    # The last two columns are the inode number and, for a bound socket, the path.
-    rows = (os.fsdecode(line).split(maxsplit=7) for line in process_table.read_file(pid, "net/unix").splitlines())
-    paths = {path for row in rows for path in row[7:] if f"socket:[{row[6]}]" in held}
+    paths = process_table.socket_paths(pid)
     return {path for path in paths if os.path.basename(path).startswith("local") and _is_same_for(pid, path)}
 
 
