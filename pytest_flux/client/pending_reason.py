@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.resources import ResourceList
 from pytest_flux.findings import Finding
+from pytest_flux.protocol.config_tables import queue_policies
 from pytest_flux.protocol.constraint import Node, compile_constraint
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_request import counted, requested
@@ -67,10 +68,10 @@ def must_wait(flux: Flux, job: dict[str, Any], jobspec: Jobspec, timeout: float)
 
 def head_of_queue(flux: Flux, job: dict[str, Any], timeout: float) -> int | None:
     """The id of another job that must start before this one; None if there is none, or if the scheduler backfills."""
+    if job["state"] != SCHED:
+        return None
     config = flux.rpc("config.get", nodeid=0).get(timeout)
-    tables = [config.get(name, {}) for name in ("sched-simple", "sched-fluxion-qmanager")]
-    policies = {table.get(key, "fcfs") for table in tables for key in ("queue-policy", "queue-policy-per-queue")}
-    if job["state"] != SCHED or policies != {"fcfs"}:
+    if any(policy != "fcfs" for policy in queue_policies(config, per_queue=True)):
         return None
     head = _first_ahead(flux, job["id"], job.get("queue"), timeout)
     return head["id"] if head else None

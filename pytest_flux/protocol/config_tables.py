@@ -424,3 +424,10 @@ CHECKS: dict[str, Callable[[Config], None]] = {
     "sched-simple": check_scheduler,
 }
 """A check for each module of flux-core that reads configuration. Each raises ProtocolError with the reason."""
+
+
+def queue_policies(config: Config, *, per_queue: bool = False) -> list[Any]:
+    """The queue policies that a configuration sets for either scheduler, optionally with those of single queues."""
+    keys = ("queue-policy", "queue-policy-per-queue") if per_queue else ("queue-policy",)
+    tables = [config.get(name, {}) for name in ("sched-simple", "sched-fluxion-qmanager")]
+    return [table[key] for table in tables for key in keys if key in table]

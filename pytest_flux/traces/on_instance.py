@@ -17,6 +17,7 @@ import itertools
 from collections.abc import Iterable
 
 from pytest_flux.client.jobs import signed_request
+from pytest_flux.protocol.config_tables import queue_policies
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import INACTIVE, URGENCY_DEFAULT
 from pytest_flux.traces.job import ReplayedJob, TraceJob
@@ -72,9 +73,8 @@ class _Replaying:
 
     def _policy(self) -> str:
         """The queue policy in the instance's configuration."""
-        config = self._flux.rpc("config.get").get()
-        tables = (config.get(name, {}) for name in ("sched-simple", "sched-fluxion-qmanager"))
-        return next((table["queue-policy"] for table in tables if "queue-policy" in table), "the instance's default")
+        policies: list[str] = queue_policies(self._flux.rpc("config.get").get())
+        return policies[0] if policies else "the instance's default"
 
     def _wait(self) -> None:
         """Wait until all jobs of the trace have ended. Cancel those that could never start."""
