@@ -23,10 +23,18 @@ def variables_for(path: str) -> dict[str, str]:
     return {XML_FILE: path, THIS_SYSTEM: "0"}
 
 
+def path_for_rank(path: str, rank: int) -> str:
+    """With ``hosts=``, each real broker has a copy of the topology that contains its name."""
+    return f"{path}.{rank}"
+
+
+def _without_rank(path: str) -> str:
+    return path.rstrip("0123456789").removesuffix(".")
+
+
 def variables_in(environ: Mapping[str, str]) -> dict[str, str]:
     """The variables for the generated topology that ``environ`` selects; empty if it selects none."""
-    # With ``hosts=``, each real broker has a copy with its name, and with its rank as a suffix.
-    path = str(environ.get(XML_FILE, "")).rstrip("0123456789").removesuffix(".")
+    path = _without_rank(str(environ.get(XML_FILE, "")))
     return variables_for(path) if path.endswith(f"/{FILE}") else {}
 
 

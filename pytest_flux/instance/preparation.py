@@ -113,7 +113,7 @@ def prepare(
     discovers = settings.personality == "full" or (settings.personality == "job" and spec.has_counts)
     has_saved_state = any(setting.startswith(("statedir=", "content.restore=")) for setting in spec.setattrs)
     if discovers and (spec.hosts is not None or has_saved_state):
-        spec = spec._replace(names_resources=True)
+        spec = spec._replace(wants_named_nodes=True)
     if trace:
         spec = spec._replace(verbose=2)
     chooser = "rundir=" if settings.rundir is not None else "--flux-rundir" if parent else "TMPDIR"

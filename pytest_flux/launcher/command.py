@@ -79,7 +79,7 @@ def with_conf_file(spec: LaunchSpec, engine: Engine, rundir: str | None) -> Laun
 
     Raises LaunchError if a file cannot express the same settings.
     """
-    if spec.names_resources:
+    if spec.wants_named_nodes:
         from pytest_flux.launcher.named_hosts import with_named_resources
 
         spec = with_named_resources(spec, engine)
@@ -167,10 +167,10 @@ def broker_environ(
         environ.pop("PYTEST_FLUX_STARTED_BY", None)
         if spec.hosts is not None:
             environ["FLUX_FAKE_HOSTNAME"] = hostnames(spec.hosts)[rank]
-        if spec.named_resources is not None:
-            from pytest_flux.launcher.named_hosts import add_order
+        if spec.has_named_nodes:
+            from pytest_flux.launcher.named_hosts import export_node_names
 
-            add_order(environ, spec, engine, rundir)
+            export_node_names(environ, spec, engine, rank, rundir)
         if spec.has_counts:
             from pytest_flux.environment import topology
 

@@ -30,29 +30,29 @@ _DISCOVERED = "discovered-topology.xml"
 
 
 def with_named_resources(spec: LaunchSpec, engine: Engine) -> LaunchSpec:
-    """Set ``named_resources``, unless the brokers will use configured ones. Raises LaunchError."""
+    """Decide how the nodes get their names, unless the resources are configured. Raises LaunchError."""
     sources = read_sources(spec, os.environ)
     if sources is None or spec.recovery:
         return spec
     if saved := saved_resources(sources).nodes:
         # They keep their names, which may be those of an earlier ``hosts=``.
         is_named = {node.hostname.partition(".")[0] for node in saved.values()} != {gethostname().partition(".")[0]}
-        return spec._replace(named_resources="") if is_named else spec
+        return spec._replace(has_named_nodes=True) if is_named else spec
     # A wrapper such as taskset may change what the brokers discover.
     if spec.hosts is None or find_other_source(spec, os.environ) or (spec.wrap and not spec.has_counts):
         return spec
     if engine.kind == "embedded":
-        return spec._replace(named_resources="")
+        return spec._replace(has_named_nodes=True)
     node = _discover(spec, engine, norestrict=value_at(sources.config, "resource", "norestrict") is True)
     resources = ResourceSet({rank: node._replace(hostname=host) for rank, host in enumerate(hostnames(spec.hosts))})
-    return spec._replace(named_resources=json.dumps(resources.encode()))
+    return spec._replace(has_named_nodes=True, named_resources=json.dumps(resources.encode()))
 
 
-def add_order(environ: dict[str, str], spec: LaunchSpec, engine: Engine, rundir: str) -> None:
+def export_node_names(environ: dict[str, str], spec: LaunchSpec, engine: Engine, rank: int, rundir: str) -> None:
     """Tell a broker that its nodes have their own names, and where to keep a topology with its name."""
     name = topology.FILE if spec.has_counts else _DISCOVERED
-    order = {"rundir": rundir, "R": spec.named_resources, "topology": f"{scratch.directory_of(rundir)}/{name}"}
-    environ["PYTEST_FLUX_NAMED_NODES"] = json.dumps(order)
+    path = topology.path_for_rank(f"{scratch.directory_of(rundir)}/{name}", rank)
+    environ["PYTEST_FLUX_NAMED_NODES"] = json.dumps({"rundir": rundir, "R": spec.named_resources, "topology": path})
     if engine.kind != "embedded":
         environ[_SCRIPT_PATH] = ":".join(filter(None, (environ.get(_SCRIPT_PATH), _SCRIPTS)))
 

@@ -43,9 +43,10 @@ class LaunchSpec(NamedTuple):
     ``notes`` name the parts of the site's files that the instance does not use.
     ``sandbox`` has the fields of a ``sandbox/policy.py:Policy``. It is empty until the launch has been prepared.
     ``cores`` and ``gpus`` are the counts that each broker offers. If both are None, it offers those of the machine.
-    ``resources`` is an R (RFC 20) in JSON, which the brokers use instead of discovering theirs. With
-    ``names_resources``, resources that they would discover get the names in ``hosts``. ``named_resources`` is the
-    resulting R, or empty if the brokers already have such names (see ``named_hosts.py``).
+    ``resources`` is an R (RFC 20) in JSON, which the brokers use instead of discovering theirs.
+
+    ``wants_named_nodes`` asks that discovered resources get the names in ``hosts``. If that is possible,
+    ``named_hosts.py`` sets ``has_named_nodes``, and also ``named_resources`` if the brokers need an R with the names.
 
     ``test_options`` names the given options that need a ``size``, in Flux's order. Without a ``size``, these
     options are rejected, even if they repeat a default.
@@ -86,7 +87,8 @@ class LaunchSpec(NamedTuple):
     rundir_is_ours: bool = False
     rundir_setting: str = "--test-rundir"
     resources: str | None = None
-    names_resources: bool = False
+    wants_named_nodes: bool = False
+    has_named_nodes: bool = False
     named_resources: str | None = None
 
     @property

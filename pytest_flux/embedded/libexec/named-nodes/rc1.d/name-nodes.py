@@ -14,25 +14,25 @@ from flux.modprobe import task
 from flux.resource import ResourceSet
 
 
-def _order(context: Any) -> dict[str, Any]:  # noqa: ANN401 - Flux has no types
-    """The launcher's order; empty for a nested instance, which may have inherited it."""
+def _settings(context: Any) -> dict[str, Any]:  # noqa: ANN401 - Flux has no types
+    """The launcher's settings; empty for a nested instance, which may have inherited them."""
     # Before 0.83, name_topology cannot work, and so a test that reloads the resource module would drain its nodes.
     if not hasattr(context, "setenv"):
         return {}
-    order: dict[str, Any] = json.loads(os.environ.get("PYTEST_FLUX_NAMED_NODES", "{}"))
-    return order if order.get("rundir") == context.attr_get("rundir") else {}
+    settings: dict[str, Any] = json.loads(os.environ.get("PYTEST_FLUX_NAMED_NODES", "{}"))
+    return settings if settings.get("rundir") == context.attr_get("rundir") else {}
 
 
 def setup(context: Any) -> None:  # noqa: ANN401
     """A broker that verifies its resources drains its node if the name is not the machine's."""
-    if _order(context):
+    if _settings(context):
         context.setopt("resource", "noverify")
 
 
 @task("pytest-flux-node-names", ranks="0", after=["kvs"], before=["resource"])  # type: ignore[untyped-decorator]
 def store_resources(context: Any) -> None:  # noqa: ANN401
     """The resource module takes R from the KVS instead of discovering it, as after a restart."""
-    resources = _order(context).get("R")
+    resources = _settings(context).get("R")
     if resources and not flux.kvs.exists(context.handle, "resource.R"):
         flux.kvs.put(context.handle, "resource.R", json.loads(resources))
         flux.kvs.commit(context.handle)
@@ -41,7 +41,7 @@ def store_resources(context: Any) -> None:  # noqa: ANN401
 @task("pytest-flux-topology-name", after=["resource"], needs=["resource"])  # type: ignore[untyped-decorator]
 def name_topology(context: Any) -> None:  # noqa: ANN401
     """Put the node's name into the broker's topology, because a reloaded resource module verifies that name."""
-    if not (order := _order(context)):
+    if not (settings := _settings(context)):
         return
     rank = context.rank
     try:
@@ -52,7 +52,7 @@ def name_topology(context: Any) -> None:  # noqa: ANN401
     topology = re.sub(r'<info name="HostName" [^>]*/>', "", context.rpc("resource.topo-get").get_str())
     name = f'<info name="HostName" value={quoteattr(host)}/>'
     topology = re.sub(r'<object type="Machine"[^>]*>', lambda machine: machine[0] + name, topology, count=1)
-    path = f"{order['topology']}.{rank}"
+    path = settings["topology"]
     with open(path, "w", encoding="utf-8") as file:
         file.write(topology)
     context.setenv("FLUX_HWLOC_XMLFILE", path)
