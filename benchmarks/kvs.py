@@ -72,8 +72,8 @@ def append_seconds(size: int) -> float:
             reactor.stop()
 
     with tempfile.TemporaryDirectory() as directory:
-        content = ContentStore(reactor, directory, "sha1", volatile=False, complain=print)
-        kvs = broker.Kvs(reactor, content, publish=lambda topic, payload: None, complain=print)
+        content = ContentStore(reactor, directory, "sha1", volatile=False, report_error=print)
+        kvs = broker.Kvs(reactor, content, publish=lambda topic, payload: None, report_error=print)
         began = time.perf_counter()
         reactor.call_soon(step)
         reactor.run()
@@ -88,8 +88,8 @@ def put_milliseconds(size: int) -> tuple[float, float]:
     """Milliseconds of one put into a directory of ``size`` keys: of a last name, and of any name."""
     reactor = Reactor()
     with tempfile.TemporaryDirectory() as directory:
-        content = ContentStore(reactor, directory, "sha1", volatile=False, complain=print)
-        kvs = broker.Kvs(reactor, content, publish=lambda topic, payload: None, complain=print)
+        content = ContentStore(reactor, directory, "sha1", volatile=False, report_error=print)
+        kvs = broker.Kvs(reactor, content, publish=lambda topic, payload: None, report_error=print)
         kvs.commit([broker.put_op(f"d.key-{number:07d}", f"value {number}") for number in range(size)])
         kvs.settle()
 

@@ -477,8 +477,8 @@ class Rpc(Call):
             raise ValueError(f"the request {self.topic} was abandoned")
         seconds = self.timeout if timeout is None else optional_seconds(timeout)
         if not self.responses:
-            complaint = f"no response to {self.topic} from {_describe_nodeid(self.nodeid)}"
-            self._connection.wait_for(self.is_ready, seconds, complaint)
+            error_message = f"no response to {self.topic} from {_describe_nodeid(self.nodeid)}"
+            self._connection.wait_for(self.is_ready, seconds, error_message)
         self._last = self.responses.popleft()
         return self._last
 

@@ -94,7 +94,7 @@ class Faults:
     def missed(self) -> list[str]:
         """One sentence for each planned fault that has not happened so far, with the reason."""
         with waiting.real_time, self._lock:
-            return [text for entry in self._plan.entries if entry.is_expected and (text := entry.complaint())]
+            return [text for entry in self._plan.entries if entry.is_expected and (text := entry.why_missed())]
 
     def check(self, *, caught_in: CodeType | None = None) -> None:
         """Check the conditions now, and raise the first error of a condition or fault, if there was one.

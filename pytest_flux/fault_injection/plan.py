@@ -56,15 +56,15 @@ class Entry:
     job: KnownJob | None = None
     place: str = ""
     idle_mark: int | None = None
-    was_spent: bool = False
+    was_skipped: bool = False
 
-    def complaint(self) -> str:
+    def why_missed(self) -> str:
         """Why the test has run without this fault; empty if it has not."""
         if self.obstacle:
             return f"{self.fault!r} never happened: {self.obstacle}"
         if self.job is not None and self.job.has_succeeded and self.fault.is_fatal:
             return f"{self.fault!r} had no effect: the job succeeded first"
-        if self.was_spent:
+        if self.was_skipped:
             return f'{self.fault!r} had no effect: clock="auto" jumped over it while the instance had no jobs'
         return ""
 
@@ -230,7 +230,7 @@ class Plan:
 
     def _end_on_time(self, entry: Entry) -> None:
         if entry in self._lasting and entry.idle_mark is not None:
-            entry.was_spent = entry.idle_mark == self._idle_mark()
+            entry.was_skipped = entry.idle_mark == self._idle_mark()
         self._end_fault(entry)
 
     def _idle_mark(self) -> int | None:

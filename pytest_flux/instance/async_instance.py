@@ -68,20 +68,20 @@ class AsyncJob(Hinting):
     @property
     async def state(self) -> JobState:
         """The current state: DEPEND, PRIORITY, SCHED, RUN, CLEANUP or INACTIVE."""
-        return (await self._so_far()).state
+        return (await self._partial_result()).state
 
     @property
     async def status(self) -> JobStatus:
         """The job's state while it is active, and then COMPLETED, FAILED, CANCELED or TIMEOUT."""
-        return (await self._so_far()).status
+        return (await self._partial_result()).status
 
     @property
     async def returncode(self) -> int | None:
         """The return code as `flux jobs` shows it, or None until the job has finished."""
-        result = await self._so_far()
+        result = await self._partial_result()
         return result.returncode if result.state == "INACTIVE" else None
 
-    async def _so_far(self) -> JobResult:
+    async def _partial_result(self) -> JobResult:
         client = await self._instance.client()
         with self._naming():
             result = await client.so_far(self.id)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 _INTERVAL = 0.01
 # The limit, in seconds, for getting the log for a report.
-_PATIENCE = 2.0
+_LOG_TIMEOUT = 2.0
 
 
 class AttachedLifecycle(Lifecycle):
@@ -122,7 +122,7 @@ class AttachedLifecycle(Lifecycle):
         """The output since ``position`` in the log file; if there is no file, the log of rank 0 since ``started``."""
         if self.output.path is not None or not self.is_running:
             return super().log_since(position, started)
-        return "\n".join(self._dmesg(started, _PATIENCE))
+        return "\n".join(self._dmesg(started, _LOG_TIMEOUT))
 
     def _dmesg(self, started: float, timeout: float) -> Iterator[str]:
         """The log that rank 0 has in memory, since a time, in the format that brokers print."""

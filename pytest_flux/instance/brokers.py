@@ -80,9 +80,9 @@ class BrokerHandle(Hinting):
 
         uri = f"local://{self._lifecycle.rundir}/start"
         waiting.before_request("")
-        patience = self._lifecycle.patience(timeout)
-        with waiting.real_time, Connection(uri, timeout=max(patience, _GREETING_TIMEOUT)) as connection:
-            return connection.rpc(topic, payload).get(patience)
+        seconds = self._lifecycle.patience(timeout)
+        with waiting.real_time, Connection(uri, timeout=max(seconds, _GREETING_TIMEOUT)) as connection:
+            return connection.rpc(topic, payload).get(seconds)
 
     def _ended_with(self, error: OSError) -> int:
         """Return the exit code if the end of the session has caused ``error``. Otherwise raise ``error``."""

@@ -37,7 +37,7 @@ class _Block:
         self.stack = ExitStack()
         self.is_over = False
         # Set when the block's instance is released: whether a value of FLUX_URI may lead to the user's own Flux.
-        self.is_users: Callable[[str | None], bool] | None = None
+        self.is_user_uri: Callable[[str | None], bool] | None = None
         self.has_fake_hosts = HOSTS_FILE in inside
         self.original = {name: before.get(name) for name, _ in before.items() ^ inside.items()}
         self._lifecycles = set() if lifecycle is None else {lifecycle}
@@ -45,7 +45,7 @@ class _Block:
 
     def must_not_see(self, uri: str | None) -> bool:
         """Whether this FLUX_URI would give the code of an abandoned block more than it had."""
-        return self.is_users is not None and not (uri and uri == self.uri) and self.is_users(uri)
+        return self.is_user_uri is not None and not (uri and uri == self.uri) and self.is_user_uri(uri)
 
     def inherit(self, earlier: _Block) -> None:
         """Take over the restoration of a block that has ended first."""
@@ -115,24 +115,24 @@ class _Blocks:
         for name in block.original:
             environ_changes.assign(name, inside.get(name))
 
-    def make_finalizer(self, lifecycle: Lifecycle, is_users: Callable[[str | None], bool]) -> Callable[[], None]:
+    def make_finalizer(self, lifecycle: Lifecycle, is_user_uri: Callable[[str | None], bool]) -> Callable[[], None]:
         """Return a function that gives up the blocks of an instance which are opened from now on, and left open.
 
-        ``is_users`` tells whether a value of FLUX_URI may lead to the user's own Flux.
+        ``is_user_uri`` tells whether a value of FLUX_URI may lead to the user's own Flux.
         """
         earlier = list(self._open)
 
         def abandon() -> None:
             for block in self._open[:]:
                 if block.lifecycle is lifecycle and block not in earlier:
-                    block.is_users = is_users
+                    block.is_user_uri = is_user_uri
 
         return abandon
 
     def end_abandoned(self) -> None:
         """Undo the abandoned blocks. Call this only after all pending teardowns, which may still end them."""
         with self._lock:
-            ending = [block for block in self._open[::-1] if block.is_users is not None]
+            ending = [block for block in self._open[::-1] if block.is_user_uri is not None]
             self._abandoned += ending
         for block in ending:
             block.stack.close()

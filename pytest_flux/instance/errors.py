@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.treeobj import TreeObject
 
 _T = TypeVar("_T")
-_MOST_OUTPUT = 4000
-_MOST_IN_A_LINE = 200
+_MAX_OUTPUT = 4000
+_MAX_LINE = 200
 
 
 class InstanceError(PytestFluxError):
@@ -71,8 +71,8 @@ def of_failed_program(command: object, code: int, stderr: str | bytes | None) ->
     """The finding about a program that has failed. The test may have expected that."""
     words = " ".join(map(str, command)) if isinstance(command, (list, tuple)) else str(command)
     text = stderr.decode(errors="replace") if isinstance(stderr, bytes) else stderr or ""
-    last_line = text.rstrip().rpartition("\n")[2][:_MOST_IN_A_LINE]
-    fact = f"`{' '.join(words.split())[:_MOST_IN_A_LINE]}` has exited with code {code}"
+    last_line = text.rstrip().rpartition("\n")[2][:_MAX_LINE]
+    fact = f"`{' '.join(words.split())[:_MAX_LINE]}` has exited with code {code}"
     return Finding("program-failed", f"{fact}: {last_line}" if last_line else fact, is_guess=True)
 
 
@@ -82,11 +82,11 @@ def _written(*streams: str | bytes | None) -> str:
         words = data.decode(errors="replace") if isinstance(data, bytes) else data or ""
         words = words.rstrip("\n")
         if words:
-            text += f"\n{name}:\n" + (words if len(words) <= _MOST_OUTPUT else f"[...]{words[-_MOST_OUTPUT:]}")
+            text += f"\n{name}:\n" + (words if len(words) <= _MAX_OUTPUT else f"[...]{words[-_MAX_OUTPUT:]}")
     return text
 
 
-def refuse_words(call: str, command: object, more: Sequence[object]) -> None:
+def check_command(call: str, command: object, more: Sequence[object]) -> None:
     """Raise TypeError for a command that is a function, or whose words are separate arguments."""
     if callable(command):
         way = f"{call}([sys.executable, '-c', '...'])"

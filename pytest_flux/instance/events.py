@@ -37,11 +37,11 @@ class Events:
 
     def next(self, timeout: Timeout | None = None) -> Message:
         """Wait for the next event. Raises TimeoutError."""
-        patience = self._timeout if timeout is None else to_seconds(timeout)
+        seconds = self._timeout if timeout is None else to_seconds(timeout)
         try:
-            return self._client.event_recv(patience)
+            return self._client.event_recv(seconds)
         except TimeoutError:
-            raise TimeoutError(f"no event {self._topic!r} within {patience:g} s") from None
+            raise TimeoutError(f"no event {self._topic!r} within {seconds:g} s") from None
 
     def close(self) -> None:
         """Unsubscribe."""

@@ -25,10 +25,10 @@ from pytest_flux.instance.errors import (
     NamingKvs,
     ProgramFailed,
     ProgramTimeout,
+    check_command,
     missing_attribute,
     naming_rank,
     of_failed_program,
-    refuse_words,
 )
 from pytest_flux.instance.events import Events
 from pytest_flux.instance.job import Job, JobList, JobTimeout
@@ -418,7 +418,7 @@ class FluxInstance(Hinting):
         Two keywords differ from those of :meth:`submit`: there, ``env=`` adds to the environment, and ``input=`` is a
         path instead of the data. ``env={**os.environ, "NAME": "value"}`` means the same in both.
         """
-        refuse_words("run", argv, more)
+        check_command("run", argv, more)
         defaults: dict[str, Any] = {"text": True, "stdin": subprocess.DEVNULL, "env": None}
         if not {"capture_output", "stdout", "stderr"} & options.keys():
             defaults["capture_output"] = True
@@ -515,8 +515,8 @@ class FluxInstance(Hinting):
 
     def events(self, topic: str = "", timeout: Timeout | None = None) -> Events:
         """Subscribe to events whose topic starts with ``topic``, using a separate connection."""
-        patience = self.lifecycle.patience(timeout)
-        return Events(connect(self.uri, patience, as_owner=self._is_owner), topic, patience)
+        seconds = self.lifecycle.patience(timeout)
+        return Events(connect(self.uri, seconds, as_owner=self._is_owner), topic, seconds)
 
     @property
     def clock(self) -> InstanceClock:
@@ -574,7 +574,7 @@ class FluxInstance(Hinting):
         """Check the arguments of :meth:`submit`, prepare the sandbox, and build the request."""
         from pytest_flux.instance.submission import Submission
 
-        refuse_words("submit", command, more)
+        check_command("submit", command, more)
         if self.settings.sandbox_copy:
             from pytest_flux.sandbox.read_only import lock_all
 
@@ -752,17 +752,17 @@ class FluxInstance(Hinting):
         """
         if status not in OVERLAY_STATUS:
             raise ValueError(f"wait_status({status!r}): {nearest(status, OVERLAY_STATUS)}")
-        patience, seen = self.lifecycle.patience(timeout), "unknown"
-        deadline = time.monotonic() + patience
+        seconds, seen = self.lifecycle.patience(timeout), "unknown"
+        deadline = time.monotonic() + seconds
         try:
             # Use a separate connection: Flux ends this stream only when the connection is closed.
-            with connect(self.uri, patience) as client:
+            with connect(self.uri, seconds) as client:
                 rpc = client.rpc("overlay.health", nodeid=rank, streaming=True)
                 while seen != status:
                     with naming_rank(rpc.topic, rank, self.size):
                         seen = str(rpc.get(max(deadline - time.monotonic(), 0))["status"])
         except TimeoutError:
-            text = f"overlay of rank {rank} not {status} within {patience:g} s: it is {seen}"
+            text = f"overlay of rank {rank} not {status} within {seconds:g} s: it is {seen}"
             raise TimeoutError(text) from None
 
 

@@ -118,17 +118,17 @@ class Job(JobDetails):
     @property
     def state(self) -> JobState:
         """The current state: DEPEND, PRIORITY, SCHED, RUN, CLEANUP or INACTIVE. FAILED is a :attr:`status`."""
-        return self._so_far().state
+        return self._partial_result().state
 
     @property
     def status(self) -> JobStatus:
         """The job's state while it is active, and then COMPLETED, FAILED, CANCELED or TIMEOUT."""
-        return self._so_far().status
+        return self._partial_result().status
 
     @property
     def returncode(self) -> int | None:
         """The return code as `flux jobs` shows it, or None until the job has finished."""
-        result = self._so_far()
+        result = self._partial_result()
         return result.returncode if result.state == "INACTIVE" else None
 
     @property
@@ -154,7 +154,7 @@ class Job(JobDetails):
     def _lookup(self, *keys: str) -> dict[str, Any]:
         return self._name(lambda flux: flux.jobs.lookup(self.id, *keys))
 
-    def _so_far(self) -> JobResult:
+    def _partial_result(self) -> JobResult:
         if self._final is not None and self._final.result is not None:
             return self._final.result
         # Under follow(), a poll is free while nothing can have happened in the instance.
@@ -191,7 +191,7 @@ class Job(JobDetails):
 
     def result(self, timeout: Timeout | None = None) -> JobResult:
         """An alias of :meth:`wait` without a state."""
-        result = self._wait("finished", timeout, lambda flux, patience: flux.jobs.result(self.id, patience))
+        result = self._wait("finished", timeout, lambda flux, seconds: flux.jobs.result(self.id, seconds))
         result._f58 = self.f58
         return result
 
@@ -238,7 +238,7 @@ class Job(JobDetails):
         included with ``files=True``; if both streams went to one file, both have its content. If such output is
         left out without ``files=False``, pytest's terminal summary names the test.
         """
-        output = self._wait("finished", timeout, lambda flux, patience: flux.jobs.output(self.id, patience))
+        output = self._wait("finished", timeout, lambda flux, seconds: flux.jobs.output(self.id, seconds))
         self._handle_output_files(output, files)
         return JobText(output) if text else output
 
@@ -253,8 +253,8 @@ class Job(JobDetails):
     def wait_event(self, name: str, timeout: Timeout | None = None) -> Any:  # noqa: ANN401 - an RFC 18 event
         """Wait for an event in the job's main log: ``start``, ``finish``, ``clean``, ``exception``, ... (RFC 21)."""
 
-        def wait(flux: Flux, patience: float) -> Any:  # noqa: ANN401
-            return flux.jobs.wait_event(self.id, name, timeout=patience)
+        def wait(flux: Flux, seconds: float) -> Any:  # noqa: ANN401
+            return flux.jobs.wait_event(self.id, name, timeout=seconds)
 
         return self._wait(f"had the event {name!r}", timeout, wait)
 
@@ -308,19 +308,19 @@ class Job(JobDetails):
         return self._wait_once(what, timeout, ask)
 
     def _wait_once(self, what: str, timeout: Timeout | None, ask: Callable[[Flux, float], _T]) -> _T:
-        patience = self._timeout if timeout is None else to_seconds(timeout)
-        deadline = time.monotonic() + patience
+        seconds = self._timeout if timeout is None else to_seconds(timeout)
+        deadline = time.monotonic() + seconds
         watch = self._stall_watch() if self._stall_watch else None
         if watch is not None:
-            watch.note_call(None if timeout is None else patience, self.id)
+            watch.note_call(None if timeout is None else seconds, self.id)
         try:
             with (
-                self._source.answering_within(patience),
+                self._source.answering_within(seconds),
                 watch.in_background() if watch else nullcontext(),
             ):
                 return self._name(lambda flux: ask(flux, job_sync.time_left(deadline)))
         except TimeoutError:
-            text = f"job {self.f58} has not {what} within {patience:g} s\n{self.story()}"
+            text = f"job {self.f58} has not {what} within {seconds:g} s\n{self.story()}"
             if self._is_clock_stopped():
                 raise StalledJobTimeout(f"{text}\n{MOVE_THE_CLOCK}") from None
             raise JobTimeout(text) from None

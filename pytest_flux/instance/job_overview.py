@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.job import Job
 
-_MOST_JOBS, _MOST_JOBS_IF_VERBOSE = 5, 100
-_MOST_OPTIONS = 6
+_MAX_JOBS, _MAX_JOBS_IF_VERBOSE = 5, 100
+_MAX_OPTIONS = 6
 _LONGEST_PART = 160
 _TIMEOUT = 2.0
 _OMITTED = (" ", "file ", "attribute exec.test.")
@@ -31,7 +31,7 @@ def list_submitted(instance: FluxInstance, *, is_verbose: bool) -> list[str]:
     # Even connecting would wait for the whole timeout of the instance.
     if instance.is_suspended:
         return []
-    most = _MOST_JOBS_IF_VERBOSE if is_verbose else _MOST_JOBS
+    most = _MAX_JOBS_IF_VERBOSE if is_verbose else _MAX_JOBS
     lines: list[str] = []
     # The test may have broken the instance in any way.
     with suppress(Exception), instance.lifecycle.history.answering_within(_TIMEOUT):
@@ -41,7 +41,7 @@ def list_submitted(instance: FluxInstance, *, is_verbose: bool) -> list[str]:
             parts = _describe(job, jobs[0]._current().t_submit)
             lines.append("; ".join(map(_shorten, parts)))
         if next(remaining, None) is not None:
-            lines.append(f"and more (jobs in total: {len(jobs)}; -v shows up to {_MOST_JOBS_IF_VERBOSE} lines)")
+            lines.append(f"and more (jobs in total: {len(jobs)}; -v shows up to {_MAX_JOBS_IF_VERBOSE} lines)")
     return lines
 
 
@@ -57,17 +57,17 @@ def _describe(job: Job, origin: float) -> Iterator[str]:
     current, kind = job._current(), "job" if job._enclosing is None else "  step"
     yield f"{kind} {job} {job.status}: {_command(job)}"
     yield summary.describe_request(job)
-    for each in job.dependencies[:_MOST_OPTIONS]:
+    for each in job.dependencies[:_MAX_OPTIONS]:
         is_time = each.scheme == "begin-time"
         yield f"dependency {options.begin_time(each.partition(':')[2], current.t_submit) if is_time else each}"
     if current.result is None and not current.submission["flags"]:
         # `flux job wait --all` skips such a job.
         yield "submitted without the waitable flag"
     settings = [line for line in summary.describe_options(job) if not line.startswith(_OMITTED)]
-    for line in settings[:_MOST_OPTIONS]:
+    for line in settings[:_MAX_OPTIONS]:
         # Reports end up in public logs, and variables may hold secrets.
         yield line.partition("=")[0] if line.startswith("env: ") else line
-    if max(len(settings), len(job.dependencies)) > _MOST_OPTIONS:
+    if max(len(settings), len(job.dependencies)) > _MAX_OPTIONS:
         yield "[...]"
     if current.t_run:
         times = (format_duration(max(round(each - origin, 1), 0), digits=4) for each in _run_times(job))

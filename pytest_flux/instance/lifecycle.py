@@ -22,7 +22,7 @@ from pytest_flux.instance import started_by
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.job_history import History as JobHistory
-from pytest_flux.instance.log import InstanceLog, LogText, last_words, progress, tail, without_shutdown
+from pytest_flux.instance.log import InstanceLog, LogText, progress, startup_error, tail, without_shutdown
 from pytest_flux.instance.old_releases import report_recovery_risk, report_reused_database, report_unsupported
 from pytest_flux.instance.ownership import mark
 from pytest_flux.instance.preparation import Preparation, prepare
@@ -190,7 +190,7 @@ class Lifecycle:
             elif not isinstance(error, LaunchError):
                 # The broker is exiting, or has closed our connection. Ask the launcher for the reason.
                 reason = _reason_of(self._session, reason)
-            elif words := last_words(self.output.text()):
+            elif words := startup_error(self.output.text()):
                 reason = f"{words}\n{reason}"
             self._close_connections()
             self._session.kill()
@@ -286,7 +286,7 @@ class Lifecycle:
                     f", because it had not stopped after {limit:g} s; to wait longer, pass timeout={2 * limit or 1:g}"
                 )
             raise InstanceError(f"{self._name()} {what}\n{self.log_tail()}{_kept(self._end())}")
-        self._end_well()
+        self._end_after_success()
 
     def kill(self) -> None:
         """Kill the instance immediately, without reporting an error."""
@@ -298,9 +298,9 @@ class Lifecycle:
                     started_by.kill_programs(session.rundir, None if self.started_by is None else self.started_by())
             finally:
                 session.kill()
-        self._end_well()
+        self._end_after_success()
 
-    def _end_well(self) -> None:
+    def _end_after_success(self) -> None:
         preparation = self._preparation
         if self._end() is not None and preparation is not None:
             self._kept.append(preparation)

@@ -13,7 +13,7 @@ LAUNCHER = "launcher and programs"
 NORMAL_BOOT = "(normal boot)"
 
 _LAST_LINES = 20
-_MOST_WRITERS = 8
+_MAX_WRITERS = 8
 # A line that a broker writes to standard error (flux-broker-attributes(7)): APPNAME.SEVERITY[RANK], perhaps after a
 # timestamp.
 _PREFIX = r"^(?:<\d+>|\S+ +\d+ [\d:.]+ \S+ \d{4} |\S+T[\d:.]+\S* )?[\w-]+"
@@ -135,7 +135,7 @@ def _find(lines: list[str], change: str) -> int:
 def tail(text: str) -> str:
     """The last lines of each writer, under headings. If there are many writers, only the most important ones."""
     writers = by_writer(text)
-    shown = _most_telling(writers)
+    shown = _most_relevant(writers)
     last = {name: "\n".join(lines[-_LAST_LINES:]) for name, lines in writers.items() if name in shown}
     parts = [f"--- {name} ---\n{lines}" for name, lines in last.items()]
     if len(shown) < len(writers):
@@ -143,16 +143,16 @@ def tail(text: str) -> str:
     return "\n".join(parts)
 
 
-def _most_telling(writers: dict[str, list[str]]) -> set[str]:
+def _most_relevant(writers: dict[str, list[str]]) -> set[str]:
     """The most important writers: launcher and rank 0 first, then ranks with errors, then other ranks."""
 
     def order(name: str) -> tuple[bool, bool]:
         return (name not in (LAUNCHER, "rank 0"), not any(_ERROR.search(line) for line in writers[name]))
 
-    return set(sorted(writers, key=order)[:_MOST_WRITERS])
+    return set(sorted(writers, key=order)[:_MAX_WRITERS])
 
 
-def last_words(text: str) -> str:
+def startup_error(text: str) -> str:
     """The last line of the launcher, or of a program, that explains why an instance did not start; else empty."""
     lines = by_writer(text).get(LAUNCHER, [])
     return next((line for line in reversed(lines) if not _EXPLAINS_NOTHING.search(line)), "")

@@ -13,13 +13,13 @@ from typing import Any
 
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.instance.errors import ProgramStalled
-from pytest_flux.instance.started_by import end_and_report, given_up, report_programs
+from pytest_flux.instance.started_by import end_and_report, kill_reason, report_programs
 from pytest_flux.ownership.process import Process, kill_each, with_descendants
 from pytest_flux.ownership.rule import BESIDE, Owner
 from pytest_flux.simtime.driving.stalls import StallWatch
 from pytest_flux.system.unpatched import os, subprocess
 
-_REASON = given_up("because run() stopped waiting for its program")
+_REASON = kill_reason("because run() stopped waiting for its program")
 
 
 @contextmanager
@@ -42,9 +42,9 @@ def ending_descendants(environ: Mapping[str, str]) -> Iterator[dict[str, str]]:
 
 
 def run_unless_stalled(
-    argv: Sequence[str] | str, options: dict[str, Any], uri: str, patience: float
+    argv: Sequence[str] | str, options: dict[str, Any], uri: str, stall_timeout: float
 ) -> subprocess.CompletedProcess[str]:
-    """Like ``subprocess.run``, but without a timeout, wait for a stopped clock for only ``patience`` seconds."""
+    """Like ``subprocess.run``, but without a timeout, wait for a stopped clock for only ``stall_timeout`` seconds."""
     data, timeout = options.pop("input", None), options.pop("timeout")
     pipes = ["stdin"] * (data is not None) + ["stdout", "stderr"] * bool(options.pop("capture_output", False))
     if given := [name for name in pipes if options.get(name) is not None]:
@@ -63,7 +63,7 @@ def run_unless_stalled(
 
     with subprocess.Popen(argv, **options) as process:
         try:
-            watch = StallWatch(uri, patience, lambda: [process.pid])
+            watch = StallWatch(uri, stall_timeout, lambda: [process.pid])
             watch.note_call(timeout)
             with watch.in_background(give_up if timeout is None else None):
                 stdout, stderr = process.communicate(data, timeout)
@@ -71,7 +71,7 @@ def run_unless_stalled(
             process.kill()
             raise
     if stalls:
-        stalled = ProgramStalled(argv, patience, stdout, stderr)
+        stalled = ProgramStalled(argv, stall_timeout, stdout, stderr)
         stalled.problem = str(stalls[0])
         raise stalled
     return subprocess.CompletedProcess(argv, process.returncode, stdout, stderr)

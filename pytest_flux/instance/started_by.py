@@ -63,7 +63,7 @@ def left_running(occasion: str) -> Finding:
     return Finding("program-ended", f"was ended {occasion}", _HOW_TO_KEEP)
 
 
-def given_up(occasion: str) -> Finding:
+def kill_reason(occasion: str) -> Finding:
     """The reason for a kill that the test has asked for, with a timeout or a call."""
     return Finding("program-killed", f"was killed {occasion}")
 
@@ -74,7 +74,7 @@ def kill_programs(rundir: str, mark: Mark | None) -> None:
     def kill(started_by: str, reason: Finding) -> None:
         end_and_report(lambda: dict.fromkeys(find_programs([rundir], started_by), BESIDE), reason)
 
-    kill(str(os.getpid()), given_up("together with its instance"))
+    kill(str(os.getpid()), kill_reason("together with its instance"))
     if mark is not None and not mark.keeps_programs:
         kill(mark.value, left_running("together with its instance"))
 
@@ -85,7 +85,7 @@ def report_daemons(rundir: str) -> None:
     if os.path.exists(following.job_list(directory)):
         from pytest_flux.simtime.inspection.orphans import find_daemons
 
-        report_programs(find_daemons(directory), given_up("together with its instance"))
+        report_programs(find_daemons(directory), kill_reason("together with its instance"))
 
 
 def end_and_report(find: Callable[[], dict[Process, str]], reason: Finding, grace: float = 0.0) -> None:

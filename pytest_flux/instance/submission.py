@@ -69,7 +69,7 @@ class SubmitKeywords(TypedDict, total=False):
 
 
 # Keywords that are passed on to client.jobspec, each with the name that client.jobspec has for it.
-_SAME = {
+_JOBSPEC_KEYWORDS = {
     "num_tasks": "tasks",
     "ntasks": "tasks",
     "nodes": "nodes",
@@ -92,8 +92,8 @@ _SAME = {
     "unbuffered": "unbuffered",
 }
 # The names of client.jobspec are accepted as keywords, too, but errors do not suggest them.
-_OLD = {name: name for name in ("tasks", "stdin", "stdout", "stderr", "label")}
-_OTHER = ("env", "dependency", "begin_time", "requires", "attributes", "shell_options", "urgency", "flags")
+_JOBSPEC_ALIASES = {name: name for name in ("tasks", "stdin", "stdout", "stderr", "label")}
+_OTHER_KEYWORDS = ("env", "dependency", "begin_time", "requires", "attributes", "shell_options", "urgency", "flags")
 _OTHER_NAMES = {
     "'num_tasks'": "n np procs processes size count ranks",
     "'cores_per_task'": "cores ncores cpus cpus_per_task cpu threads",
@@ -114,12 +114,12 @@ _OTHER_NAMES = {
 """Names that other batch systems and libraries use for these keywords."""
 
 _NUMBERS = ("tasks", "nodes", "cores_per_task", "gpus_per_task", "urgency")
-_TEXTS = ("name", "queue", "bank", "requires")
-_TRUTHS = ("exclusive", "label", "unbuffered")
+_STRINGS = ("name", "queue", "bank", "requires")
+_BOOLEANS = ("exclusive", "label", "unbuffered")
 _KINDS: dict[str, tuple[type, str]] = {
     **dict.fromkeys(_NUMBERS, (int, "an integer")),
-    **dict.fromkeys(_TEXTS, (str, "a string")),
-    **dict.fromkeys(_TRUTHS, (bool, "True or False")),
+    **dict.fromkeys(_STRINGS, (str, "a string")),
+    **dict.fromkeys(_BOOLEANS, (bool, "True or False")),
 }
 
 _PATHS = ("cwd", "stdin", "stdout", "stderr")
@@ -135,8 +135,8 @@ class Submission:
         environ: Mapping[str, str] = os.environ,
     ) -> None:
         for name in how:
-            if name not in _SAME and name not in _OLD and name not in _OTHER:
-                hint = nearest(name, (*_SAME, *_OTHER), _OTHER_NAMES)
+            if name not in _JOBSPEC_KEYWORDS and name not in _JOBSPEC_ALIASES and name not in _OTHER_KEYWORDS:
+                hint = nearest(name, (*_JOBSPEC_KEYWORDS, *_OTHER_KEYWORDS), _OTHER_NAMES)
                 raise TypeError(f"submit(): unknown keyword {name!r}: {hint}")
         how = {name: value for name, value in how.items() if value is not None}
         self.urgency: int = _checked("urgency", "urgency", how.get("urgency", URGENCY_DEFAULT))
@@ -170,7 +170,7 @@ def _argv(command: Any) -> list[str]:  # noqa: ANN401 - of any type
 def _jobspec(argv: list[str], how: Mapping[str, Any], environ: Mapping[str, str]) -> dict[str, Any]:
     values: dict[str, Any] = {}
     for name, value in how.items():
-        known = _SAME.get(name) or _OLD.get(name)
+        known = _JOBSPEC_KEYWORDS.get(name) or _JOBSPEC_ALIASES.get(name)
         if known is None:
             continue
         if known in values:

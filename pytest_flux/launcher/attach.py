@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from typing import NoReturn
 
-_PATIENCE = 10.0
+_TIMEOUT = 10.0
 
 
 def attach(target: str, command: Sequence[str]) -> NoReturn:
@@ -25,7 +25,7 @@ def attach(target: str, command: Sequence[str]) -> NoReturn:
     try:
         uri = find_instance(target)
         with connect(uri) as flux:
-            environ = enter(os.environ, uri, ask_environment(flux, _PATIENCE))
+            environ = enter(os.environ, uri, ask_environment(flux, _TIMEOUT))
     except (OSError, ValueError) as error:
         raise LaunchError(f"--attach={target}: {getattr(error, 'strerror', None) or error}") from None
     argv = _argv(command, environ["PATH"])
@@ -62,7 +62,7 @@ def _newest() -> str:
         uri = f"local://{path}"
         try:
             with Flux(uri) as flux:
-                flux.rpc("attr.get", {"name": "size"}).get(_PATIENCE)
+                flux.rpc("attr.get", {"name": "size"}).get(_TIMEOUT)
         except OSError:
             continue
         return uri
@@ -94,14 +94,14 @@ def _of_process(pid: int) -> str:
     """
     if not pid or process_table.has_exited(pid):
         raise ValueError("no such process")
-    leaders = {member: uri for member in (pid, *process_table.descendants(pid)) if (uri := _led_by(member))}
+    leaders = {member: uri for member in (pid, *process_table.descendants(pid)) if (uri := _uri_of_leader(member))}
     found = [uri for leader, uri in leaders.items() if leaders.keys().isdisjoint(process_table.ancestors_of(leader))]
     if len(found) > 1:
         raise ValueError(f"this process has {len(found)} instances; specify one of: {', '.join(found)}")
     return found[0] if found else resolve(f"pid:{pid}")
 
 
-def _led_by(pid: int) -> str | None:
+def _uri_of_leader(pid: int) -> str | None:
     """The URI of the instance whose rank 0 is this process; None for any other process."""
     if "broker" not in process_table.name_of(pid):
         return None

@@ -348,12 +348,12 @@ class Brokers:
 
     def kill(self) -> None:
         """Kill every process of the instance."""
-        self.after_last_words(lambda: signal_descendants(signal.SIGKILL))
+        self.when_safe_to_kill(lambda: signal_descendants(signal.SIGKILL))
 
-    def after_last_words(self, then: Callable[[], None]) -> None:
+    def when_safe_to_kill(self, then: Callable[[], None]) -> None:
         """Call ``then`` as soon as it is safe to kill rank 0 (see StatedirWatch)."""
         self.find_nested_directories()
-        self._statedir.after_last_words(then)
+        self._statedir.when_safe_to_kill(then)
 
     def find_nested_directories(self) -> None:
         """Report the directories that the brokers of batch jobs would leave behind if they were killed now."""

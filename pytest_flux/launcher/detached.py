@@ -179,7 +179,7 @@ class DetachedSession:
             self._status = -1
 
 
-def _let_go() -> None:
+def _close_lifelines() -> None:
     """Close the lifelines in a forked child. Otherwise the child would keep its parent's sessions alive."""
     for session in _ours:
         session.release()
@@ -189,4 +189,4 @@ def _let_go() -> None:
     _ours.clear()
 
 
-os.register_at_fork(after_in_child=_let_go)
+os.register_at_fork(after_in_child=_close_lifelines)

@@ -28,7 +28,7 @@ EMBEDDED_BROKER = os.path.join(
 _SYSTEM_DIRECTORY = "/libexec/flux/cmd"
 
 #: If a `flux` command does not answer within this many seconds, it is not Flux's command.
-PATIENCE = 10.0
+ANSWER_TIMEOUT = 10.0
 _MAX_ANSWER = 2**24
 
 
@@ -271,7 +271,7 @@ def _ask(command: str, argv: list[str], environ: Mapping[str, str]) -> bytes:
 
 def _read_all(reader: int) -> bytes:
     """Read up to the end of the file; return nothing if that takes too long, or if there is too much data."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + ANSWER_TIMEOUT
     answer = bytearray()
     while len(answer) <= _MAX_ANSWER and is_readable(reader, deadline - time.monotonic()):
         piece = os.read(reader, 65536)

@@ -48,7 +48,7 @@ class Lifeline:
         """Whether both front and supervisor are dead."""
         return is_readable(self.descriptor)
 
-    def perish(self, clean_up: Callable[[], None]) -> NoReturn:
+    def kill_instance(self, clean_up: Callable[[], None]) -> NoReturn:
         """Kill the rest of the instance, call ``clean_up``, remove the rundir and exit."""
         try:
             kill_descendants()

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 # The time, in seconds, that all brokers together get for their answers.
-_PATIENCE = 1.0
+_TIMEOUT = 1.0
 
 
 def ask_nested_brokers() -> list[Rundir]:
@@ -44,7 +44,7 @@ def ask_nested_brokers() -> list[Rundir]:
         return BrokerQuery(reactor, path, questions, take, interval=0.001)
 
     queries = [ask(pid, path, name) for pid, path in sockets for name in ("rundir", "statedir")]
-    reactor.call_later(_PATIENCE, reactor.stop)
+    reactor.call_later(_TIMEOUT, reactor.stop)
     reactor.run()
     for query in queries:
         query.cancel()

@@ -81,12 +81,12 @@ class PmiService:
         try:
             events = self._server.receive(rank, data)
         except ClientError as error:
-            self._carry_out(error.events)
+            self._handle_events(error.events)
             self._on_fault(error.what)
             return
-        self._carry_out(events)
+        self._handle_events(events)
 
-    def _carry_out(self, events: list[Event]) -> None:
+    def _handle_events(self, events: list[Event]) -> None:
         for event in events:
             if isinstance(event, Reply):
                 stream = self._streams.get(event.rank)

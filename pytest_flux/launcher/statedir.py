@@ -37,9 +37,9 @@ GENERATED_NAME = "flux-[0-9A-Za-z]{6}"
 
 _INTERVAL = 0.01
 # The time, in seconds, to wait for the answer of a broker that is about to be killed.
-_LAST_WORDS = 0.5
+_ANSWER_TIMEOUT = 0.5
 # The longest time, in seconds, between the start of a broker and the creation of its temporary directory.
-_YOUTH = 5.0
+_MAX_CREATION_DELAY = 5.0
 
 
 class StatedirWatch:
@@ -67,9 +67,9 @@ class StatedirWatch:
         """Handle the end of rank 0. ``code`` is its exit code, or a negative signal number."""
         if self.unknown and code < 0:
             remove_untold_statedir(self._start)
-        self._know()
+        self._mark_known()
 
-    def after_last_words(self, then: Callable[[], None]) -> None:
+    def when_safe_to_kill(self, then: Callable[[], None]) -> None:
         """Call ``then`` as soon as it is safe to kill rank 0: when its statedir is known, or after a short wait.
 
         There is a wait only in the first moments after the start of rank 0. The reactor must run during the wait.
@@ -78,7 +78,7 @@ class StatedirWatch:
             then()
             return
         self._then = then
-        self._reactor.call_later(_LAST_WORDS, self._continue)
+        self._reactor.call_later(_ANSWER_TIMEOUT, self._continue)
 
     def close(self) -> None:
         """Cancel the requests."""
@@ -96,9 +96,9 @@ class StatedirWatch:
         statedir = temporary_statedir(answers)
         if statedir is not None:
             self._found(statedir)
-        self._know()
+        self._mark_known()
 
-    def _know(self) -> None:
+    def _mark_known(self) -> None:
         self.unknown = False
         self.close()
         self._continue()
@@ -115,7 +115,7 @@ def ask_for_statedir(path: str) -> list[Rundir]:
     reactor = Reactor()
     watch = StatedirWatch(reactor, path, found.append)
     watch.begin()
-    watch.after_last_words(reactor.stop)
+    watch.when_safe_to_kill(reactor.stop)
     reactor.run()
     watch.close()
     reactor.close()
@@ -144,7 +144,7 @@ def remove_untold_statedir(since: float) -> None:
     place = os.environ.get("TMPDIR", "/var/tmp")
     candidates = _candidates(place, since)
     # Our broker has made at most one directory, and we cannot see the processes of other hosts.
-    if len(candidates) == 1 and is_local(place) and not _others(since - _YOUTH):
+    if len(candidates) == 1 and is_local(place) and not _others(since - _MAX_CREATION_DELAY):
         try:
             os.rmdir(candidates[0])
         except OSError:

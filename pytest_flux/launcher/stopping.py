@@ -41,7 +41,7 @@ if TYPE_CHECKING:
             """Kill every process of the instance."""
 
 
-_DEFAULT_PATIENCE = 20.0
+_DEFAULT_TIMEOUT = 20.0
 # If jobs still run _JOB_GRACE seconds after the signal, their processes are killed every _JOB_INTERVAL seconds.
 _JOB_GRACE, _JOB_INTERVAL = 3.5, 0.1
 # That misses processes without a job's environment, such as those of a batch script. So the shells are killed next.
@@ -60,16 +60,16 @@ _PUBLISH = "event.publish"
 
 
 class Stopping:
-    """Stops ``brokers``. Kills them if no broker exits for ``patience`` seconds (20 if that is infinite).
+    """Stops ``brokers``. Kills them if no broker exits for ``timeout`` seconds (20 if that is infinite).
 
     If jobs delay the end of embedded brokers, the processes of these jobs are killed. ``rundir`` identifies them. An
     installed Flux (``is_real``) itself decides when to kill its jobs, unless it has lost a rank.
     """
 
-    def __init__(self, reactor: Reactor, brokers: Brokers, patience: float, rundir: str, *, is_real: bool) -> None:
+    def __init__(self, reactor: Reactor, brokers: Brokers, timeout: float, rundir: str, *, is_real: bool) -> None:
         self._reactor = reactor
         self._brokers = brokers
-        self._patience = patience if math.isfinite(patience) else _DEFAULT_PATIENCE
+        self._timeout = timeout if math.isfinite(timeout) else _DEFAULT_TIMEOUT
         self._rundir = rundir
         self._is_real = is_real
         self._needs_exit_grace = is_real
@@ -214,9 +214,9 @@ class Stopping:
     def _wait(self, delay: float = 0) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._reactor.call_later(delay + self._patience, self._lose_patience)
+        self._timer = self._reactor.call_later(delay + self._timeout, self._time_out)
 
-    def _lose_patience(self) -> None:
+    def _time_out(self) -> None:
         name, ranks = signal.Signals(self.signum).name, _encode(self._brokers.running())
         report(f"No broker exited in time after {name}: killed rank {ranks}")
         self._brokers.kill()

@@ -68,7 +68,7 @@ class Supervisor:
 
     def run(self) -> int:
         """Run the session, remove everything, and return the exit code."""
-        self._settle()
+        self._set_up_process()
         try:
             if self._stopped:
                 return 128 + self._stopped
@@ -116,9 +116,9 @@ class Supervisor:
         else:
             return brokers.exit_code
         finally:
-            self._leave(end_descendants(_SWEEP_GRACE))
+            self._finish(end_descendants(_SWEEP_GRACE))
 
-    def _settle(self) -> None:
+    def _set_up_process(self) -> None:
         # Leave the process group of the front, which a terminal or a test runner signals as a whole.
         if self._links.group:
             os.setpgid(0, 0)
@@ -163,7 +163,7 @@ class Supervisor:
         except BlockingIOError:
             return
         if not data:
-            self._perish()
+            self._abort()
         for signum in data:
             self._stop(signum, "front")
 
@@ -183,7 +183,7 @@ class Supervisor:
 
     def _read_lifeline(self) -> None:
         if self._has_lost_owner():
-            self._perish()
+            self._abort()
 
     def _has_lost_owner(self) -> bool:
         """Whether the process that started us has ended. Always False if it gave us no lifeline."""
@@ -194,27 +194,27 @@ class Supervisor:
         except OSError:
             return True
 
-    def _perish(self) -> None:
+    def _abort(self) -> None:
         """Kill everything immediately, because the front, or the owner of the lifeline, is gone."""
         self._reactor.on_readable(self._links.signals, None)
         if self._links.lifeline is not None:
             self._reactor.on_readable(self._links.lifeline, None)
         if self._brokers is None:
-            self._die()
+            self._kill_and_finish()
         else:
-            self._brokers.after_last_words(self._die)
+            self._brokers.when_safe_to_kill(self._kill_and_finish)
 
-    def _die(self) -> None:
+    def _kill_and_finish(self) -> None:
         clean = kill_descendants()
         self._kill_programs()
-        self._leave(clean)
+        self._finish(clean)
         os._exit(128 + signal.SIGKILL)
 
     def _kill_programs(self) -> None:
         """Kill the programs that a test has started outside of the instance."""
         kill_marked(*(directory.path for directory in self._directories[:1]))
 
-    def _leave(self, clean: bool) -> None:
+    def _finish(self, clean: bool) -> None:
         if not clean:
             report("some processes of the instance could not be killed")
         if self._brokers is not None:

@@ -62,7 +62,7 @@ _PYTHON = (
 )
 # Variables that Python may need to start.
 _INHERITED = ("LD_LIBRARY_PATH", "PYTHONHOME")
-_PATIENCE = 0.5
+_GRACE_PERIOD = 0.5
 """Seconds that surviving processes get to clean up first."""
 
 
@@ -90,14 +90,14 @@ class Sweeper:
     def mark(self, rundir: str) -> None:
         """Tell the sweeper to kill the processes of the instance in this run directory."""
         if os.path.isabs(rundir):
-            self._tell(b"mark " + os.fsencode(rundir))
+            self._send_line(b"mark " + os.fsencode(rundir))
 
     def remove(self, directory: Rundir) -> None:
         """Tell the sweeper to remove this directory, or the session's files in it if it must be kept."""
         if directory.token:
-            self._tell(b"clear %s " % directory.token.encode() + os.fsencode(directory.location))
+            self._send_line(b"clear %s " % directory.token.encode() + os.fsencode(directory.location))
         for location, identity in directory.trees():
-            self._tell(b"remove %d %d " % identity + os.fsencode(location))
+            self._send_line(b"remove %d %d " % identity + os.fsencode(location))
 
     def dismiss(self) -> None:
         """End the sweeper, because everything has been removed."""
@@ -109,7 +109,7 @@ class Sweeper:
         if pipe >= 0:
             os.close(pipe)
 
-    def _tell(self, line: bytes) -> None:
+    def _send_line(self, line: bytes) -> None:
         if b"\n" not in line:
             self._write(line + b"\n")
 
@@ -146,7 +146,7 @@ def main(instructions: Sequence[str]) -> None:
     from pytest_flux.launcher.descendants import kill_marked
     from pytest_flux.system.unpatched import time
 
-    time.sleep(_PATIENCE)
+    time.sleep(_GRACE_PERIOD)
     shared = [each.split(" ", 2)[1:] for each in instructions if each.startswith("clear ")]
     # The next instance in the same directory has the same marks.
     taken = [path for token, path in shared if is_superseded(path, token)]

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pytest_flux.ownership.process import Process, kill_each
 from pytest_flux.system.unpatched import _thread, os, time
 
-_PATIENCE = 2.0
+_GRACE_PERIOD = 2.0
 
 
 def kill_if_exit_hangs(find: Callable[[], list[Process]], origin: str) -> None:
@@ -19,7 +19,7 @@ def kill_if_exit_hangs(find: Callable[[], list[Process]], origin: str) -> None:
 
     def watch() -> None:
         is_running.acquire()
-        time.sleep(_PATIENCE)
+        time.sleep(_GRACE_PERIOD)
         found = find()
         for process in found:
             with suppress(OSError):

@@ -134,15 +134,15 @@ class DumpJob:
         return f"<job {self.f58} {self.name}: {self.status}>"
 
 
-def read_jobs(kvs: DumpKvs, complain: Callable[[str], None]) -> Iterator[DumpJob]:
-    """All jobs. ``complain`` gets a line for each job that cannot be read."""
+def read_jobs(kvs: DumpKvs, report_error: Callable[[str], None]) -> Iterator[DumpJob]:
+    """All jobs. ``report_error`` gets a line for each job that cannot be read."""
 
     def list_names(key: str) -> list[str]:
         try:
             return kvs.list(key)
         except FluxError as error:
             if key != "job" or "job" in kvs:
-                complain(f"{key}: {error}")
+                report_error(f"{key}: {error}")
             return []
 
     walk = JobWalk(list_names, *kvs.extent())
@@ -152,15 +152,15 @@ def read_jobs(kvs: DumpKvs, complain: Callable[[str], None]) -> Iterator[DumpJob
                 resources = _optional(kvs, f"{key}.R")
                 eventlog, jobspec = kvs.get(f"{key}.eventlog"), kvs.get(f"{key}.jobspec")
             except FluxError as error:
-                complain(f"{key}: {error}")
+                report_error(f"{key}: {error}")
                 continue
             walk.spend(eventlog, jobspec, resources)
             try:
                 yield DumpJob(kvs, parse_fluid(key), eventlog=eventlog, jobspec=jobspec, resources=resources)
             except (ProtocolError, ValueError) as error:
-                complain(f"{key}: {error}")
+                report_error(f"{key}: {error}")
     except ProtocolError as error:
-        complain(str(error))
+        report_error(str(error))
 
 
 def _optional(kvs: DumpKvs, key: str) -> bytes | None:
@@ -326,7 +326,7 @@ class Dump:
                 file,
                 f"{self._directory}/{_DATABASE}",
                 partial=True,
-                complain=self.problems.append,
+                report_error=self.problems.append,
             )
         self.problems += restored.skipped
         if restored.problem:

@@ -35,7 +35,7 @@ class VirtualClock(Clock):
     is the same time in microseconds.
     """
 
-    __slots__ = ("_base", "_goal", "_now", "_periodic", "on_impatient_timer", "start")
+    __slots__ = ("_base", "_goal", "_now", "_periodic", "on_unattended_timer", "start")
 
     is_virtual = True
 
@@ -46,7 +46,7 @@ class VirtualClock(Clock):
         self._goal = 0
         self._base: int | None = None
         self._periodic = Timers()
-        self.on_impatient_timer: Callable[[Timer, float], None] | None = None
+        self.on_unattended_timer: Callable[[Timer, float], None] | None = None
         """Carries out :meth:`expire_if_unattended`. Only the broker that moves the clock can do that."""
 
     def monotonic(self) -> float:
@@ -124,8 +124,8 @@ class VirtualClock(Clock):
 
     def expire_if_unattended(self, timer: Timer, delay: float) -> None:
         """See Clock."""
-        if self.on_impatient_timer is not None:
-            self.on_impatient_timer(timer, delay)
+        if self.on_unattended_timer is not None:
+            self.on_unattended_timer(timer, delay)
 
     def call_every(self, period: float, callback: Callable[[], object]) -> Timer:
         """See Clock."""

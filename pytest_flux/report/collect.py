@@ -38,8 +38,8 @@ _MOST_STORIES = 100
 _MOST_COMMANDS = 2000
 _LONGEST_COMMAND = 300
 _MOST_LINES = 20000
-_PATIENCE = 10.0
-_STORY_PATIENCE = 5.0
+_TIMEOUT = 10.0
+_STORY_TIMEOUT = 5.0
 _FAILURES = (OSError, ProtocolError, LookupError, TypeError, ValueError)
 
 ListJobs = Callable[[float], list[dict[str, Any]]]
@@ -47,12 +47,12 @@ ListJobs = Callable[[float], list[dict[str, Any]]]
 
 
 class Collector:
-    """Collects data from one instance. ``patience``, in seconds, is the time limit for all requests together."""
+    """Collects data from one instance. ``total_timeout``, in seconds, is the time limit for all requests together."""
 
-    def __init__(self, flux: Flux, patience: float = _PATIENCE, list_jobs: ListJobs | None = None) -> None:
+    def __init__(self, flux: Flux, total_timeout: float = _TIMEOUT, list_jobs: ListJobs | None = None) -> None:
         self._list_jobs = list_jobs or (lambda timeout: flux.jobs.list(timeout=timeout))
         self._flux = flux
-        self._deadline = time.monotonic() + patience
+        self._deadline = time.monotonic() + total_timeout
         self.notes: list[str] = []
 
     def collect(self) -> dict[str, Any]:
@@ -164,7 +164,7 @@ class Collector:
         """Descriptions, by id, of failed and active jobs. If time runs out, the latest jobs are missing."""
         told = [job for job in listed if job.get("success") is False or job["state"] & ACTIVE]
         told.sort(key=lambda job: float(job.get("t_submit", 0.0)))
-        limit = time.monotonic() + min(self._left(), _STORY_PATIENCE)
+        limit = time.monotonic() + min(self._left(), _STORY_TIMEOUT)
         stories = {}
         for job in told[:_MOST_STORIES]:
             if time.monotonic() > limit:
@@ -213,26 +213,26 @@ class Collector:
                 lines.append([_seconds(entry.timestamp), rank, entry.severity, entry.appname, entry.text])
 
 
-def collect_jobs(flux: Flux, patience: float = _PATIENCE, list_jobs: ListJobs | None = None) -> dict[str, Any]:
+def collect_jobs(flux: Flux, total_timeout: float = _TIMEOUT, list_jobs: ListJobs | None = None) -> dict[str, Any]:
     """Collect only the jobs of an instance. Does not raise OSError."""
-    return Collector(flux, patience, list_jobs).jobs()
+    return Collector(flux, total_timeout, list_jobs).jobs()
 
 
-def collect(flux: Flux, patience: float = _PATIENCE, list_jobs: ListJobs | None = None) -> dict[str, Any]:
+def collect(flux: Flux, total_timeout: float = _TIMEOUT, list_jobs: ListJobs | None = None) -> dict[str, Any]:
     """Collect what a page shows of the instance that ``flux`` is connected to. Does not raise OSError."""
-    return Collector(flux, patience, list_jobs).collect()
+    return Collector(flux, total_timeout, list_jobs).collect()
 
 
-def own_times(flux: Flux, patience: float) -> tuple[float, float] | None:
+def own_times(flux: Flux, total_timeout: float) -> tuple[float, float] | None:
     """The start time and the present time of an instance that has its own clock.
 
-    None if the instance uses the system's time, or does not answer within ``patience`` seconds.
+    None if the instance uses the system's time, or does not answer within ``total_timeout`` seconds.
     """
     try:
-        now = own_time(flux, patience)
+        now = own_time(flux, total_timeout)
         if now is None:
             return None
-        started = flux.rpc("attr.get", {"name": "broker.starttime"}, nodeid=0).get(patience)["value"]
+        started = flux.rpc("attr.get", {"name": "broker.starttime"}, nodeid=0).get(total_timeout)["value"]
         return parse_starttime(started), now
     except _FAILURES:
         return None

@@ -187,11 +187,11 @@ def unpack(
     hash_name: str = "sha1",
     size_limit: int = SIZE_LIMIT,
     partial: bool = False,
-    complain: Callable[[str], None] = lambda _: None,
+    report_error: Callable[[str], None] = lambda _: None,
 ) -> Restored:
     """Make the database ``path`` from an archive: blobs and one checkpoint, as flux-core's ``content.restore`` does.
 
-    An existing database is replaced, but only if everything has succeeded. ``complain`` gets a line for each value
+    An existing database is replaced, but only if everything has succeeded. ``report_error`` gets a line for each value
     that is left out.
 
     Raises ProtocolError if the archive is damaged; with ``partial``, only if nothing can be read. Raises FluxError if
@@ -203,8 +203,8 @@ def unpack(
         sink = _Sink(backing, hash_name)
 
         def look(item: Item, _: TreeBuilder) -> None:
-            if complaint := too_large(item, size_limit):
-                complain(complaint)
+            if error_message := too_large(item, size_limit):
+                report_error(error_message)
 
         restored = restore_archive(file, sink.store, size_limit=size_limit, partial=partial, progress=look)
         if restored.problem and not restored.keys:

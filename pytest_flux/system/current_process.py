@@ -80,7 +80,7 @@ def is_readable(descriptor: int, timeout: float = 0.0) -> bool:
 _stuck: set[int] = set()
 """Descriptors of pipes whose reader did not read in time."""
 
-_PATIENCE = 500
+_WRITE_TIMEOUT_MS = 500
 """How long to wait for a reader, in milliseconds."""
 
 
@@ -95,7 +95,7 @@ def write_all(descriptor: int, data: bytes) -> None:
     writable.register(descriptor, select.POLLOUT)
     try:
         while data:
-            if not writable.poll(0 if descriptor in _stuck else _PATIENCE):
+            if not writable.poll(0 if descriptor in _stuck else _WRITE_TIMEOUT_MS):
                 _stuck.add(descriptor)
                 return
             _stuck.discard(descriptor)

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 _PURGE_BATCH = 100
 _WINDOW = 500
 """Number of submissions that are sent at a time."""
-_PATIENCE = 1.0
+_CHECK_INTERVAL = 1.0
 """Seconds to wait for jobs before asking whether anything can still happen in the instance."""
 _REFUSALS = (errno.EINVAL, errno.EPERM, errno.EOVERFLOW)
 """Error numbers with which an instance refuses jobs that its policies or its size forbid."""
@@ -81,7 +81,7 @@ class _Replaying:
         drained = self._flux.rpc("job-manager.drain")
         while True:
             try:
-                drained.get(_PATIENCE)
+                drained.get(_CHECK_INTERVAL)
             except TimeoutError:
                 if self._is_moving():
                     continue

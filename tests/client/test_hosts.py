@@ -26,15 +26,15 @@ def test_lookup(target: str, result: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("target", "complaint"),
+    ("target", "error_message"),
     [
         ("9", "rank 9 is not in host map"),
         ("nosuch", "host nosuch not found in host map"),
         ("[[", "target must be a valid idset or hostlist"),
     ],
 )
-def test_lookup_of_what_is_not_there(target: str, complaint: str) -> None:
-    with pytest.raises(LookupError, match=complaint):
+def test_lookup_of_what_is_not_there(target: str, error_message: str) -> None:
+    with pytest.raises(LookupError, match=error_message):
         HOSTS.lookup(target)
 
 

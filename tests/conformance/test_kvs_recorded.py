@@ -28,7 +28,7 @@ def kvs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kvs]:
     """A store after the operations of the recording."""
     reactor = Reactor()
     path = str(tmp_path_factory.mktemp("state"))
-    content = ContentStore(reactor, path, "sha1", volatile=True, complain=pytest.fail)
+    content = ContentStore(reactor, path, "sha1", volatile=True, report_error=pytest.fail)
     kvs = Kvs(reactor, content, lambda topic, payload: None, pytest.fail)
     for op in (
         put_op("a.small", "1"),

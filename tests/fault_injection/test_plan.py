@@ -98,9 +98,9 @@ def test_a_fault_is_dropped_when_its_job_finishes(flux):
 def test_a_job_that_survives_a_fatal_fault_is_reported(flux, fault, is_fatal):
     job = KnownJob(7, state=RUN, has_started=True)
     [entry] = plan_of(flux, fault, job=job).entries
-    assert (job.is_doomed, entry.complaint()) == (is_fatal, "")
+    assert (job.is_doomed, entry.why_missed()) == (is_fatal, "")
     job.has_succeeded = True
-    assert entry.complaint().endswith("had no effect: the job succeeded first") == is_fatal
+    assert entry.why_missed().endswith("had no effect: the job succeeded first") == is_fatal
 
 
 def test_only_some_faults_affect_clients(flux):
@@ -127,7 +127,7 @@ def test_an_idle_clock_spends_a_fault(flux, mode, active, is_expected, new_jobs,
     plan.add(Harmless(lasts=10), 0, is_expected=is_expected)
     flux.rpc.return_value["max_jobid"] += new_jobs
     plan.act(10)
-    assert plan.entries[0].was_spent == is_spent
+    assert plan.entries[0].was_skipped == is_spent
 
 
 def test_a_fault_that_was_ended_by_hand_is_not_spent(flux):
@@ -135,7 +135,7 @@ def test_a_fault_that_was_ended_by_hand_is_not_spent(flux):
     plan = plan_of(flux, Harmless(lasts=10))
     plan.end_all()
     plan.act(10)
-    assert not plan.entries[0].was_spent
+    assert not plan.entries[0].was_skipped
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from tests.fuzz.requests import hostile_requests, methods
 
 COUNTS = [1500, pytest.param(300_000, marks=[pytest.mark.slow, pytest.mark.soak])]
 AT_ONCE = 100
-PATIENCE = 60.0
+TIMEOUT = 60.0
 PEAK = 200 << 20
 SILENCE = "1s"
 
@@ -45,7 +45,7 @@ def test_every_method(instance: FluxInstance, count: int) -> None:
         with Flux(instance.uri.replace("local-0", f"local-{number % 2}")) as flux:
             chosen = list(itertools.islice(requests, AT_ONCE))
             rpcs = [(topic, payload, flux.rpc(topic, payload)) for topic, payload in chosen]
-            assert flux.rpc("broker.ping", {"a": 1}).get(PATIENCE)["a"] == 1
+            assert flux.rpc("broker.ping", {"a": 1}).get(TIMEOUT)["a"] == 1
             for topic, payload, rpc in rpcs:
                 if rpc.is_ready() and (message := rpc.take(0)).errnum == errno.EIO:
                     bugs.append((message.text(), topic, payload[:200]))
@@ -53,5 +53,5 @@ def test_every_method(instance: FluxInstance, count: int) -> None:
     assert [broker.pid for broker in instance.brokers] == pids
     for rank in range(2):
         with Flux(instance.uri.replace("local-0", f"local-{rank}")) as flux:
-            assert flux.rpc("broker.ping", {"a": 1}).get(PATIENCE)["a"] == 1
+            assert flux.rpc("broker.ping", {"a": 1}).get(TIMEOUT)["a"] == 1
     assert max(map(peak_memory, pids)) < PEAK

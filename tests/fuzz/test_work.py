@@ -20,7 +20,7 @@ from tests.fuzz.work import Generator
 COUNTS = [1500, pytest.param(4000, marks=pytest.mark.slow)]
 COUNTS += [pytest.param(100_000, marks=[pytest.mark.slow, pytest.mark.soak])]
 AT_ONCE = 200
-PATIENCE = 60.0
+TIMEOUT = 60.0
 GROWTH = 64 * 1024 * 1024
 REMEMBERED = 16 * 1024
 
@@ -49,7 +49,7 @@ def test_malformed_work(instance: FluxInstance, tmp_path: Path, count: int) -> N
     good = tmp_path / "good.json"
     good.write_text(json.dumps(flux.rpc("resource.get").get()["R"]))
     pid = int(flux.getattr("broker.pid"))
-    assert flux.jobs.run(["echo", "before"], timeout=PATIENCE).stdout == b"before\n"
+    assert flux.jobs.run(["echo", "before"], timeout=TIMEOUT).stdout == b"before\n"
     before = 0
     requests = iter(Generator(count, tmp_path))
     outcomes: Counter[int] = Counter()
@@ -57,7 +57,7 @@ def test_malformed_work(instance: FluxInstance, tmp_path: Path, count: int) -> N
     for _ in range(count // AT_ONCE):
         chosen = list(itertools.islice(requests, AT_ONCE))
         for (topic, payload), rpc in [(request, flux.rpc(*request)) for request in chosen]:
-            message = rpc.take(PATIENCE)
+            message = rpc.take(TIMEOUT)
             outcomes[message.errnum] += 1
             if message.errnum and message.errnum not in ERRORS:
                 surprises.append((errno.errorcode.get(message.errnum), message.payload, topic, payload))
@@ -71,6 +71,6 @@ def test_malformed_work(instance: FluxInstance, tmp_path: Path, count: int) -> N
         "job-manager.raiseall", {"dry_run": False, "userid": 0xFFFFFFFF, "states": 63, "severity": 0, "type": "x"}
     )
     flux.rpc("job-manager.queue-enable", {"enable": True, "all": True}).get()
-    assert flux.jobs.run(["echo", "after"], timeout=PATIENCE).stdout == b"after\n"
+    assert flux.jobs.run(["echo", "after"], timeout=TIMEOUT).stdout == b"after\n"
     with pytest.raises(FluxError):
         flux.jobs.submit({})

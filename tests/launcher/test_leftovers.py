@@ -132,7 +132,7 @@ def test_the_next_session_finishes_the_cleanup_and_is_safe_from_a_late_one(rundi
     assert not list(rundir.rglob(".state")) + list(rundir.glob("jobtmp-*"))
     bind(rundir / "start")
     before = content(rundir)
-    monkeypatch.setattr(sweeper, "_PATIENCE", 0)
+    monkeypatch.setattr(sweeper, "_GRACE_PERIOD", 0)
     monkeypatch.setattr("pytest_flux.launcher.descendants.kill_marked", pytest.fail)
     sweeper.main([f"clear {first.token} {first.location}", f"mark {rundir}"])
     assert content(rundir) == before

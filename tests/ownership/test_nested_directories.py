@@ -60,7 +60,7 @@ def start_broker(tmp_path, short_path, monkeypatch):
         assert processes.enter_context(process).stdout.readline() == b"ready\n"
 
     monkeypatch.setenv("FLUX_JOB_TMPDIR", "outer")
-    monkeypatch.setattr(nested_directories, "_PATIENCE", 60)
+    monkeypatch.setattr(nested_directories, "_TIMEOUT", 60)
     with ExitStack() as processes:
         yield start
 

@@ -81,17 +81,17 @@ def test_size_of_the_ring(engine: Engine) -> None:
 
 
 @pytest.mark.parametrize(
-    ("setting", "complaint"),
+    ("setting", "error_message"),
     [
         ("log-level=9", "log-level: Invalid argument"),
         ("log-stderr-mode=zz", "getattr log-stderr-mode: Invalid argument"),
     ],
 )
-def test_bad_log_attributes(engine: Engine, setting: str, complaint: str) -> None:
+def test_bad_log_attributes(engine: Engine, setting: str, error_message: str) -> None:
     outcome = engine.run("-s1", f"-S{setting}", "true")
     assert outcome.code == 1
     assert [line.split(": ", 1)[1] for line in outcome.log[:2]] == [
-        complaint,
+        error_message,
         "Error initializing logging: Invalid argument",
     ]
 
@@ -110,7 +110,7 @@ def test_file_of_the_log(engine: Engine, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("setting", "complaint"),
+    ("setting", "error_message"),
     [
         ("rank=3", "flux-broker: rank: attribute may not be set on the command line"),
         ("no-such=3", "flux-broker: no-such: unknown attribute"),
@@ -124,10 +124,10 @@ def test_file_of_the_log(engine: Engine, tmp_path: Path) -> None:
         ),
     ],
 )
-def test_bad_attributes(engine: Engine, setting: str, complaint: str) -> None:
+def test_bad_attributes(engine: Engine, setting: str, error_message: str) -> None:
     outcome = engine.run("-s1", *(f"-S{one}" for one in setting.split(",")), "true")
     assert outcome.code == 1
-    assert outcome.log[0] == complaint
+    assert outcome.log[0] == error_message
 
 
 @pytest.mark.slow
@@ -257,13 +257,13 @@ def test_configuration_follows_the_leader(engine: Engine, tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize(
-    ("option", "complaint"),
+    ("option", "error_message"),
     [
         ("-c/no/such/path", "Config file error: stat: /no/such/path: No such file or directory"),
         ("--conf===", "--conf: value must have a key in KEY=VAL"),
     ],
 )
-def test_bad_configuration(engine: Engine, option: str, complaint: str) -> None:
+def test_bad_configuration(engine: Engine, option: str, error_message: str) -> None:
     outcome = engine.run("-s1", option, "true")
     assert outcome.code == 1
-    assert outcome.log[0].endswith(complaint)
+    assert outcome.log[0].endswith(error_message)

@@ -53,16 +53,16 @@ def test_topologies(engine: Engine, topology: str, expected: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("topology", "complaint"),
+    ("topology", "error_message"),
     [
         ("zz", "error creating 'zz' topology: unknown topology scheme 'zz'"),
         ("kary:x", "error creating 'kary:x' topology: kary k value must be an integer >= 0"),
     ],
 )
-def test_bad_topology(engine: Engine, topology: str, complaint: str) -> None:
+def test_bad_topology(engine: Engine, topology: str, error_message: str) -> None:
     outcome = engine.run("-s2", f"-Stbon.topo={topology}", "true")
     assert outcome.code == 1
-    assert complaint in outcome.stderr
+    assert error_message in outcome.stderr
 
 
 def test_trace(flux: Flux) -> None:
@@ -313,15 +313,15 @@ def test_quorum_smaller_than_the_size(engine: Engine, configured: list[str]) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("quorum", "complaint"), [("0x", "parsing"), ("3", "parsing"), ("0", "assuming 1"), ("0-1", "assuming 2")]
+    ("quorum", "error_message"), [("0x", "parsing"), ("3", "parsing"), ("0", "assuming 1"), ("0-1", "assuming 2")]
 )
-def test_odd_quorum(engine: Engine, quorum: str, complaint: str) -> None:
+def test_odd_quorum(engine: Engine, quorum: str, error_message: str) -> None:
     # With a smaller quorum, the instance could end before rank 1 has joined, which then fails.
     outcome = engine.run("-s2", f"-Sbroker.quorum={quorum}", "flux", "overlay", "status", "--wait=full")
-    if complaint == "parsing":
+    if error_message == "parsing":
         assert outcome.code == 1
-        # Not as a line of its own: both complain, and a real broker writes its lines piece by piece.
+        # Not as a line of its own: both report_error, and a real broker writes its lines piece by piece.
         assert "broker.crit[0]: Error parsing broker.quorum attribute" in outcome.stderr
     else:
         assert outcome.code == 0
-        assert outcome.stderr == f"broker.err[0]: warning: broker.quorum is now a size - {complaint}\n"
+        assert outcome.stderr == f"broker.err[0]: warning: broker.quorum is now a size - {error_message}\n"

@@ -37,7 +37,7 @@ def test_a_node_has_the_cores_and_gpus_of_its_topology() -> None:
 
 
 @pytest.mark.parametrize(
-    ("xml", "complaint"),
+    ("xml", "error_message"),
     [
         ("<topology>", "invalid hwloc topology: no element found"),
         ("<other/>", "invalid hwloc topology"),
@@ -45,6 +45,6 @@ def test_a_node_has_the_cores_and_gpus_of_its_topology() -> None:
         ('<topology><object type="Machine"/></topology>', "the topology has no cores"),
     ],
 )
-def test_what_is_no_topology(xml: str, complaint: str) -> None:
-    with pytest.raises(ProtocolError, match=complaint):
+def test_what_is_no_topology(xml: str, error_message: str) -> None:
+    with pytest.raises(ProtocolError, match=error_message):
         Topology(xml).node("")

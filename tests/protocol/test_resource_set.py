@@ -101,7 +101,7 @@ def test_masks(ids: set[int]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "complaint"),
+    ("change", "error_message"),
     [
         (lambda r: r.pop("version"), "version"),
         (lambda r: r.update(version=2), "invalid version=2"),
@@ -122,10 +122,10 @@ def test_masks(ids: set[int]) -> None:
         ),
     ],
 )
-def test_malformed(change: Any, complaint: str) -> None:
+def test_malformed(change: Any, error_message: str) -> None:
     value = json.loads(json.dumps(RECORDED))
     change(value)
-    with pytest.raises(ProtocolError, match=complaint):
+    with pytest.raises(ProtocolError, match=error_message):
         ResourceSet.decode(value)
 
 
@@ -181,7 +181,7 @@ def test_configuration() -> None:
 
 
 @pytest.mark.parametrize(
-    ("entries", "complaint"),
+    ("entries", "error_message"),
     [
         ({}, "must be an array"),
         ([], "no hosts configured"),
@@ -192,8 +192,8 @@ def test_configuration() -> None:
         ([{"hosts": "a", "cores": "0", "properties": ["x!"]}], "invalid property"),
     ],
 )
-def test_malformed_configuration(entries: object, complaint: str) -> None:
-    with pytest.raises(ProtocolError, match=complaint):
+def test_malformed_configuration(entries: object, error_message: str) -> None:
+    with pytest.raises(ProtocolError, match=error_message):
         resources_from_config(entries)
 
 

@@ -36,7 +36,7 @@ def test_shapes(text: str, expected: list[dict[str, Any]]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "complaint"),
+    ("text", "error_message"),
     [
         ("", "expected a resource at position 0"),
         ("slot", "expected '/' at position 4"),
@@ -50,10 +50,10 @@ def test_shapes(text: str, expected: list[dict[str, Any]]) -> None:
         ("[slot/core;slot{a}/gpu]", "several slots need labels"),
     ],
 )
-def test_mistakes_have_a_place(text: str, complaint: str) -> None:
+def test_mistakes_have_a_place(text: str, error_message: str) -> None:
     with pytest.raises(ValueError, match=r"^'") as error:
         parse_shape(text)
-    assert complaint in str(error.value)
+    assert error_message in str(error.value)
 
 
 @pytest.mark.slow

@@ -42,8 +42,8 @@ def test_resources(verify: object, less: str, more: str) -> None:
 def test_hostname() -> None:
     """A node on another host is not compared further. A resource set may leave the hostname out."""
     other = LESS._replace(hostname="b")
-    complaint = "rank 3 got hostname 'b', expected 'a'"
-    assert STRICT.missing(3, EXPECTED, other) == DEFAULT.missing(3, EXPECTED, other) == complaint
+    error_message = "rank 3 got hostname 'b', expected 'a'"
+    assert STRICT.missing(3, EXPECTED, other) == DEFAULT.missing(3, EXPECTED, other) == error_message
     assert STRICT.missing(3, EXPECTED._replace(hostname=""), other) == "rank 3 (b) missing resources: core[2-3],gpu0"
     assert Verification.decode({"default": "ignore"}).missing(3, EXPECTED, other) == ""
 
@@ -54,7 +54,7 @@ def test_default() -> None:
 
 
 @pytest.mark.parametrize(
-    ("verify", "complaint"),
+    ("verify", "error_message"),
     [
         ("strict", "verify must be a table or boolean"),
         ({"core": True}, "verify.core mode must be a string"),
@@ -62,7 +62,7 @@ def test_default() -> None:
         ({"memory": "strict"}, "verify: unsupported resource type: memory"),
     ],
 )
-def test_errors(verify: object, complaint: str) -> None:
+def test_errors(verify: object, error_message: str) -> None:
     with pytest.raises(ProtocolError) as caught:
         Verification.decode(verify)
-    assert str(caught.value) == complaint
+    assert str(caught.value) == error_message

@@ -77,7 +77,7 @@ def test_a_rank_is_dead() -> None:
 
 @pytest.mark.slow
 def test_nobody_answers() -> None:
-    """A rank that is stopped costs no more than the patience, and the rest is there."""
+    """A rank that is stopped costs no more than the total_timeout, and the rest is there."""
     with pytest_flux.start(size=2, broker="embedded") as instance:
         instance.brokers[1].stop()
         began = time.monotonic()

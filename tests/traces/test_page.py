@@ -48,7 +48,7 @@ schedule.dispatchEvent(new PointerEvent("pointermove", spot));
 @pytest.mark.slow
 @pytest.mark.tools
 def test_a_page_in_a_browser(tmp_path: Path) -> None:
-    """It draws 100,000 jobs, shows which one is under the pointer, and the browser has nothing to complain about."""
+    """It draws 100,000 jobs, shows which one is under the pointer, and the browser logs no error."""
     jobs = [
         ReplayedJob(str(number), "eve", 1 + number % 8, 60.0, number * 10.0, number * 10.0 + 5, number * 10.0 + 55)
         for number in range(100_000)
@@ -57,7 +57,7 @@ def test_a_page_in_a_browser(tmp_path: Path) -> None:
     shown = open_page(
         with_script(tmp_path / "page.html", DRIVER), tmp_path / "profile", screenshot=Path("replay.png")
     )
-    # Chromium also logs complaints about its own pages.
+    # Chromium also logs errors about its own pages.
     assert [line for line in shown.console if "page.html" in line] == []
     assert "<dt>mean wait</dt><dd>5 s</dd>" in shown.dom
     assert shown.count("<canvas [^>]*data-height") == 3

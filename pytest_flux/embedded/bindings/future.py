@@ -22,7 +22,7 @@ from pytest_flux.embedded.bindings.ffi import NULL, Argument, chars, ctype, fail
 from pytest_flux.embedded.bindings.handle import Handle
 from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.reactor import Reactor, ReadyWatcher, TimerWatcher
-from pytest_flux.embedded.bindings.turns import PATIENCE, shared_handle_error
+from pytest_flux.embedded.bindings.turns import TURN_TIMEOUT, shared_handle_error
 from pytest_flux.protocol.message import Message
 from pytest_flux.system.unpatched import os
 
@@ -245,7 +245,7 @@ class Future:
             if timeout > 0 or wire.reactor_thread in (0, get_ident()):
                 return self._block(timeout)
             # The reactor of another thread may take the response and drop it.
-            result = self._block(PATIENCE)
+            result = self._block(TURN_TIMEOUT)
             if result < 0 and ffi.errno == errno.ETIMEDOUT:
                 raise shared_handle_error()
             return result

@@ -74,7 +74,7 @@ class Handle:
             self.aux.clear()
             if not self.is_clone():
                 if self.wire.matchtags:
-                    self.complain_of_matchtag(f"pool destroy with {len(self.wire.matchtags)} allocated")
+                    self.report_matchtag_error(f"pool destroy with {len(self.wire.matchtags)} allocated")
                 self.wire.close()
 
     def trace(self, message: Message) -> None:
@@ -83,7 +83,7 @@ class Handle:
             now = followed_time().monotonic()
             sys.stderr.write(describe(message, now - self.aux.setdefault("first trace", now)))
 
-    def complain_of_matchtag(self, text: str) -> None:
+    def report_matchtag_error(self, text: str) -> None:
         """Print a problem with a matchtag on stderr, if the handle was opened with ``FLUX_O_MATCHDEBUG``."""
         if self.flags & FLUX_O_MATCHDEBUG:
             sys.stderr.write(f"MATCHDEBUG: {text}\n")
@@ -223,7 +223,7 @@ def flux_matchtag_free(h: Handle, matchtag: int) -> None:
         h.wire.matchtags.remove(matchtag)
     else:
         was_taken = 0 < matchtag <= h.wire.last_matchtag
-        h.complain_of_matchtag(f"{'double free' if was_taken else 'invalid'} tag={matchtag}")
+        h.report_matchtag_error(f"{'double free' if was_taken else 'invalid'} tag={matchtag}")
 
 
 @function("flux_t * -> uint32_t")

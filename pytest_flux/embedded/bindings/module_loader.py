@@ -27,12 +27,12 @@ def main(path: str) -> int:
     handle = flux.Flux(url=os.environ["FLUX_MODULE_URI"])
     arguments, error = ffi.new("char **"), ffi.new("flux_error_t[1]")
     if lib.flux_module_initialize(handle.handle, arguments, error) < 0:
-        return _complain(error)
+        return _print_error(error)
     words = ffi.string(arguments[0]).decode().split() if arguments[0] else []
     if lib.flux_module_register_handlers(handle.handle, error) < 0:
-        return _complain(error)
+        return _print_error(error)
     if lib.flux_module_finalize(handle.handle, _run(path, handle, words), error) < 0:
-        return _complain(error)
+        return _print_error(error)
     return 0
 
 
@@ -55,6 +55,6 @@ def _run(path: str, handle: object, words: list[str]) -> int:
     return 0
 
 
-def _complain(error: object) -> int:
+def _print_error(error: object) -> int:
     sys.stderr.write(f"module-python-exec: {ffi.string(error[0].text).decode()}\n")  # type: ignore[index]
     return 1

@@ -69,7 +69,7 @@ class Rpc(Call):
         if handle is not None and self.finished:
             handle.wire.matchtags.discard(self.matchtag)
         elif handle is not None:
-            handle.complain_of_matchtag(f"unfulfilled RPC leaks matchtag={self.matchtag}")
+            handle.report_matchtag_error(f"unfulfilled RPC leaks matchtag={self.matchtag}")
             handle.wire.forget(self.matchtag, streaming=self.streaming)
         self.finish()
 

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from _thread import RLock
 
-PATIENCE = 5.0
+TURN_TIMEOUT = 5.0
 """Seconds for which a thread waits for one blocking call of another thread."""
 
 
 def shared_handle_error() -> RuntimeError:
     """The error for a call that cannot finish because of another thread."""
     return RuntimeError(
-        f"two threads are using one Flux handle, and the other one has been waiting on it for {PATIENCE:g} s; "
+        f"two threads are using one Flux handle, and the other one has been waiting on it for {TURN_TIMEOUT:g} s; "
         "handles are not thread-safe, so create a flux.Flux() in each thread"
     )
 
@@ -30,12 +30,12 @@ class Turns:
 
     def take(self, timeout: float = -1.0) -> bool:
         """Wait for this thread's turn, and return False after ``timeout`` seconds. Raises RuntimeError."""
-        if 0 <= timeout <= PATIENCE:
+        if 0 <= timeout <= TURN_TIMEOUT:
             if not self._lock.acquire(timeout=timeout):
                 return False
         else:
             taken = self._taken
-            while not self._lock.acquire(timeout=PATIENCE):
+            while not self._lock.acquire(timeout=TURN_TIMEOUT):
                 if taken == self._taken:
                     raise shared_handle_error()
                 taken = self._taken

@@ -68,7 +68,7 @@ if TYPE_CHECKING:
         def wake_parent(self, signum: int) -> None:
             """Resume the process that cleans up, in case it is suspended."""
 
-        def perish(self, clean_up: Callable[[], None]) -> NoReturn:
+        def kill_instance(self, clean_up: Callable[[], None]) -> NoReturn:
             """Kill and remove the rest of the instance."""
 
 
@@ -128,12 +128,14 @@ def main(argv: Sequence[str] | None = None, lifeline: Lifeline | None = None) ->
             # `flux uri` uses this name to find instances under other resource managers.
             name_process(f"flux-broker-{broker.router.rank}")
         else:
-            broker.reactor.on_readable(lifeline.descriptor, partial(lifeline.perish, partial(_clean_up, cleanup)))
+            broker.reactor.on_readable(
+                lifeline.descriptor, partial(lifeline.kill_instance, partial(_clean_up, cleanup))
+            )
             broker.reactor.on_signal(signal.SIGCONT, lifeline.wake_parent)
         return _run(broker, verbose, early)
     finally:
         if lifeline is not None and lifeline.has_ended():
-            lifeline.perish(partial(_clean_up, cleanup))
+            lifeline.kill_instance(partial(_clean_up, cleanup))
         _clean_up(cleanup)
 
 

@@ -75,13 +75,13 @@ def json_or_text(text: str, *, strict: bool = False) -> Any:  # noqa: ANN401 - J
         return text
 
 
-def set_dotted(values: dict[str, Any], path: str, value: object, complaint: str) -> None:
+def set_dotted(values: dict[str, Any], path: str, value: object, error_message: str) -> None:
     """Set a value in nested objects, by a path with dots. Creates missing objects. Raises CommandError."""
     *parents, last = path.split(".")
     for parent in parents:
         values = values.setdefault(parent, {})
         if not isinstance(values, dict):
-            raise CommandError(complaint)
+            raise CommandError(error_message)
     values[last] = value
 
 

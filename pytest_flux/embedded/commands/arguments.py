@@ -245,7 +245,7 @@ class ArgumentCommand(Command):
             return []
         return words[len(self.usage.replace("[OPTIONS]", "").split()) :]
 
-    def complaint(self, subcommand: str | None) -> str:
+    def subcommand_error(self, subcommand: str | None) -> str:
         """Return argparse's error message for an unknown or missing subcommand."""
         if subcommand is None:
             return "the following arguments are required: subcommand"

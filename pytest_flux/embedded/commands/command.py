@@ -104,7 +104,7 @@ class Command:
         options.arguments.extend(argv)
         return options
 
-    def complaint(self, subcommand: str | None) -> str:
+    def subcommand_error(self, subcommand: str | None) -> str:
         """Return the error message for an unknown or missing subcommand."""
         return "missing subcommand" if subcommand is None else f"Unknown subcommand: {subcommand}"
 
@@ -147,14 +147,14 @@ class Context:
         assert self.parent is not None
         return self.parent
 
-    def open(self, uri: str | None = None, complaint: str = "flux_open") -> Flux:
+    def open(self, uri: str | None = None, error_message: str = "flux_open") -> Flux:
         """Connect to the instance. Raises CommandError if that fails."""
         try:
             return Flux(uri)
         except OSError as error:
-            raise CommandError(f"{complaint}: {error.strerror} ({error.filename})") from None
+            raise CommandError(f"{error_message}: {error.strerror} ({error.filename})") from None
         except ValueError as error:
-            raise CommandError(f"{complaint}: {error}") from None
+            raise CommandError(f"{error_message}: {error}") from None
 
     def log(self, text: str) -> None:
         """Write a message to stderr, after the command's name."""
@@ -209,12 +209,12 @@ def _note_rejection(context: Context, argv: Sequence[str], message: str) -> None
 
 def _choose(command: Command, options: Options) -> Command:
     if not options.arguments:
-        raise command.parser().usage_error(command.complaint(None))
+        raise command.parser().usage_error(command.subcommand_error(None))
     name = options.arguments[0]
     for subcommand in command.subcommands:
         if subcommand.name == name:
             return subcommand
-    raise command.parser().usage_error(command.complaint(name))
+    raise command.parser().usage_error(command.subcommand_error(name))
 
 
 def reason(error: OSError) -> str:

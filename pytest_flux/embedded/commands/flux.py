@@ -47,7 +47,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     except OSError as error:
         # The output cannot be written, for example because the disk is full. Exit without Python's cleanup, which
         # would try to write the output again, and print another error.
-        _complain(f"write error: {error.strerror}")
+        _print_error(f"write error: {error.strerror}")
         sys.stderr.flush()
         os._exit(1)
     return end_program(status)
@@ -133,21 +133,21 @@ def _run(name: str, arguments: Sequence[str], *, verbose: bool) -> int:
             _try_site_plugins(name, arguments)
         return run_command(entry.load(), arguments)
     if "/" in name:
-        return _complain(f"{name}: {_execute(name, [name, *arguments], verbose)}")
+        return _print_error(f"{name}: {_execute(name, [name, *arguments], verbose)}")
     if name in LACKING:
         _try_next_flux(name, arguments, verbose)
-        return _complain(
+        return _print_error(
             f"`{name}' is a command of flux-core, which embedded instances do not have yet.",
             "Start the instance with a real broker (flux-start --broker=system) where flux-core is installed.",
         )
     for directory in _search_path():
         path = os.path.join(directory, f"flux-{name}")
         if os.access(f"{path}.py", os.R_OK | os.X_OK):
-            return _complain(_execute_python(f"{path}.py", arguments, verbose))
+            return _print_error(_execute_python(f"{path}.py", arguments, verbose))
         if os.access(path, os.X_OK):
             _execute(path, [name, *arguments], verbose)
     _try_next_flux(name, arguments, verbose)
-    return _complain(f"`{name}' is not a flux command.  See 'flux --help'", *similar_commands(name))
+    return _print_error(f"`{name}' is not a flux command.  See 'flux --help'", *similar_commands(name))
 
 
 def _has_command(directory: str, name: str) -> bool:
@@ -161,9 +161,11 @@ def _try_site_plugins(name: str, arguments: Sequence[str]) -> None:
 
     plugins = cli_plugins.find_cli_plugins(os.environ) if name in cli_plugins.COMMANDS else []
     if (plugins or (name in cli_plugins.COMMANDS and "--list-plugins" in arguments)) and cli_plugins.has_bindings():
-        _complain(become_python([os.path.join(os.path.dirname(_PY_RUNNER), "submit-with-plugins"), name, *arguments]))
+        _print_error(
+            become_python([os.path.join(os.path.dirname(_PY_RUNNER), "submit-with-plugins"), name, *arguments])
+        )
     elif plugins:
-        _complain(f"{plugins[0]} is not loaded: submission plugins need pip install 'pytest-flux[bindings]'")
+        _print_error(f"{plugins[0]} is not loaded: submission plugins need pip install 'pytest-flux[bindings]'")
 
 
 def _execute(path: str, words: list[str], verbose: bool) -> str:
@@ -210,7 +212,7 @@ def _search_path() -> list[str]:
     return [place for name in variables for place in os.environ.get(name, "").split(":") if place]
 
 
-def _complain(*lines: str) -> int:
+def _print_error(*lines: str) -> int:
     sys.stderr.writelines(f"flux: {line}\n" for line in lines)
     return 1
 

@@ -77,7 +77,7 @@ class JobDetails(Hinting):
         """Return another job of the same instance."""
         raise NotImplementedError
 
-    def _so_far(self) -> JobResult:
+    def _partial_result(self) -> JobResult:
         """Return the job's result, which is incomplete while the job is active."""
         raise NotImplementedError
 

@@ -130,7 +130,7 @@ class _Search:
 
     def of(self, job: JobDetails, *, is_abandoned: bool = False) -> Iterator[tuple[JobDetails, Finding]]:
         """Yield each problem with the job that has it. A job ``is_abandoned`` if its instance has exited."""
-        result, times = job._so_far(), job._current()
+        result, times = job._partial_result(), job._current()
         has_finished = result.state == "INACTIVE"
         started = times.t_run or times.t_submit
         for rejection in self._rejections or ():
@@ -248,7 +248,7 @@ class _Search:
             return Finding("missing-program", fact, remedy)
         if enclosing is None:
             return Finding("job-failed", fact)
-        if result.status not in ("FAILED", "TIMEOUT") and enclosing._so_far().succeeded:
+        if result.status not in ("FAILED", "TIMEOUT") and enclosing._partial_result().succeeded:
             remedy = "a script must wait for the steps that it submits, as with `flux queue drain`"
         return Finding("step-failed", fact, remedy)
 

@@ -35,7 +35,7 @@ _STRICT_BUILTIN = (
     r"(?:\.|\[\[?|\(\(|break|cd|chdir|continue|declare|exec|exit|export|getopts|let|local|mapfile|popd|printf|pushd"
     "|read|readarray|readonly|return|set|setopt|shopt|source|test|trap|typeset|umask|unset)"
 )
-"""Builtins that complain only about a line that they cannot run."""
+"""Builtins that print an error only for a line that they cannot run."""
 
 _HARMLESS = re.compile(
     rf"\d: (?:{FILE}: )?(?:warning|alias|bg|command|disown|fg|hash|jobs|kill|type|ulimit|unalias|wait): "
@@ -76,7 +76,7 @@ _BASH_AND_DASH = _messages(
     r"\w+: (?:-\S+: invalid option|Illegal option .+)|shift: (?:can't shift that many|.+ argument required)",
     r"conditional binary operator expected|unexpected (?:argument|token) .+ conditional .+|no match: .+|Cannot fork",
 )
-# Builtins have too many messages to list. But each is a complaint, unlike "mesh.in: line 3: read: 40 values".
+# Builtins have too many messages to list. But each is an error, unlike "mesh.in: line 3: read: 40 values".
 _OF_BUILTINS = _messages(
     rf"(?:.+?: line \d+: |(?=[^:]*: \d)[^:]*(?:/[^:]+|sh): \d+: ){_STRICT_BUILTIN}: ",
     r".*\b(?i:ambiguous|bad|can't|cannot|empty|error|(?:un)?expected|illegal|invalid|missing|no|not|only|out of range"

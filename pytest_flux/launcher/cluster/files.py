@@ -34,7 +34,7 @@ _LONGEST_VALUE = 50
 _SEARCH_SECONDS = 0.4
 """The CPU time after which a search for the place of a mistake gives up."""
 
-_MOST_NOTES = 50
+_MAX_NOTES = 50
 
 _GAP = re.compile(r"\s*(?:(?:#|//).*\s*){0,1000}")
 """What may separate JSON values: people add comments to a capture."""
@@ -91,8 +91,8 @@ class Site:
         notes += (
             f"{path} is unused; if it describes the site, name it in cluster=" for path in self._unused.values()
         )
-        if len(notes) > _MOST_NOTES:
-            notes[_MOST_NOTES:] = [f"{self.name}: {len(notes) - _MOST_NOTES} more files or limits are unused"]
+        if len(notes) > _MAX_NOTES:
+            notes[_MAX_NOTES:] = [f"{self.name}: {len(notes) - _MAX_NOTES} more files or limits are unused"]
         return tuple(notes)
 
     def defining(self, key: Key) -> Document | None:

@@ -110,7 +110,7 @@ def _holding(
         nodeid = node.nodeid or (item.nodeid if item is not None and scope == "function" else name)
         held = pool.acquire(name, settings, scope, nodeid, item, make)
     held.request, held.keywords = request, keywords
-    pool.add_finalizer(environ_blocks.make_finalizer(held.instance.lifecycle, partial(_is_users, pool)))
+    pool.add_finalizer(environ_blocks.make_finalizer(held.instance.lifecycle, partial(_is_user_uri, pool)))
     try:
         with config.hook.pytest_flux_holding(config=config, held=held) or contextlib.nullcontext():
             config.hook.pytest_flux_provided(held=held)
@@ -119,10 +119,10 @@ def _holding(
         pool.release(held)
 
 
-def _is_users(pool: Pool, uri: str | None) -> bool:
+def _is_user_uri(pool: Pool, uri: str | None) -> bool:
     """Whether this value of FLUX_URI may lead to the user's own Flux. A fixture may have set that of its instance."""
     is_held = any(held.instance.is_running and held.instance.uri == uri for held in pool.held)
-    return not is_held and users_flux.may_lead_there(pool.config, uri)
+    return not is_held and users_flux.is_reachable_through(pool.config, uri)
 
 
 @contextlib.contextmanager

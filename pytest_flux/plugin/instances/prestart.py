@@ -25,7 +25,7 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
     """Start the instances, unless they would inherit this test's changes to the environment or working directory."""
     config, state = item.config, state_of(item.config)
     pool = run.pool_if_any(config)
-    if pool is None or run.uses_those_of_others(config) or current.is_forked(config) or state.is_repeated:
+    if pool is None or run.uses_external_instances(config) or current.is_forked(config) or state.is_repeated:
         return
     if current.surroundings() != state.surroundings:
         return

@@ -64,7 +64,7 @@ def of_fixtures(item: pytest.Item) -> list[Held]:
     return [] if pool is None else list(pool.of_fixtures(item))
 
 
-def concerned_by(phase: Phase) -> list[Held]:
+def instances_for_report(phase: Phase) -> list[Held]:
     """The instances that a report is about: those in use, and those that the teardown has released."""
     pool = pool_if_any(phase.item.config)
     return [] if pool is None else list(dict.fromkeys([*pool.used_by(phase.item), *pool.released]))
@@ -93,13 +93,13 @@ def _start_fork_server(config: pytest.Config) -> None:
     from pytest_flux.launcher.spec import LaunchError
 
     forkserver.keep()
-    if not uses_those_of_others(config):
+    if not uses_external_instances(config):
         # The first instance that needs the server will report these errors.
         with contextlib.suppress(OSError, LaunchError):
             forkserver.current()
 
 
-def uses_those_of_others(config: pytest.Config) -> bool:
+def uses_external_instances(config: pytest.Config) -> bool:
     """Whether this process attaches to instances, or shares them with other processes."""
     return any(options.value_of(config, name) for name in ("uri", "attach", "shared", "keep_alive"))
 
@@ -188,7 +188,7 @@ def pytest_flux_add_facts(phase: Phase) -> None:
 
 def pytest_flux_add_evidence(phase: Phase) -> None:
     """Mark the instances of a failed test for ``--flux-keep=failed``."""
-    for held in concerned_by(phase) if phase.failed else ():
+    for held in instances_for_report(phase) if phase.failed else ():
         held.failed = True
 
 

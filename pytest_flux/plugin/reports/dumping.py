@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.instances.sharing.held import Held
 
-_FIRST_PATIENCE, _PATIENCE = 5.0, 20.0
+_FIRST_TIMEOUT, _TIMEOUT = 5.0, 20.0
 # The time, in seconds, within which a killed broker must exit.
 _DYING = 2.0
 _NAME_MAX = 120
@@ -84,7 +84,7 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
         if phase.when == "call":
             # Dump again: the test has continued since the dump for a failed subtest.
             _forget(item)
-        _dump_once(item, run.concerned_by(phase))
+        _dump_once(item, run.instances_for_report(phase))
         for made in item.stash.get(_MADE, []):
             made.keep()
             evidence.add_section(Position.FILES, f"flux: dump ({made.name})", made.text)
@@ -164,14 +164,14 @@ def dump(instance: FluxInstance, path: str) -> list[str]:
     from pytest_flux.client.handle import own_time
     from pytest_flux.storage.dump_archive import write_archive
 
-    flux, deadline = instance.lifecycle.client, time.monotonic() + _PATIENCE
+    flux, deadline = instance.lifecycle.client, time.monotonic() + _TIMEOUT
 
     def load(ref: str) -> bytes:
         left = max(deadline - time.monotonic(), 0.0)
         return flux.rpc("content.load", decode_blobref(ref)).get_bytes(left)
 
-    root = flux.rpc("kvs.getroot", {"namespace": "primary", "flags": 0}).get(_FIRST_PATIENCE)["rootref"]
-    now = own_time(flux, _FIRST_PATIENCE)
+    root = flux.rpc("kvs.getroot", {"namespace": "primary", "flags": 0}).get(_FIRST_TIMEOUT)["rootref"]
+    now = own_time(flux, _FIRST_TIMEOUT)
     return write_archive(path, load, root, time.time() if now is None else now)
 
 

@@ -34,7 +34,7 @@ from pytest_flux.system.unpatched import os
 __tracebackhide__ = is_plain
 _LAST_JOBS = pytest.StashKey["dict[Held, list[tuple[str, str]]]"]()
 _MOST_JOBS, _MOST_JOBS_IF_VERBOSE = 3, 100
-_JOB_PATIENCE = 2.0
+_JOB_TIMEOUT = 2.0
 _MOST_LOG = 100_000
 """The longest part of a log, in characters, that a report shows."""
 
@@ -59,7 +59,7 @@ def _is_cleaned_up(item: pytest.Item, name: str) -> bool:
 def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
     """Describe each instance in a property of the test, and in the report of a failure."""
     item, verbose = phase.item, is_verbose(phase.item.config)
-    for held in run.concerned_by(phase):
+    for held in run.instances_for_report(phase):
         last_jobs = item.stash.get(_LAST_JOBS, {}).pop(held, None)
         if phase.is_test_call:
             # JUnit files use the properties of the test's last report, which pytest copies from the test.
@@ -91,7 +91,7 @@ def facts(instance: FluxInstance, *, failed: bool = True) -> str:
 
 def _ask_version(instance: FluxInstance) -> str | None:
     asked, lifecycle = {"name": "version"}, instance.lifecycle
-    version: str | None = _quietly(lambda: lifecycle.client.rpc("attr.get", asked).get(_JOB_PATIENCE)["value"], None)
+    version: str | None = _quietly(lambda: lifecycle.client.rpc("attr.get", asked).get(_JOB_TIMEOUT)["value"], None)
     return version
 
 
@@ -163,7 +163,7 @@ def _jobs(item: pytest.Item, held: Held, phase: Phase | None) -> Iterator[tuple[
     """A list of the test's jobs, and descriptions of those that have failed or have not ended."""
     instance, name, since = held.instance, held.name, _start_of(item, held)
     most = _MOST_JOBS_IF_VERBOSE if is_verbose(item.config) else _MOST_JOBS
-    everybody = instance.lifecycle.history.listed(_JOB_PATIENCE)
+    everybody = instance.lifecycle.history.listed(_JOB_TIMEOUT)
     # Before a teardown, this is called for passing tests too, which should stay fast.
     if (
         phase is not None

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.instance.flux_instance import FluxInstance
 
-_POOL_PATIENCE = 5.0
+_POOL_TIMEOUT = 5.0
 _LONGEST_TEXT = 20000
 # A line that a broker writes to standard error, without the time: APPNAME.SEVERITY[RANK]: TEXT.
 _LINE = re.compile(r"([\w-]+)\.(\w+)\[(\d+)\]: (.*)")
@@ -88,7 +88,7 @@ class _Use:
         times = None
         if self.is_answering():
             with contextlib.suppress(OSError):
-                times = collect.own_times(self.instance.lifecycle.client, _POOL_PATIENCE)
+                times = collect.own_times(self.instance.lifecycle.client, _POOL_TIMEOUT)
         if times is None:
             return
         if self.now is None:
@@ -141,7 +141,7 @@ class Recorder:
         use = self._find(held)
         if use is not None and use.is_answering():
             lifecycle = use.instance.lifecycle
-            use.note_jobs(collect.collect_jobs(lifecycle.client, _POOL_PATIENCE, lifecycle.history.listed))
+            use.note_jobs(collect.collect_jobs(lifecycle.client, _POOL_TIMEOUT, lifecycle.history.listed))
             use.note_time()
 
     def _find(self, held: Held) -> _Use | None:
@@ -323,7 +323,7 @@ def _collect(use: _Use) -> dict[str, Any]:
         asked["notes"] = ["rank 0 is not running, so jobs, overlay and times are unavailable"]
         about = {"size": str(instance.size)}
     else:
-        asked = collect.collect(instance.lifecycle.client, _POOL_PATIENCE, instance.lifecycle.history.listed)
+        asked = collect.collect(instance.lifecycle.client, _POOL_TIMEOUT, instance.lifecycle.history.listed)
         use.note_jobs(asked)
         use.note_time()
         asked["jobs"] = list(use.jobs.values())

@@ -20,7 +20,7 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
     """Name the kept directories in the report of a failed test, or else once in the summary."""
     config = phase.item.config
     listed = config.stash.setdefault(_LISTED, set())
-    for held in run.concerned_by(phase):
+    for held in run.instances_for_report(phase):
         directory = held.instance.directory or held.instance.kept_at
         if not (directory and held.instance.keep):
             continue

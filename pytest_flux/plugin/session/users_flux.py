@@ -34,7 +34,7 @@ def default_uri(config: pytest.Config) -> str:
     return inherited_uri(config) or system_uri(config)
 
 
-def may_lead_there(config: pytest.Config, uri: str | None) -> bool:
+def is_reachable_through(config: pytest.Config, uri: str | None) -> bool:
     """Whether this value of FLUX_URI may lead to the user's Flux. One instance can have many addresses."""
     if not uri:
         return bool(system_uri(config))

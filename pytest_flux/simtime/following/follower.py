@@ -188,7 +188,7 @@ class Follower(Timeline):
         thread.is_asking = True
         try:
             self._announce_change()
-            return poll.poll(thread.patience)
+            return poll.poll(thread.response_timeout_ms)
         finally:
             thread.is_asking = False
             self._announce_change()
@@ -249,7 +249,9 @@ class Follower(Timeline):
                 # A thread that polls without a pause has no other wait.
                 thread.check()
             thread.asked += 1
-            thread.patience = round(1000 * (thresholds.PROMPT_RESPONSE if is_lookup else thresholds.OTHER_RESPONSE))
+            thread.response_timeout_ms = round(
+                1000 * (thresholds.PROMPT_RESPONSE if is_lookup else thresholds.OTHER_RESPONSE)
+            )
         if is_lookup:
             self.readings += 1
         else:

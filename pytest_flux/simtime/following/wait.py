@@ -166,7 +166,7 @@ class FollowedThread:
         # The number of unanswered requests, and the real milliseconds to wait for an answer before the thread counts
         # as waiting. ``is_asking`` is true during that time.
         self.asked = 0
-        self.patience = 0
+        self.response_timeout_ms = 0
         self.is_asking = False
         self.answering: Collection[int] = ()
         """The descriptors on which an answer has just arrived. More of it may follow."""

@@ -29,7 +29,7 @@ BESIDE_A_REACTOR = """
 import os, threading, flux
 from pytest_flux.embedded.bindings import future
 
-future.PATIENCE = 0.1
+future.TURN_TIMEOUT = 0.1
 handle, is_running = flux.Flux(), threading.Event()
 never = handle.rpc("groups.get", {"name": "empty"}, flags=flux.constants.FLUX_RPC_STREAMING)
 never.then(lambda _: (never.reset(), is_running.set()))
@@ -60,7 +60,7 @@ def test_a_response_that_another_threads_reactor_drops_is_an_error():
 
 
 def test_a_thread_that_cannot_get_its_turn_gives_up(monkeypatch):
-    monkeypatch.setattr(turns, "PATIENCE", 0.02)
+    monkeypatch.setattr(turns, "TURN_TIMEOUT", 0.02)
     shared = turns.Turns()
     assert shared.take()
     assert shared.take(), "a turn is reentrant"

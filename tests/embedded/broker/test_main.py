@@ -50,7 +50,7 @@ def start(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_others_end_if_rank_0_cannot_start() -> None:
-    """They would wait for its card until the launcher loses patience, and kills them."""
+    """They would wait for its card until the launcher times out, and kills them."""
     done = start("-s4", "-Stbon.topo=kary:1", "--conf=resource.path=/nowhere", "true")
     assert "broker.crit[0]: resource: Invalid argument" in done.stderr
     assert "killed" not in done.stderr

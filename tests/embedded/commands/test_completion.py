@@ -19,7 +19,7 @@ from pytest_flux.embedded.commands.manual import Topic, flux_start_topic, flux_t
 
 pytestmark = pytest.mark.forks
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 _CONTROL = re.compile(r"\x1b(?:\[[0-9;?>=]*[A-Za-z]|\][^\x07\x1b]*(?:\x07|\x1b\\)|[()][A-Z0-9]|[=>])|\r|\x07|\x0f")
 
 
@@ -41,7 +41,7 @@ class Shell:
 
     def wait_for(self, text: str) -> str:
         """Wait until the terminal has shown a text, since the last time. Return all that it has shown."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while text not in self._seen:
             ready, _, _ = select.select([self.terminal], [], [], max(deadline - time.monotonic(), 0))
             assert ready, f"no {text!r} in {self._seen!r}"

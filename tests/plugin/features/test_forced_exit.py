@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from pytest_flux.plugin.features.stuck import forced_exit
 
-forced_exit._PATIENCE = 0.2
+forced_exit._GRACE_PERIOD = 0.2
 atexit.register(lambda: print("saved in", threading.current_thread().name, end=""))
 
 def collect():
@@ -30,7 +30,7 @@ def start(function, **options):
     return thread
 
 def impatient(*handlers):
-    forced_exit._HANDLER_PATIENCE = 1
+    forced_exit._HANDLER_TIMEOUT = 1
     for handler in handlers:
         atexit.register(handler)
 

@@ -19,7 +19,7 @@ OF_OTHERS = {
     "._base",  # a module of concurrent.futures
     "._register",  # execnet's Group
     "._max_worker_restart",  # pytest-xdist's DSession
-    *("._so_far", "._current", "._flux_precedes_tests"),  # our own
+    *("._partial_result", "._current", "._flux_precedes_tests"),  # our own
     *("._enclosing", "._inputs", "._lookup", "._sibling", "._source", "._system"),  # our Job and Program
     *('"_active', '"_asyncio', "._exception", "._fileobj2output", "._popen"),  # futures and child processes
     '"_path',  # the suffix of some broker attributes

@@ -153,13 +153,13 @@ def test_a_long_jump_or_an_event_ends_the_crawl(driver, slow_time, real, capsys,
     assert (driver.leader.error, capsys.readouterr().err) == (None, "")
 
 
-@pytest.mark.parametrize(("has_thread", "patience"), [(False, 0.5), (True, 10)])
-def test_a_wait_that_nothing_can_end_fails(driver, slow_time, real, monkeypatch, has_thread, patience):
+@pytest.mark.parametrize(("has_thread", "timeout"), [(False, 0.5), (True, 10)])
+def test_a_wait_that_nothing_can_end_fails(driver, slow_time, real, monkeypatch, has_thread, timeout):
     monkeypatch.setattr(slow_time_module, "has_unfollowed_thread", lambda _: has_thread)
     wait = begin(driver, None, driver.leader, has_real_timeout=True)
     slow_time.note_nothing_due(is_stepping=False)
     slow_time.note_hold(S, S, S)
-    for seconds in (99, patience, STEP):
+    for seconds in (99, timeout, STEP):
         assert not wait.is_over
         real.now += seconds
         slow_time.note_nothing_due(is_stepping=False)

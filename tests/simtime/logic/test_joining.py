@@ -127,7 +127,7 @@ def test_children_of_multiprocessing_are_invited(followed, block):
 )
 def test_which_programs_join(monkeypatch, tmp_path, argv, directory, function):
     script, calls = Path(joining.__file__).parents[1] / "startup" / "sitecustomize.py", mock.Mock()
-    (tmp_path / "sitecustomize.py").write_text("is_users = True")
+    (tmp_path / "sitecustomize.py").write_text("is_user_module = True")
     monkeypatch.setattr(sys, "path", [str(script.parent), str(tmp_path)])
     monkeypatch.setattr(sys, "orig_argv", ["python", *filter(None, argv.split(" ", argv.startswith("-")))])
     monkeypatch.setattr(joining, "join", calls.join)
@@ -137,7 +137,7 @@ def test_which_programs_join(monkeypatch, tmp_path, argv, directory, function):
     before = sys.modules.pop("sitecustomize", None)
     try:
         exec(script.read_text(), {"__name__": "as_sitecustomize", "__file__": str(script)})
-        assert sys.modules.pop("sitecustomize").is_users
+        assert sys.modules.pop("sitecustomize").is_user_module
     finally:
         sys.modules.update({"sitecustomize": before} if before else {})
     assert ([call[0] for call in calls.method_calls], sys.path) == ([function] * bool(function), [str(tmp_path)])

@@ -131,7 +131,7 @@ def restore(attributes: Attributes, log: BrokerLog) -> None:
     log.write(LOG_INFO, f"restoring content from {path}")
     database = f"{place(attributes)[0]}/{DATABASE}"
 
-    def complain(line: str) -> None:
+    def report_error(line: str) -> None:
         log.write(LOG_ERR, f"{_RESTORE}: {line}")
 
     try:
@@ -141,16 +141,16 @@ def restore(attributes: Attributes, log: BrokerLog) -> None:
                 database,
                 hash_name=attributes.get("content.hash") or "sha1",
                 partial=is_recovery(attributes),
-                complain=complain,
+                report_error=report_error,
             )
     except ProtocolError as error:
         raise FluxError(errno.EINVAL, f"{_RESTORE}: {path}: {error}") from None
     except OSError as error:
         raise _because(error, f"{_RESTORE}: {path}") from None
     for line in restored.skipped[:_SKIPPED_SHOWN]:
-        complain(f"{path}: left out: {line}")
+        report_error(f"{path}: left out: {line}")
     if restored.problem:
-        complain(f"{path}: {restored.problem}: only {restored.keys} keys are recovered")
+        report_error(f"{path}: {restored.problem}: only {restored.keys} keys are recovered")
     log.write(LOG_INFO, f"restored {restored.keys} keys ({restored.blobs} blobs)")
     # If only a copy was restored, the instance that owns the statedir still needs the link for its next start.
     if link is not None and not _uses_copy(attributes):

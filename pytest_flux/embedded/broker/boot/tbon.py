@@ -106,8 +106,8 @@ def _table(config: dict[str, Any]) -> dict[str, Any]:
     return table
 
 
-def _duration(text: str | None, complaint: str) -> float:
+def _duration(text: str | None, error_message: str) -> float:
     try:
         return parse_duration(text or "")
     except ProtocolError:
-        raise FluxError(errno.EINVAL, complaint) from None
+        raise FluxError(errno.EINVAL, error_message) from None

@@ -96,7 +96,7 @@ class LeadingTimekeeper(RootTimekeeper):
         self._was_resting = False
         self._next_look: Timer | None = None
         self._asked_at = -math.inf
-        clock.on_impatient_timer = self._expire_if_unattended
+        clock.on_unattended_timer = self._expire_if_unattended
 
     def close(self) -> None:
         """Close the clock socket, and remove the files beside it."""

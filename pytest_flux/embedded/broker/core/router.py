@@ -46,7 +46,7 @@ def _call_directly(callback: Callable[..., object], *arguments: object) -> bool:
     return True
 
 
-def _complaint(message: Message) -> str | None:
+def _size_error(message: Message) -> str | None:
     """The error text if a message is so long that other brokers would disconnect us for it; else None."""
     size = 0 if message.payload is None else len(message.payload)
     return None if size <= MAX_PAYLOAD else f"payload of {size} bytes exceeds the limit of {MAX_PAYLOAD}"
@@ -149,11 +149,11 @@ class Router:
             self.refuse(message, errno.EHOSTUNREACH)
 
     def _forward(self, peer: Receiver, message: Message) -> None:
-        complaint = _complaint(message)
-        if complaint is None:
+        error_message = _size_error(message)
+        if error_message is None:
             peer(message)
         else:
-            self.refuse(message, errno.EMSGSIZE, complaint)
+            self.refuse(message, errno.EMSGSIZE, error_message)
 
     def _refuse_unknown(self, message: Message) -> None:
         self.refuse(message, errno.ENOSYS, f"No service matching {message.topic} is registered")
@@ -174,8 +174,8 @@ class Router:
         if message.routes:
             receiver = self.routes.get(message.routes.pop())
             if receiver is not None:
-                if (complaint := _complaint(message)) is not None:
-                    message.aux1, message.payload = errno.EMSGSIZE, encode_text(complaint)
+                if (error_message := _size_error(message)) is not None:
+                    message.aux1, message.payload = errno.EMSGSIZE, encode_text(error_message)
                 receiver(message)
 
     # -- requests of the broker itself
@@ -255,8 +255,8 @@ class Router:
 
         Rank 0 has no parent: it numbers the event, sends it to all brokers, and returns the number.
         """
-        if (complaint := _complaint(message)) is not None:
-            raise FluxError(errno.EMSGSIZE, complaint)
+        if (error_message := _size_error(message)) is not None:
+            raise FluxError(errno.EMSGSIZE, error_message)
         if self.parent is not None:
             peer = self.peers.get(self.parent)
             if peer is not None:

@@ -26,7 +26,7 @@ class Choice(NamedTuple):
     """The option ``cpu-affinity``. With ``tells``, the binding is logged; with ``is_dry``, it is not applied."""
 
     option: str
-    tells: bool = False
+    is_verbose: bool = False
     is_dry: bool = False
 
     @property
@@ -40,16 +40,16 @@ def affinity_choice(options: dict[str, Any]) -> Choice:
     option = options.get("cpu-affinity", "on")
     if not isinstance(option, str):
         return Choice("on")
-    tells = is_dry = False
+    is_verbose = is_dry = False
     while option.startswith(("verbose", "dry-run")):
-        tells = True
+        is_verbose = True
         is_dry |= option.startswith("dry-run")
         # ``verbose`` and ``dry-run`` both have seven characters.
         option = option[7:].removeprefix(",")
-    return Choice(option, tells and option != "off", is_dry)
+    return Choice(option, is_verbose and option != "off", is_dry)
 
 
-def affinity_complaints(options: dict[str, Any]) -> Iterator[tuple[str, str]]:
+def affinity_warnings(options: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield each option that is ignored because its value is not text, with flux-core's message about it."""
     for name, text in (
         ("cpu-affinity", "cpu-affinity: invalid option: on"),
@@ -68,7 +68,7 @@ def describe_affinity(
     choice: Choice, mine: Cpus, bound: Sequence[Cpus | None], ranks: Sequence[int]
 ) -> Iterator[str]:
     """The lines to log about the binding of tasks to processors."""
-    if choice.tells:
+    if choice.is_verbose:
         yield f"cpus: {encode_idset(mine)}"
         for rank, cpus in zip(ranks, bound, strict=True):
             if choice.is_per_task and cpus is not None:
@@ -184,6 +184,6 @@ def gpu_environ(options: dict[str, Any], node: Node, local_id: int, ntasks: int)
         try:
             visible = ",".join(map(str, sorted(cpu_map(option[4:], ntasks)[local_id])))
         except ShellFailure as failure:
-            complaint = (ERROR, f"failed to parse gpu map {option[4:]}", "gpu-affinity")
-            raise plugin_failure("gpu-affinity", failure.messages[0], complaint) from None
+            error_message = (ERROR, f"failed to parse gpu map {option[4:]}", "gpu-affinity")
+            raise plugin_failure("gpu-affinity", failure.messages[0], error_message) from None
     return {"CUDA_VISIBLE_DEVICES": visible}

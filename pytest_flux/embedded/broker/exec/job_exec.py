@@ -79,7 +79,7 @@ _TEST: dict[str, type] = {
 class MockExecution:
     """A mock job, with the same methods as Execution. Without a valid duration, the job runs until its time limit.
 
-    ``complain`` logs an error. ``host_of`` returns the host name of a rank.
+    ``report_error`` logs an error. ``host_of`` returns the host name of a rank.
     """
 
     is_recoverable = True
@@ -91,7 +91,7 @@ class MockExecution:
         work: Work,
         test: Any,  # noqa: ANN401 - of any type, if the jobspec is wrong
         host_of: Callable[[int], str],
-        complain: Callable[[str], None],
+        report_error: Callable[[str], None],
         *,
         is_forbidden: bool = False,
     ) -> None:
@@ -102,7 +102,7 @@ class MockExecution:
         self._expiration = float(work.resources["execution"].get("expiration", 0.0))
         self._reactor = reactor
         self._guest = Guest(kvs, reactor, work, quiet=True)
-        self._complain = complain
+        self._report_error = report_error
         self._test = test
         self._duration = 0.0
         self._timer: Timer | None = None
@@ -118,7 +118,7 @@ class MockExecution:
         try:
             unpack(test, _TEST, strict=False)
         except ProtocolError as error:
-            self._complain(f"init_testconf: {error}")
+            self._report_error(f"init_testconf: {error}")
             # flux-core logs an arbitrary errno here instead of the reason.
             self._fail(f"failed to initialize testconf: {error}")
             return
@@ -129,7 +129,7 @@ class MockExecution:
         try:
             self._duration = parse_duration(duration)
         except ProtocolError:
-            self._complain(f"Unable to parse run duration: {duration}")
+            self._report_error(f"Unable to parse run duration: {duration}")
         if self._test.get("mock_exception") == "init":
             self._fail("mock initialization exception generated")
             return

@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 Tag = Callable[[str], str | None]
 """Returns the text for a tag; None for an unknown tag, which is then not replaced."""
 
-Complain = Callable[[str], None]
+ReportError = Callable[[str], None]
 """Called with the error of a template, in the words of flux-core's shell."""
 
 
-def render(template: str, tag: Tag, complain: Complain = lambda _: None) -> str:
+def render(template: str, tag: Tag, report_error: ReportError = lambda _: None) -> str:
     """Replace the tags in a template. From the first unclosed braces on, the text is not changed.
 
     Raises ProtocolError if the result exceeds MAX_TEMPLATE.
@@ -35,7 +35,7 @@ def render(template: str, tag: Tag, complain: Complain = lambda _: None) -> str:
         name, end, rest = part.partition("}}")
         if not end:
             begin = len("{{".join((*parts[:position], "")).encode(errors="surrogateescape"))
-            complain(f"mustache template error at pos={begin}")
+            report_error(f"mustache template error at pos={begin}")
             done.append("{{" + "{{".join(parts[position:]))
             break
         if name not in known:
@@ -58,7 +58,7 @@ class Tags:
     """The values of tags in one job.
 
     ``nodes`` describes the node of each shell, ``tmpdir`` is the directory of this shell. ``f58`` is the job's id as
-    the shell writes it. ``complain`` is called once for each error, although templates are processed again for each
+    the shell writes it. ``report_error`` is called once for each error, although templates are processed again for each
     task.
     """
 
@@ -71,14 +71,14 @@ class Tags:
         nodes: Callable[[int], dict[str, Any]],
         size: int,
         tmpdir: str,
-        complain: Complain,
+        report_error: ReportError,
     ) -> None:
         self._id = job_id
         self._f58 = f58
         self._nodes = nodes
         self._size = size
-        self._report = complain
-        self._complaints: set[str] = set()
+        self._report = report_error
+        self._reported: set[str] = set()
         self._plain = {
             "name": name,
             "nnodes": str(size),
@@ -94,11 +94,11 @@ class Tags:
         """
         if "{{" not in template:
             return template
-        return render(template, lambda name: self._tag(name, node, task), self._complain)
+        return render(template, lambda name: self._tag(name, node, task), self._report_once)
 
-    def _complain(self, text: str) -> None:
-        if text not in self._complaints:
-            self._complaints.add(text)
+    def _report_once(self, text: str) -> None:
+        if text not in self._reported:
+            self._reported.add(text)
             self._report(text)
 
     def is_per_shell(self, template: str, task: TagsOfTask) -> bool:
@@ -131,7 +131,7 @@ class Tags:
         try:
             return self._f58 if kind == "f58" else fluid.encode_fluid(self._id, kind)
         except ProtocolError:
-            self._complain(f"Invalid jobid encoding '{name}' specified")
+            self._report_once(f"Invalid jobid encoding '{name}' specified")
             return None
 
     def _node(self, name: str, node: int) -> str | None:

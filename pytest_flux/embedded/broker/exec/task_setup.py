@@ -15,7 +15,7 @@ from pytest_flux.embedded.broker.exec import libpmi, options, spectrum
 from pytest_flux.embedded.broker.exec.affinity import (
     Cpus,
     affinity_choice,
-    affinity_complaints,
+    affinity_warnings,
     bind_tasks,
     describe_affinity,
     describe_fake_affinity,
@@ -150,10 +150,10 @@ class TaskSetup:
         prefer_stand_ins(self._environ, self._jobspec["tasks"][0]["command"][0], self._cwd)
         write_files(self._jobspec, self._tmpdir)
         self._bind()
-        self._limits, complaints = limits(self._options)
+        self._limits, warnings = limits(self._options)
         if spectrum.is_selected(self._options):
             self._limits = spectrum.with_stack_limit(self._limits)
-        self._messages += [(WARNING, complaint, "rlimit") for complaint in complaints]
+        self._messages += [(WARNING, warning, "rlimit") for warning in warnings]
         self.input_path = self._find_input()
 
     def log_messages(self) -> None:
@@ -188,12 +188,12 @@ class TaskSetup:
     def _bind(self) -> None:
         ntasks = self._local_size
         chosen = affinity_choice(self._options)
-        for name, complaint in affinity_complaints(self._options):
-            self._messages.append((WARNING, complaint, name))
+        for name, warning in affinity_warnings(self._options):
+            self._messages.append((WARNING, warning, name))
         if self._attributes.has_fake_nodes or discovery.is_foreign():
             # The node's cores do not exist here, so its tasks are not bound.
             self.cpus = [None] * ntasks
-            if chosen.tells or chosen.option.startswith("map:"):
+            if chosen.is_verbose or chosen.option.startswith("map:"):
                 lines = describe_fake_affinity(chosen, self._node, self._placement.tasks(self._shell))
                 # Another machine's topology may have several CPUs per core, so these lines could be wrong for it.
                 if self._attributes.has_fake_nodes or topology.variables_in(os.environ):
@@ -204,7 +204,7 @@ class TaskSetup:
             self.cpus = bind_tasks(chosen, self._node, usable, ntasks)
             if chosen.option != "off":
                 self.job_cpus = processors(self._node, usable)
-            if chosen.tells and self.job_cpus is not None:
+            if chosen.is_verbose and self.job_cpus is not None:
                 for line in describe_affinity(chosen, self.job_cpus, self.cpus, [task.rank for task in self.tasks]):
                     self._messages.append((NOTICE, line, "cpu-affinity"))
         except LookupError:
@@ -373,7 +373,7 @@ def _write_file(path: str, file: dict[str, Any]) -> None:
 
 def limits(options: dict[str, Any]) -> tuple[list[tuple[int, int]], list[str]]:
     """The soft limits to change for the tasks, and messages about those that cannot be set. Raises ShellFailure."""
-    changes, complaints, mistakes = [], [], []
+    changes, warnings, mistakes = [], [], []
     wanted = options.get("rlimit")
     for name, value in wanted.items() if isinstance(wanted, dict) else ():
         kind = KINDS.get(_ALIASES.get(name) or str(name))
@@ -384,10 +384,10 @@ def limits(options: dict[str, Any]) -> tuple[list[tuple[int, int]], list[str]]:
         value = resource.RLIM_INFINITY if value < 0 else value
         above = value == resource.RLIM_INFINITY or value > hard
         if hard != resource.RLIM_INFINITY and above and value != hard:
-            complaints.append(f"{name} exceeds current max, raising value to hard limit")
+            warnings.append(f"{name} exceeds current max, raising value to hard limit")
             value = hard
         if value != soft:
             changes.append((kind, value))
     if mistakes:
         raise plugin_failure("rlimit", *mistakes)
-    return changes, complaints
+    return changes, warnings

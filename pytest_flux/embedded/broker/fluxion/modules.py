@@ -48,7 +48,7 @@ class Fluxion:
         variable = OPTIONS_VARIABLES[name]
         words = os.environ.get(variable, "").split() if self._modules.is_implicit(name) else []
         source = f"{name} with {variable}" if words else name
-        warn = partial(self._complain, name)
+        warn = partial(self._report_error, name)
         try:
             options = read_options(name, config, {**_decode_words(words), **self._modules.arguments(name)})
             if name == QMANAGER:
@@ -63,7 +63,7 @@ class Fluxion:
             raise FluxError(errno.EINVAL, f"{source}: {error}") from None
         self.options[name] = options
 
-    def _complain(self, name: str, text: str) -> None:
+    def _report_error(self, name: str, text: str) -> None:
         self._log.write(LOG_ERR, text, name)
 
     def attach(self, alloc: Alloc) -> None:

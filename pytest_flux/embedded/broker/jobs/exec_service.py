@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 class ExecService:
     """An executor that passes jobs to the service of a client, once a client has offered one."""
 
-    def __init__(self, router: Router, start: Start, complain: Callable[[str], None]) -> None:
+    def __init__(self, router: Router, start: Start, report_error: Callable[[str], None]) -> None:
         self._router = router
         self._start = start
-        self._complain = complain
+        self._report_error = report_error
         self._name = ""
         self._sender: str | None = None
         # Counts the lost services, whose late responses must be ignored.
@@ -87,7 +87,7 @@ class ExecService:
             response = message.json()
             self._follow(callbacks, response["type"], response["data"])
         except (ProtocolError, KeyError, TypeError) as error:
-            self._complain(f"start: malformed response of {self._name}: {error!r}")
+            self._report_error(f"start: malformed response of {self._name}: {error!r}")
 
     def _follow(self, callbacks: Callbacks, kind: str, data: dict[str, Any]) -> None:
         if kind == "start":

@@ -166,12 +166,12 @@ class Housekeeping:
     # -- the program on one rank
 
     def _output(self, cleaning: _Cleaning, rank: int, stream: str, line: str) -> None:
-        self._complain(cleaning, rank, line, LOG_ERR if stream == "stderr" else LOG_INFO)
+        self._log_for_rank(cleaning, rank, line, LOG_ERR if stream == "stderr" else LOG_INFO)
 
     def _finish(self, cleaning: _Cleaning, rank: int, status: int, error: str | None) -> None:
         if error is not None or status:
             signum = os.WTERMSIG(status)
-            self._complain(cleaning, rank, error or (signum and signal.strsignal(signum)) or "nonzero exit code")
+            self._log_for_rank(cleaning, rank, error or (signum and signal.strsignal(signum)) or "nonzero exit code")
         if not cleaning.pending or self._release_after == 0 or cleaning.is_late:
             if len(cleaning.pending) <= _MANY_NODES:
                 self._release(cleaning)
@@ -200,7 +200,7 @@ class Housekeeping:
             del self._running[cleaning.job.id]
             self._tell(LOG_DEBUG, f"{cleaning.name} complete")
 
-    def _complain(self, cleaning: _Cleaning, rank: int, text: str, level: int = LOG_ERR) -> None:
+    def _log_for_rank(self, cleaning: _Cleaning, rank: int, text: str, level: int = LOG_ERR) -> None:
         self._tell(level, f"{cleaning.command.hosts[rank]} (rank {rank}) {cleaning.name}: {text}")
 
     def _tell(self, level: int, text: str) -> None:

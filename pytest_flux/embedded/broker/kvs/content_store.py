@@ -99,7 +99,7 @@ class ContentStore:
         hash_name: str,
         *,
         volatile: bool,
-        complain: Callable[[str], None],
+        report_error: Callable[[str], None],
         blob_max: int = _MAX_BLOB,
         tentative: bool = False,
     ) -> None:
@@ -116,7 +116,7 @@ class ContentStore:
         self._has_been_full = False
         self._hash: Callable[[bytes], bytes] | None = None
         self._reactor = reactor
-        self._complain = complain
+        self._report_error = report_error
         self._blob_max = blob_max
         self._opens_tentatively = tentative
         self._backing: SqliteBacking | None = None
@@ -370,7 +370,7 @@ class ContentStore:
             self.backing.store(batch)
         except FluxError as error:
             if self.failure is None or self.failure.errnum != error.errnum:
-                self._complain(f"content store: {error.text or error.strerror}")
+                self._report_error(f"content store: {error.text or error.strerror}")
             self.failure = error if self._is_backed else None
             self._has_been_full = self._has_been_full or error.errnum == errno.ENOSPC
             self._arm(_FLUSH_DELAY)
@@ -419,7 +419,7 @@ class ContentStore:
             if not self.volatile and self._is_backed:
                 self.flush()
         except FluxError as error:
-            self._complain(f"content store: {len(self.dirty)} blobs are lost: {error.text or error.strerror}")
+            self._report_error(f"content store: {len(self.dirty)} blobs are lost: {error.text or error.strerror}")
         if self._backing is not None:
             self._backing.close()
             self._backing = None
@@ -474,5 +474,5 @@ def open_store(reactor: Reactor, attributes: Attributes, log: BrokerLog) -> Cont
         # In recovery mode, the state may come from an untrusted source: limit the size of its blobs.
         blob_max=_SEEN_MAX if is_recovery(attributes) else _MAX_BLOB,
         tentative=is_in_place(attributes),
-        complain=lambda text: log.write(LOG_CRIT, text, "content"),
+        report_error=lambda text: log.write(LOG_CRIT, text, "content"),
     )

@@ -138,7 +138,7 @@ class Appending:
 
 
 class Kvs:
-    """All namespaces. ``publish`` sends a private event, ``complain`` logs an error.
+    """All namespaces. ``publish`` sends a private event, ``report_error`` logs an error.
 
     ``before_reading`` is called before each read, because the job manager may have held back changes until then.
 
@@ -152,7 +152,7 @@ class Kvs:
         reactor: Reactor,
         content: ContentStore,
         publish: Publish,
-        complain: Callable[[str], None],
+        report_error: Callable[[str], None],
         owner: int | None = None,
     ) -> None:
         self.content = content
@@ -164,7 +164,7 @@ class Kvs:
         self.before_reading: Callable[[], None] = lambda: None
         self._reactor = reactor
         self._publish = publish
-        self._complain = complain
+        self._report_error = report_error
         self._names = count()
         self._namespaces: dict[str, Namespace] = {}
         self._expected: dict[str, Callable[[], None]] = {}
@@ -510,7 +510,7 @@ class Kvs:
 
     def _last_checkpoint(self) -> tuple[str, int]:
         empty = self.tree.store_directory(treeobj.directory())
-        found = choose_checkpoint(self.content.checkpoints(), self.tree, self._complain)
+        found = choose_checkpoint(self.content.checkpoints(), self.tree, self._report_error)
         if found is None:
             return empty, 0
         self._checkpointed = found
@@ -560,7 +560,7 @@ class Kvs:
         try:
             self.checkpoint()
         except FluxError as error:
-            self._complain(f"KVS checkpoint: {error.text or error.strerror}")
+            self._report_error(f"KVS checkpoint: {error.text or error.strerror}")
             return False
         return True
 
@@ -631,12 +631,12 @@ def put_op(key: str, value: bytes | str) -> Op:
 def open_kvs(reactor: Reactor, content: ContentStore, router: Router, log: BrokerLog, config: dict[str, Any]) -> Kvs:
     """Create the key-value store of an instance, on rank 0."""
 
-    def complain(text: str) -> None:
+    def report_error(text: str) -> None:
         log.write(LOG_ERR, text, "kvs")
 
     def publish(topic: str, payload: bytes) -> None:
         router.publish(topic, payload, private=True)
 
-    kvs = Kvs(reactor, content, publish, complain, router.owner)
+    kvs = Kvs(reactor, content, publish, report_error, router.owner)
     kvs.configure(config)
     return kvs

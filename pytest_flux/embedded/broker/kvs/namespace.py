@@ -71,7 +71,7 @@ def encode_checkpoint(ref: str, sequence: int, timestamp: float) -> dict[str, ob
     return {"version": 1, "rootref": ref, "sequence": sequence, "timestamp": timestamp}
 
 
-def choose_checkpoint(found: list[Any], tree: Tree, complain: Callable[[str], None]) -> tuple[str, int] | None:
+def choose_checkpoint(found: list[Any], tree: Tree, report_error: Callable[[str], None]) -> tuple[str, int] | None:
     """Root and sequence number of the newest checkpoint whose root can be read. None if there are no checkpoints.
 
     FluxError EINVAL if there are checkpoints, but none of them can be read. (flux-core only tries the newest, and
@@ -85,10 +85,10 @@ def choose_checkpoint(found: list[Any], tree: Tree, complain: Callable[[str], No
         except FluxError as error:
             reason = f"checkpoint {index}{_name(value)}: {error.text or error.strerror}"
             problem = problem or reason
-            complain(reason)
+            report_error(reason)
             continue
         if index:
-            complain(f"starting from the older checkpoint {index}{_name(value)}")
+            report_error(f"starting from the older checkpoint {index}{_name(value)}")
         return ref, sequence
     if problem:
         raise FluxError(errno.EINVAL, f"the KVS cannot be read: {problem}")

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.reactor.reactor import Reactor
 
-_PATIENCE = 10.0
+_TIMEOUT = 10.0
 """Seconds to wait for an answer that we cannot do without."""
 
 _CHUNK = 1 << 16
@@ -112,14 +112,14 @@ class Enclosing:
         from pytest_flux.client.connection import Connection
 
         try:
-            with Connection(self._attributes.get("parent-uri") or "", timeout=_PATIENCE) as outer:
+            with Connection(self._attributes.get("parent-uri") or "", timeout=_TIMEOUT) as outer:
                 return dict(outer.rpc("resource.status", nodeid=0).get())
         except OSError:
             return {}
 
     def resources(self) -> ResourceSet | None:
         """The resources of the job in which this instance runs; None if unknown. Waits for a limited time."""
-        deadline = self._monotonic() + _PATIENCE
+        deadline = self._monotonic() + _TIMEOUT
         while not self._answered and self._stream.is_open and self._monotonic() < deadline:
             self._socket.settimeout(max(0.01, deadline - self._monotonic()))
             try:

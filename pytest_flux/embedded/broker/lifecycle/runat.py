@@ -83,8 +83,8 @@ def load_crontabs(directory: str) -> list[str]:
     from shlex import quote
 
     paths = (os.path.join(os.path.abspath(directory), name) for name in sorted(os.listdir(directory)))
-    complaint = "echo could not load crontab: {0} >&2; exit 1"
-    command = f"flux cron tab <{{0}} >/dev/null || {{{{ {complaint}; }}}}"
+    error_message = "echo could not load crontab: {0} >&2; exit 1"
+    command = f"flux cron tab <{{0}} >/dev/null || {{{{ {error_message}; }}}}"
     return [command.format(quote(path)) for path in paths if os.path.isfile(path)]
 
 

@@ -206,7 +206,7 @@ NEXT = {
 _JOIN = {"quorum": "parent-ready", "run": "parent-ready"}
 _QUORUM = {"init": "quorum-full", "run": "quorum-full"}
 _RUN = {"shutdown": "shutdown"}
-_PATIENT = {
+_WAIT_WHILE_PARENT_IN = {
     "join": frozenset(STATES[:4]),
     "quorum": frozenset(("load-builtins", "join", "config-sync", "quorum")),
     "run": frozenset(STATES[: NUMBER["shutdown"]]),
@@ -220,7 +220,7 @@ ABORTED = {**FAILURE, "init": "rc1-fail", "run": "shutdown"}
 
 def follow_parent(state: str, parent: str) -> str | None:
     """The event that a broker in ``state`` derives from its parent's state; None if it has to wait."""
-    if state not in _PATIENT or parent in _PATIENT[state]:
+    if state not in _WAIT_WHILE_PARENT_IN or parent in _WAIT_WHILE_PARENT_IN[state]:
         return None
     ready = {"join": _JOIN, "quorum": _QUORUM, "run": _RUN}[state]
     return ready.get(parent, FAILURE[state])

@@ -54,7 +54,7 @@ INIT, RUNNING, FINALIZING, EXITED = range(4)
 
 _LOADERS = {".so": "module-exec", ".py": "module-python-exec"}
 _IMMUTABLE = 1
-_PATIENCE = 5.0
+_TIMEOUT = 5.0
 """Seconds that modules get to exit when the broker shuts down, and that `flux` gets to answer."""
 
 
@@ -99,7 +99,7 @@ def _output_of(*command: str) -> str:
     environ = {name: value for name, value in os.environ.items() if name != "FLUX_URI"}
     try:
         return subprocess.check_output(
-            command, env=environ, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL, text=True, timeout=_PATIENCE
+            command, env=environ, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL, text=True, timeout=_TIMEOUT
         ).strip()
     except (OSError, ValueError, subprocess.SubprocessError):
         return ""
@@ -378,7 +378,7 @@ class ModuleProcesses:
             self._log.write(LOG_ERR, f"broker module '{name}' was not properly shut down (pedantic mode)")
             self._panic()
         self._ended = done
-        self._timer = self._reactor.call_later(_PATIENCE, self.destroy)
+        self._timer = self._reactor.call_later(_TIMEOUT, self.destroy)
         for module in self:
             self._stop(module, cancel=module.status != RUNNING)
 

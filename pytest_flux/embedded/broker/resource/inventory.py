@@ -211,7 +211,7 @@ class Inventory:
         try:
             self._config = decode_config(config)
         except ProtocolError as error:
-            self._complain(str(error))
+            self._report_error(str(error))
         # In recovery mode, all ranks stay offline, even fake ones.
         self._force_up = (force_up or self._config.fake) and not is_recovery(attributes)
         self.journal.set_limit(self._config.journal_max)
@@ -223,7 +223,7 @@ class Inventory:
                 hosts, lambda text: log.write(LOG_INFO, text, "resource"), upgrades=not self._is_recovery
             )
         except ProtocolError as error:
-            self._complain(f"{EVENTLOG}: {error}")
+            self._report_error(f"{EVENTLOG}: {error}")
         self._begin(past, keeps_all=keeps_history or self._is_recovery)
         self._verify()
 
@@ -235,7 +235,7 @@ class Inventory:
         self._since += 1e-6
         return self._since
 
-    def _complain(self, text: str) -> None:
+    def _report_error(self, text: str) -> None:
         self._log.write(LOG_ERR, text, "resource")
         if self._is_strict:
             raise FluxError(errno.EINVAL, text)
@@ -366,12 +366,12 @@ class Inventory:
         for rank, actual in found.items():
             expected = self.resources.nodes.get(rank)
             if expected is None:
-                complaint = f"rank {rank} not found in expected ranks"
+                error_message = f"rank {rank} not found in expected ranks"
             else:
-                complaint = modes.missing(rank, expected, actual) or modes.extra(rank, expected, actual)
-            if complaint and rank not in self.drains and rank not in self.excluded:
-                self._log.write(LOG_ERR, f"draining: {complaint}", "resource")
-                self._drain({rank}, complaint, None)
+                error_message = modes.missing(rank, expected, actual) or modes.extra(rank, expected, actual)
+            if error_message and rank not in self.drains and rank not in self.excluded:
+                self._log.write(LOG_ERR, f"draining: {error_message}", "resource")
+                self._drain({rank}, error_message, None)
 
     def define(self, resources: ResourceSet, method: str) -> None:
         """Use ``resources`` from now on. ``method`` tells their origin."""
@@ -411,7 +411,7 @@ class Inventory:
             try:
                 of_event = self._ranks_now(context["idset"], context.get("nodelist"))
             except (ProtocolError, KeyError, TypeError, AttributeError) as error:
-                self._complain(f"{event['name']}: {error!r}")
+                self._report_error(f"{event['name']}: {error!r}")
                 continue
             if event["name"] == "drain":
                 overwrite = context.get("overwrite", 1)

@@ -191,9 +191,9 @@ class RemoteProcess:
         self._waiting.extend((stream, piece) for piece in pieces)
         if not data:
             self._waiting.append((stream, b""))
-        self._put_out()
+        self._flush_output()
 
-    def _put_out(self) -> None:
+    def _flush_output(self) -> None:
         while self._waiting and (self.flow is None or self.flow.is_open):
             stream, piece = self._waiting.popleft()
             if piece:
@@ -204,7 +204,7 @@ class RemoteProcess:
         self._process.pause(bool(self._waiting))
 
     def _resume(self) -> None:
-        self._put_out()
+        self._flush_output()
         self._end()
 
     def _forward(self, stream: str, io: dict[str, Any]) -> None:

@@ -298,7 +298,7 @@ class RexecService(Service):
             done()
             return
         self._done = done
-        self._reactor.call_later(_SHUTDOWN_TIMEOUT, self._lose_patience)
+        self._reactor.call_later(_SHUTDOWN_TIMEOUT, self._time_out)
 
     def _end(self, process: RemoteProcess, signum: int) -> None:
         try:
@@ -308,7 +308,7 @@ class RexecService(Service):
             # with the other processes.
             self.log(LOG_ERR, f"{process.command.name} (pid {process.pid}): {error.text}")
 
-    def _lose_patience(self) -> None:
+    def _time_out(self) -> None:
         if self._done is not None:
             self.log(LOG_ERR, f"subprocess server shutdown: {os.strerror(errno.ETIMEDOUT)}")
             done, self._done = self._done, None

@@ -249,8 +249,8 @@ def unset_value(options: Options, context: Context) -> int:
     return _update(config, context)
 
 
-def _update(config: dict[str, Any], context: Context, complaint: str = _NOT_UPDATED) -> int:
-    with context.open() as flux, explaining(complaint):
+def _update(config: dict[str, Any], context: Context, error_message: str = _NOT_UPDATED) -> int:
+    with context.open() as flux, explaining(error_message):
         flux.rpc("config.load", config).get()
     return 0
 

@@ -211,7 +211,7 @@ class StatusTree:
                 answer, children = self._ask(node.rank)
             except OSError as error:
                 # The broker is lost, but its parent has not noticed yet. Print the error instead of the state.
-                self._complain(node, indent, connector, reason(error))
+                self._print_error(node, indent, connector, reason(error))
             else:
                 self._walk(answer, children, indent, connector)
                 return
@@ -242,7 +242,7 @@ class StatusTree:
         state = f"{self._paint(node)}{self._since(node)}{error}{elapsed}"
         print(f"{self._lead(indent, connector)}{self._name(node)}: {state}")
 
-    def _complain(self, node: Node, indent: str, connector: str, text: str) -> None:
+    def _print_error(self, node: Node, indent: str, connector: str, text: str) -> None:
         print(f"{self._lead(indent, connector)}{self._name(node)}: {text}{self._elapsed()}")
 
     def _lead(self, indent: str, connector: str) -> str:

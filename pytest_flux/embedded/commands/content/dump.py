@@ -187,9 +187,9 @@ def _restore(client: BlobClient, file: IO[bytes], options: Options) -> Restored:
     progress = Progress(client.flux, options, "flux-restore", "restored")
 
     def told(item: Item, builder: TreeBuilder) -> None:
-        complaint = too_large(item, limit)
-        if complaint:
-            progress.note(complaint)
+        error_message = too_large(item, limit)
+        if error_message:
+            progress.note(error_message)
             return
         target = item.member.target
         name = f"{item.member.name} -> {target}" if target else item.member.name

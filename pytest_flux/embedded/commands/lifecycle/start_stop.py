@@ -248,18 +248,18 @@ def uptime(options: Options, context: Context) -> int:
     return 0
 
 
-def _request(flux: Flux, topic: str, payload: dict[str, Any], complaint: str) -> dict[str, Any]:
-    with explaining(complaint):
+def _request(flux: Flux, topic: str, payload: dict[str, Any], error_message: str) -> dict[str, Any]:
+    with explaining(error_message):
         return flux.rpc(topic, payload, nodeid=0).get()
 
 
-def _request_optional(flux: Flux, topic: str, complaint: str) -> dict[str, Any]:
+def _request_optional(flux: Flux, topic: str, error_message: str) -> dict[str, Any]:
     """Return the response to a request; {} if the service does not exist, because its module is not loaded."""
     try:
         return flux.rpc(topic, nodeid=0).get()
     except FluxError as error:
         if error.errnum != errno.ENOSYS:
-            raise CommandError(f"{complaint}: {reason(error)}") from None
+            raise CommandError(f"{error_message}: {reason(error)}") from None
         return {}
 
 
@@ -291,8 +291,8 @@ def _queue_notes(flux: Flux) -> list[str]:
     if not queues:
         return []
     requests: list[dict[str, Any]] = [{"name": name} for name in queues["queues"]] or [{}]
-    complaint = "Error fetching queue status"
-    states = [_request(flux, "job-manager.queue-status", request, complaint) for request in requests]
+    error_message = "Error fetching queue status"
+    states = [_request(flux, "job-manager.queue-status", request, error_message) for request in requests]
     notes = (("enable", "submit disabled"), ("start", "scheduler stopped"))
     return [note for key, note in notes if not any(state[key] for state in states)]
 

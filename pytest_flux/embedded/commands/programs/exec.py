@@ -446,11 +446,11 @@ def _ask(flux: Flux, options: Options, context: Context, method: str, request: d
     return flux.rpc(f"{options.get('service', 'rexec')}.{method}", request, nodeid=nodeid)
 
 
-def _get(rpc: Rpc, complaint: str) -> dict[str, Any]:
+def _get(rpc: Rpc, error_message: str) -> dict[str, Any]:
     try:
         return rpc.get()
     except FluxError as error:
-        raise CommandError(f"{complaint}: [Errno {error.errnum}] {reason(error)}") from None
+        raise CommandError(f"{error_message}: [Errno {error.errnum}] {reason(error)}") from None
 
 
 COMMANDS = (

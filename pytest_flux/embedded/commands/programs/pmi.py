@@ -68,14 +68,14 @@ class Client:
         self._attempt("finalize", self.store.finalize, "finalize: ")
         self._say("finalize: success")
 
-    def _attempt(self, trace: str, operation: Callable[[], Result], complaint: str) -> Result:
+    def _attempt(self, trace: str, operation: Callable[[], Result], error_message: str) -> Result:
         from pytest_flux.embedded.broker.boot.methods import BootError, Refused
 
         try:
             return operation()
         except (BootError, Refused) as error:
             self._say(f"{trace}: {error}")
-            raise CommandError(f"{complaint}{error}") from None
+            raise CommandError(f"{error_message}{error}") from None
 
     def _say(self, text: str) -> None:
         if self._trace:
@@ -93,21 +93,21 @@ def open_client(general: Options, context: Context) -> Client:
         return Client(_open_store(method), trace=trace)
     from pytest_flux.embedded.broker.boot.methods import DEFAULT_METHODS
 
-    complaint = "no method to try"
+    error_message = "no method to try"
     for method in os.environ.get("FLUX_PMI_CLIENT_METHODS", DEFAULT_METHODS).split():
         if trace:
             sys.stderr.write(f"flux-pmi-client: trying '{method}'\n")
         try:
             store = _open_store(method)
         except CommandError as error:
-            complaint = str(error)
+            error_message = str(error)
             if trace:
                 sys.stderr.write(f"{method}: {error}\n")
             continue
         if trace:
             sys.stderr.write(f"{method}: selected\n")
         return Client(store, trace=trace)
-    raise CommandError(complaint)
+    raise CommandError(error_message)
 
 
 def _open_store(method: str) -> Store:

@@ -243,11 +243,11 @@ def decode(options: Options, context: Context) -> int:
     return 0
 
 
-def _ranks(text: str, complaint: str) -> list[int]:
+def _ranks(text: str, error_message: str) -> list[int]:
     try:
         return decode_idset(text, limit=MAX_NODES)
     except ProtocolError as error:
-        raise CommandError(complaint + limit_note(error)) from None
+        raise CommandError(error_message + limit_note(error)) from None
 
 
 def verify(options: Options, context: Context) -> int:

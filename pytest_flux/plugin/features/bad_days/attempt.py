@@ -30,7 +30,7 @@ EMBEDDED = ("auto", "embedded")
 _OF_THE_DAY = ("broker", "clock", "exit_timeout")
 """Settings that are the same on all days with faults, whatever the test requests."""
 
-_PATIENCE = 2.0
+_TIMEOUT = 2.0
 """Seconds to wait for the list of jobs."""
 
 
@@ -108,7 +108,7 @@ class Attempt:
             self.length = math.ceil(time.time() - start)
             with suppress(Exception):
                 # Ignore errors, because the test may have ended the instance.
-                stats = flux.owner.rpc("job-list.job-stats", {}, timeout=_PATIENCE)
-                listed = flux.lifecycle.client.jobs.list(["userid"], timeout=_PATIENCE)
+                stats = flux.owner.rpc("job-list.job-stats", {}, timeout=_TIMEOUT)
+                listed = flux.lifecycle.client.jobs.list(["userid"], timeout=_TIMEOUT)
                 self.jobs = sum(job["userid"] not in SIMULATED_USERIDS for job in listed) + stats["inactive_purged"]
             self.is_hit = bool(flux.lifecycle.fault_history)

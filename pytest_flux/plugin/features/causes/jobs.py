@@ -53,7 +53,7 @@ def some_jobs(instance: FluxInstance) -> list[Job]:
 def started(jobs: Iterable[Job]) -> Iterator[Job]:
     """The jobs whose shells got as far as starting tasks, including those in nested instances."""
     for job in jobs:
-        result = job._so_far()
+        result = job._partial_result()
         has_shell_failed = result.values.get("exception_type") == "exec" and result.returncode not in _CANNOT_EXECUTE
         if job.runtime is not None and not has_shell_failed:
             yield job
@@ -122,7 +122,7 @@ def _problems(instance: FluxInstance, job: Job, later: list[Job]) -> Iterator[Fi
     steps = {step.id: step for step in job.jobs[:_MOST_JOBS]} if problems else {}
     for problem in problems:
         finding = problem._replace(is_guess=is_retried)
-        exception = job._so_far().fatal_exception
+        exception = job._partial_result().fatal_exception
         if finding.code == "job-failed" and exception in _OF_EXCEPTIONS:
             code, remedy = _OF_EXCEPTIONS[exception]
             # Jobs are canceled on purpose.

@@ -144,7 +144,7 @@ class EnvironOfSession:
         """The suite's exit handlers are written for our instance, and must not find the user's instead."""
         uri, attached = os.environ.get("FLUX_URI"), fixture_setup.attached_uri(self._config)
         is_given = attached is not None and attached == (uri or users_flux.system_uri(self._config))
-        if not is_given and users_flux.may_lead_there(self._config, uri):
+        if not is_given and users_flux.is_reachable_through(self._config, uri):
             hiding.hide(self._config, {"FLUX_URI": dead_uri.STOPPED})
 
     def _start(self, settings: Settings) -> FluxInstance:

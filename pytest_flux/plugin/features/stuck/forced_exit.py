@@ -24,13 +24,13 @@ from pytest_flux.system.unpatched import _thread, os, signal, time
 if TYPE_CHECKING:
     import pytest
 
-_PATIENCE = 15.0
+_GRACE_PERIOD = 15.0
 """Seconds for the threads of stalled tests."""
 
-_PATIENCE_WITH_OTHERS = 30.0
+_EXTRA_GRACE_PERIOD = 30.0
 """Further seconds for other threads. They may be doing useful work, but may also be waiting for the stuck ones."""
 
-_HANDLER_PATIENCE, _HANDLER_ATTEMPTS = 10.0, 3
+_HANDLER_TIMEOUT, _HANDLER_ATTEMPTS = 10.0, 3
 """The exit handlers are interrupted after these seconds, at most this many times."""
 
 _POLL = 0.1
@@ -91,13 +91,13 @@ class _Guard:
     def watch(self) -> None:
         """Wait for the exit, and end it if it hangs."""
         self._watch_session()
-        time.sleep(_PATIENCE)
+        time.sleep(_GRACE_PERIOD)
         while not self._is_hopeless():
             time.sleep(_POLL)
         _say(f"running the exit handlers, and exiting with status {self._status}")
         for _ in range(_HANDLER_ATTEMPTS):
             self._interrupt()
-            time.sleep(_HANDLER_PATIENCE)
+            time.sleep(_HANDLER_TIMEOUT)
         _say("the exit handlers have not finished in time")
         # A stuck thread may have the lock of a stream.
         with suppress(RuntimeError):
@@ -110,7 +110,7 @@ class _Guard:
         while not self._is_running.acquire(timeout=_POLL):
             if not (blockers := self._find_blockers()):
                 blocked_since = time.monotonic()
-            elif time.monotonic() - blocked_since >= _PATIENCE and not self._has_begun:
+            elif time.monotonic() - blocked_since >= _GRACE_PERIOD and not self._has_begun:
                 self._report(blockers)
                 self._interrupt()
                 blocked_since = time.monotonic()
@@ -138,7 +138,9 @@ class _Guard:
     def _report(self, blockers: list[threading.Thread]) -> None:
         for thread in blockers:
             item = self._owners[thread]
-            _say(f"thread {thread.name!r} of the stalled test {item.nodeid} blocks the exit after {_PATIENCE:g} s")
+            _say(
+                f"thread {thread.name!r} of the stalled test {item.nodeid} blocks the exit after {_GRACE_PERIOD:g} s"
+            )
             _say_where(item, thread)
 
     def _wait_for_other_threads(self) -> None:
@@ -146,11 +148,11 @@ class _Guard:
         for shut_down in () if self._are_threads_joined else self._pool_shutdowns:
             with suppress(RuntimeError):
                 _thread.start_new_thread(shut_down, ())
-        deadline = time.monotonic() + _PATIENCE_WITH_OTHERS
+        deadline = time.monotonic() + _EXTRA_GRACE_PERIOD
         while self._other_threads() and time.monotonic() < deadline:
             time.sleep(_POLL)
         for thread in self._other_threads():
-            _say(f"thread {thread.name!r} has not finished within another {_PATIENCE_WITH_OTHERS:g} s either")
+            _say(f"thread {thread.name!r} has not finished within another {_EXTRA_GRACE_PERIOD:g} s either")
             _say_where(self._item, thread)
 
     def _other_threads(self) -> list[threading.Thread]:

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pytest_flux.instance.started_by import given_up, report_programs
+from pytest_flux.instance.started_by import kill_reason, report_programs
 from pytest_flux.ownership.hung_exit import kill_if_exit_hangs
 from pytest_flux.ownership.process import Process, kill_each, with_descendants
 from pytest_flux.plugin.features.stuck import pools, waits
@@ -59,8 +59,8 @@ class Leftovers:
                 blockers = list(self._find_blockers())
             now = time.monotonic()
             self._blocking_since = {key: self._blocking_since.get(key, now) for key, _, _ in blockers}
-            for key, patience, end in blockers:
-                if now - self._blocking_since[key] >= patience:
+            for key, grace_period, end in blockers:
+                if now - self._blocking_since[key] >= grace_period:
                     end()
 
     def _find_blockers(self) -> Iterator[tuple[object, float, Callable[[], None]]]:
@@ -71,16 +71,20 @@ class Leftovers:
         # After Ctrl-C, fixtures are torn down outside any test.
         is_teardown = state.is_teardown or state.item is None
         awaited = waits.for_threads_or_futures(self._thread)
-        patience = max(self._stall_timeout, _SLOW_SHUTDOWN)
+        grace_period = max(self._stall_timeout, _SLOW_SHUTDOWN)
         for pool in found:
             if pool.runs_only(self._tasks) and not awaited.isdisjoint([pool.manager, *pool.tasks]):
                 # Act before a teardown counts as stalled itself. The time starts again whenever a task finishes.
                 is_stuck = is_teardown and pool.runs_only(self._stalled_on)
-                yield pool.running(), self._stall_timeout / 2 if is_stuck else patience, partial(self._end_pool, pool)
+                yield (
+                    pool.running(),
+                    self._stall_timeout / 2 if is_stuck else grace_period,
+                    partial(self._end_pool, pool),
+                )
         workers = {pid for pool in found for pid in pool.workers}
         if is_teardown and (pids := {each.pid for each in self._programs if each.is_running()} - workers):
             for pid in waits.among(pids, self._thread, self._native_thread):
-                yield pid, patience, partial(self._end_program, pid)
+                yield pid, grace_period, partial(self._end_program, pid)
 
     def _end_program(self, pid: int) -> None:
         self._report(processes := with_descendants([pid]))
@@ -99,7 +103,7 @@ class Leftovers:
         ]
 
     def _report(self, processes: list[Process]) -> None:
-        reason = given_up(f"because it was blocking the run after {self._item.nodeid} had stalled")
+        reason = kill_reason(f"because it was blocking the run after {self._item.nodeid} had stalled")
         report_programs(processes, reason._replace(is_urgent=state_of(self._item.config).item is None))
 
     def _guard_exit(self) -> None:

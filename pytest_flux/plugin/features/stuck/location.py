@@ -68,10 +68,10 @@ def _awaiting(item: pytest.Item) -> Iterator[tuple[FrameType, int]]:
 
 
 def _from_user(item: pytest.Item, calls: Calls) -> Calls:
-    return list(dropwhile(lambda call: not _is_users(item, call[0]), calls))
+    return list(dropwhile(lambda call: not _is_user_code(item, call[0]), calls))
 
 
-def _is_users(item: pytest.Item, frame: FrameType) -> bool:
+def _is_user_code(item: pytest.Item, frame: FrameType) -> bool:
     package = str(frame.f_globals.get("__name__")).partition(".")[0]
     return frame.f_code.co_filename == str(item.path) or not (
         package in _NOT_THE_USERS or package.startswith("pytest_")
@@ -80,7 +80,7 @@ def _is_users(item: pytest.Item, frame: FrameType) -> bool:
 
 def describe(item: pytest.Item, calls: Calls) -> list[str]:
     """A line for each of the first and last calls in the user's code."""
-    lines = [_describe_call(item, frame, number) for frame, number in calls if _is_users(item, frame)]
+    lines = [_describe_call(item, frame, number) for frame, number in calls if _is_user_code(item, frame)]
     return lines if len(lines) <= _FIRST + _LAST else [*lines[:_FIRST], "...", *lines[-_LAST:]]
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from pytest_flux.instance.started_by import given_up, left_running, report_programs
+from pytest_flux.instance.started_by import kill_reason, left_running, report_programs
 from pytest_flux.ownership.process import Process, kill_each, with_descendants
 from pytest_flux.plugin.features.stuck import waits
 from pytest_flux.plugin.features.stuck.leftovers import Leftovers
@@ -59,7 +59,7 @@ class Programs:
         pool = run.pool_if_any(self._item.config)
         mark = None if pool is None else pool.marks.current()
         left = [] if mark is None else [each for each in mark.find() if each in trees and each not in awaited]
-        report_programs(awaited, given_up("by stall_timeout, because the test was waiting for it"))
+        report_programs(awaited, kill_reason("by stall_timeout, because the test was waiting for it"))
         report_programs(left, left_running("by stall_timeout"))
         if self._leftovers is not None:
             self._leftovers.watch([each for each in trees if each not in awaited and each not in left])

@@ -55,7 +55,7 @@ _NOTICEABLE_LOSS = 0.2
 
 _MOST_ERRORS = 2
 
-_INTERRUPTION_PATIENCE = 1.0
+_INTERRUPTION_TIMEOUT = 1.0
 """Seconds for the error to reach the test. If it waits in C code, only the end of its programs may wake it."""
 
 _GOES_ON = (
@@ -139,7 +139,9 @@ class Watch:
             timeout = math.inf
         looks = _LOOKS_AT_CLUSTER if any(each.lifecycle.history.is_foreign for each in instances) else _LOOKS
         limit, now = min(timeout, self._stall_timeout), time.monotonic()
-        if instances and now < min(self._looked_at + limit / looks, self._stuck_since + min(timeout, self._patience)):
+        if instances and now < min(
+            self._looked_at + limit / looks, self._stuck_since + min(timeout, self._extended_timeout)
+        ):
             return
         if not instances or is_in_debugger():
             self._restart()
@@ -148,7 +150,7 @@ class Watch:
         self._look(instances)
         if not self.failure:
             self._measure_load(instances)
-        if now - self._stuck_since >= self._patience:
+        if now - self._stuck_since >= self._extended_timeout:
             self._fail(instances)
         elif now - self._stuck_since >= timeout:
             self._explain(instances, timeout)
@@ -158,7 +160,7 @@ class Watch:
             self._explain_retries(instances)
 
     @property
-    def _patience(self) -> float:
+    def _extended_timeout(self) -> float:
         """The real seconds without a change of a job after which the test fails."""
         return min(self._stall_timeout + self._extension + self._excused, self._stall_timeout * _MOST_STALL_TIMEOUTS)
 
@@ -236,7 +238,7 @@ class Watch:
     def _fail(self, instances: dict[FluxInstance, str]) -> None:
         """Interrupt the test. This is repeated: the test may catch the error, or hang again in its cleanup."""
         duration = f"{self._stall_timeout:g} s (stall_timeout)"
-        if extension := round(min(self._extension, self._patience - self._stall_timeout), 1):
+        if extension := round(min(self._extension, self._extended_timeout - self._stall_timeout), 1):
             duration += f", plus {extension:g} s in which virtual time approached a job's next event"
         text = self.failure or self._describe_stall(duration, instances)
         with self._lock:
@@ -296,6 +298,6 @@ def _await_interruption() -> None:
 
     If the error came just after ``waitpid()`` had returned, ``Popen`` would lose the status, and later report 0.
     """
-    deadline = time.monotonic() + _INTERRUPTION_PATIENCE
+    deadline = time.monotonic() + _INTERRUPTION_TIMEOUT
     while interruption.is_pending() and time.monotonic() < deadline:
         time.sleep(0.001)

@@ -46,7 +46,7 @@ USERS = "workers"
 _KEY_BYTES = 32
 _BACKLOG = 1024
 # Seconds in which a new connection must prove that it knows the key.
-_PATIENCE = 10.0
+_HANDSHAKE_TIMEOUT = 10.0
 # Seconds after which an idle connection is probed, because a host can vanish without closing it.
 _KEEPALIVE = 60
 # Children of a killed process may still hold its locks. Wait at most _DYING seconds for the locks, and test
@@ -258,7 +258,7 @@ def _begin(place: Any) -> socket.socket | None:  # noqa: ANN401 - of JSON: a pat
 @contextlib.contextmanager
 def _as_messages(connection: socket.socket) -> Iterator[Connection]:
     """Turn a socket into a connection of multiprocessing, with a time limit."""
-    _limit(connection, _PATIENCE)
+    _limit(connection, _HANDSHAKE_TIMEOUT)
     messages = Connection(os.dup(connection.fileno()))
     try:
         yield messages

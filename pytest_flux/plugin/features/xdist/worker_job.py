@@ -67,7 +67,7 @@ _SILENCE, _INTERVAL = 5.0, 0.5
 # Seconds within which a worker must connect, after the start of its job or the crash of the previous worker.
 _DIAL_LIMIT = 60.0
 # Seconds to wait for the last output of a crashed worker, which arrives through the job's log.
-_LAST_WORDS = 3.0
+_ANSWER_TIMEOUT = 3.0
 _END_LIMIT, _CANCEL_LIMIT = 5.0, 20.0
 _MOST_LINES = 200
 
@@ -143,14 +143,14 @@ class Job:
         with self._changed:
             self._lines.pop(task, None)
 
-    def last_words(self, task: int) -> str:
+    def final_output(self, task: int) -> str:
         """Return the output of a task. First wait briefly for the message about the end of the worker."""
 
         def has_ended() -> bool:
             return any(line.startswith("pytest-flux: the worker") for line in self._lines.get(task, ()))
 
         with self._changed:
-            self._changed.wait_for(has_ended, 0 if self.is_ending else _LAST_WORDS)
+            self._changed.wait_for(has_ended, 0 if self.is_ending else _ANSWER_TIMEOUT)
             return "\n".join(self._lines.get(task, ()))
 
 
@@ -318,7 +318,7 @@ class FluxWorkers:
     def explain(self, worker: str, report: pytest.TestReport) -> None:
         """Add the worker's output, and how it ended, to the report of its crash."""
         task = self._tasks.get(worker)
-        words = self._job.last_words(task) if self._job is not None and task is not None else ""
+        words = self._job.final_output(task) if self._job is not None and task is not None else ""
         if words:
             report.sections.append((f"flux: output of worker {worker} (task {task})", words))
 

@@ -57,8 +57,8 @@ if TYPE_CHECKING:
     from pytest_flux.client.connection import Rpc
     from pytest_flux.instance.flux_instance import FluxInstance
 
-_PATIENCE = 10.0
-_KILL_PATIENCE = 2.0
+_TIMEOUT = 10.0
+_KILL_TIMEOUT = 2.0
 _INTERVAL = 0.005
 _BATCH = 100
 # The attributes that users may change (flux-core's table in attr.c, and those of our clock). Do not compare the
@@ -81,7 +81,7 @@ _NOT_ASKED = "?"
 _SERVICE_KEYS = frozenset({"admin", "checkpoint", "job", "modprobe", "resource"})
 
 
-class Inquiry:
+class FactsQuery:
     """Requests the facts of an instance: all requests are sent before any answer is read."""
 
     def __init__(self, instance: FluxInstance) -> None:
@@ -98,7 +98,7 @@ class Inquiry:
     def ask(self) -> Facts:
         """Request the facts. Raises FluxError or OSError if rank 0 is not responding."""
         if self._changeable is None:
-            self._changeable = self._learn()
+            self._changeable = self._discover()
         simple = {topic: self._send(topic, payload) for topic, payload in _QUESTIONS.items()}
         values = {name: self._client.rpc("attr.get", {"name": name}, nodeid=0) for name in self._changeable}
         lists = {rank: self._client.rpc("rexec.list", {}, nodeid=rank) for rank in range(self._instance.size)}
@@ -106,7 +106,7 @@ class Inquiry:
         log = request_log(self._client)
         answers = {topic: self._receive(rpc) for topic, rpc in simple.items()}
         facts = _read(answers)
-        facts.loads = read_loads(log, _PATIENCE)
+        facts.loads = read_loads(log, _TIMEOUT)
         roots = {name: self._send("kvs.getroot", _root(name)) for name in facts.namespaces}
         facts.inactive = self.inactive(answers["job-manager.stats-get"].get("inactive_jobs", 0))
         facts.attributes = dict.fromkeys(answers["attr.list"].get("names", ()), _NOT_ASKED)
@@ -123,7 +123,7 @@ class Inquiry:
         facts.roots = {name: answer["rootref"] for name, rpc in roots.items() if (answer := self._receive(rpc))}
         return facts
 
-    def _learn(self) -> list[str]:
+    def _discover(self) -> list[str]:
         """Find out which queues there are, and return the attributes that can change."""
         attributes, queues = self._send("attr.list", {}), self._send("job-manager.queue-list", {})
         answer = self._receive(queues)
@@ -139,7 +139,7 @@ class Inquiry:
         """The ids of inactive jobs. `job-list` learns of them with a delay, so wait until it lists ``count`` jobs."""
         topic, request = "job-list.list", {"max_entries": 0, "attrs": [], "constraint": {"states": [INACTIVE]}}
         found: list[int] = []
-        deadline = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _TIMEOUT
         while len(found) < count and topic not in self._absent and time.monotonic() < deadline:
             found = [job["id"] for job in self._receive(self._send(topic, request)).get("jobs", ())]
         return found
@@ -159,7 +159,7 @@ class Inquiry:
         if rpc is None:
             return {}
         try:
-            return rpc.get(_PATIENCE)
+            return rpc.get(_TIMEOUT)
         except FluxError as error:
             # ENOSYS means that the service does not exist; EHOSTUNREACH that the broker is down, which `health`
             # shows; ENOTSUP that a namespace was removed after it was listed.
@@ -242,7 +242,7 @@ class Baseline:
 
     def __init__(self, instance: FluxInstance, path: str | None = None) -> None:
         self._instance = instance
-        self._inquiry = Inquiry(instance)
+        self._inquiry = FactsQuery(instance)
         # The original state, and the state after the set-up of each fixture of wide scope that has not ended yet. The
         # last state is the baseline.
         self._states = [self._ask() if path is None else _load(path)]
@@ -288,12 +288,12 @@ class Baseline:
         self._states.append(adopted)
         changed = reloaded(known.facts.modules, known.facts.loads, facts.loads)
 
-        def go_back() -> None:
+        def roll_back() -> None:
             self._ended.append(adopted)
             self._stale += changed
             self.is_due = True
 
-        return go_back
+        return roll_back
 
     def _remove_ended(self, present: Facts) -> None:
         """Remove the changes of the fixtures that have ended. This may need requests, so it waits for a check."""
@@ -327,7 +327,7 @@ class Baseline:
         with suppress(FluxError, OSError):
             # Ignore errors: if the instance is not responding, the checks below find that.
             self._instance.lifecycle.forget_faults(repair=True)
-        self._instance.lifecycle.await_killed(_KILL_PATIENCE)
+        self._instance.lifecycle.await_killed(_KILL_TIMEOUT)
         dead = {
             rank: code for rank, code in self._instance.lifecycle.dead_brokers().items() if rank not in self._dead
         }
@@ -442,7 +442,7 @@ class _Restoration:
 
     def _rpc(self, topic: str, payload: dict[str, object], rank: int = 0) -> None:
         try:
-            ask(self._client, topic, payload, nodeid=rank, timeout=_PATIENCE)
+            ask(self._client, topic, payload, nodeid=rank, timeout=_TIMEOUT)
         except FluxError as error:
             # Ignore processes (ESRCH) and jobs (ENOENT) that have already ended.
             if error.errnum not in (errno.ESRCH, errno.ENOENT):
@@ -459,7 +459,7 @@ class _Restoration:
                 self._leaks.append(f"job {f58(jobid)}, which is still active")
             self._rpc("job-manager.raise", {"id": jobid, "type": "cancel", "severity": 0})
         self._skip_scripts(jobs)
-        deadline = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _TIMEOUT
         for jobid in jobs:
             self._client.jobs.result(jobid, max(deadline - time.monotonic(), 0))
         # Their housekeeping has only started now.
@@ -495,7 +495,7 @@ class _Restoration:
             return
         # Fast path if all inactive jobs can go: purge _BATCH jobs with each request.
         request = {"age_limit": -1.0, "num_limit": 0, "batch": _BATCH, "force": True}
-        while self._client.rpc("job-manager.purge", request, nodeid=0).get(_PATIENCE).get("count", 0) >= _BATCH:
+        while self._client.rpc("job-manager.purge", request, nodeid=0).get(_TIMEOUT).get("count", 0) >= _BATCH:
             pass
 
     def _end_processes(self) -> None:
@@ -504,9 +504,9 @@ class _Restoration:
             for pid in sorted(leaked):
                 self._leaks.append(f"process {processes[pid]} (pid {pid}) on rank {rank}")
                 self._rpc("rexec.kill", {"pid": pid, "signum": int(signal.SIGKILL)}, rank)
-            deadline = time.monotonic() + _PATIENCE
+            deadline = time.monotonic() + _TIMEOUT
             while leaked and time.monotonic() < deadline:
-                listed = self._client.rpc("rexec.list", {}, nodeid=rank).get(_PATIENCE)["procs"]
+                listed = self._client.rpc("rexec.list", {}, nodeid=rank).get(_TIMEOUT)["procs"]
                 leaked &= {process["pid"] for process in listed if process.get("state") != "Z"}
                 # Poll, because no event reports the end of a background process.
                 time.sleep(_INTERVAL if leaked else 0)

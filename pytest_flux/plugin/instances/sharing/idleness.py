@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.instance.settings import Settings
 
-_PATIENCE = 1.0
+_TIMEOUT = 1.0
 # The values of these attributes are paths or commands even if they contain no slash.
 _PATH_ATTRIBUTES = ("statedir", "rundir", "content.dump", "content.restore", "log-filename")
 _OWN_NAMES = ("flux-supervisor", "flux-broker", "flux-shell")
@@ -61,7 +61,7 @@ def _has_work(lifecycle: Lifecycle) -> bool:
 
 def _answer(rpc: Rpc) -> dict[str, Any]:
     try:
-        return rpc.get(_PATIENCE)
+        return rpc.get(_TIMEOUT)
     except FluxError as error:
         if error.errnum not in (errno.ENOSYS, errno.ENOENT):
             raise

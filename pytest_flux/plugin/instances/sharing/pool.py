@@ -75,7 +75,7 @@ _AFTER_REPLACEMENT = "fixture teardown failed on the instance that replaced the 
 Maker = Callable[[Settings], FluxInstance]
 
 
-class Late(NamedTuple):
+class LateError(NamedTuple):
     """An error that was found only after its test had ended."""
 
     item: pytest.Item | None
@@ -114,7 +114,7 @@ class Pool:
         self._kept = options.value_of(config, "keep")
         self._saves_files = self._kept != "no" or options.value_of(config, "dump") != "no"
         self._stopping: list[tuple[Held, pytest.Item | None]] = []
-        self._late: list[Late] = []
+        self._late: list[LateError] = []
         self.marks = Marks(config)
         self._after_teardown = contextlib.ExitStack()
         # The leaks of the current test that were found while its fixtures were torn down.
@@ -177,7 +177,7 @@ class Pool:
                 instance.start()
                 baseline = Baseline(instance, kept.baseline)
                 if not baseline.check().broken:
-                    self._greet(instance, nodeid)
+                    self._call_started(instance, nodeid)
                     return baseline
             except (InstanceError, FluxError, OSError, ValueError):
                 # The instance was killed, or its baseline is missing: start it again.
@@ -210,7 +210,7 @@ class Pool:
             self._has_grown = make is None
             if node not in self._nodes:
                 self._nodes.add(node)
-                node.addfinalizer(lambda: self._cool(node))
+                node.addfinalizer(lambda: self._stop_warm_of(node))
         else:
             self._idle.remove(held)
             held.name = name
@@ -229,7 +229,7 @@ class Pool:
         """Whether the limit allows another instance of wide scope."""
         return sum(held.scope != "function" and not held.is_stopped for held in self.everything()) < self._limit
 
-    def _cool(self, node: resolve_settings.Node) -> None:
+    def _stop_warm_of(self, node: resolve_settings.Node) -> None:
         """Stop the warm instances of a collection node that is being torn down."""
         self._nodes.discard(node)
         for held in [held for held in self._idle if held.node is node]:
@@ -247,7 +247,7 @@ class Pool:
             yield
         except (Exception, pytest.fail.Exception) as error:  # noqa: BLE001 - of hooks and fixtures as well
             held.is_log_shown = isinstance(error, InstanceError) and not preface
-            self._late.append(Late(item, held.nodeid, f"{preface}{type(error).__name__}: {error}"))
+            self._late.append(LateError(item, held.nodeid, f"{preface}{type(error).__name__}: {error}"))
 
     def _start(self, instance: FluxInstance, nodeid: str) -> None:
         hook = self.config.hook
@@ -258,9 +258,9 @@ class Pool:
                 config=self.config, settings=instance.settings, error=error, nodeid=nodeid
             )
             raise
-        self._greet(instance, nodeid)
+        self._call_started(instance, nodeid)
 
-    def _greet(self, instance: FluxInstance, nodeid: str) -> None:
+    def _call_started(self, instance: FluxInstance, nodeid: str) -> None:
         """Call the hook for a new instance."""
         hook = self.config.hook
         # What the hook starts belongs to the instance, which may outlive the current test or fixture.
@@ -440,18 +440,20 @@ class Pool:
                 held.instance.lifecycle.record_jobs(skip_existing=True)
             if held.baseline is not None:
                 with contextlib.suppress(FluxError, OSError):
-                    go_back = held.baseline.adopt(request)
+                    roll_back = held.baseline.adopt(request)
                     # The work of the fixture that has started the instance stays, for example in its statedir.
-                    request.addfinalizer(partial(self._go_back, held, None if held.request is request else go_back))
+                    request.addfinalizer(
+                        partial(self._roll_back, held, None if held.request is request else roll_back)
+                    )
 
-    def _go_back(self, held: Held, go_back: Callable[[], None] | None) -> None:
+    def _roll_back(self, held: Held, roll_back: Callable[[], None] | None) -> None:
         """When a fixture of wide scope ends, report leftovers, and return to the baseline from before its set-up."""
         if held.user is not None and is_teardown(self.config):
             self.announce_release(held)
             self._leaks += self._check(held)
             held.end_use()
-        if go_back is not None:
-            go_back()
+        if roll_back is not None:
+            roll_back()
             if held.baseline is not None:
                 # This may be the baseline of a replacement, which the teardown is about to change.
                 held.baseline.is_due = True
@@ -630,7 +632,7 @@ class Pool:
         hook: Any = self.config.hook
         hook.pytest_flux_instance_stopped(config=self.config, instance=instance, error=error, nodeid=nodeid)
 
-    def collect(self, *, everything: bool = False) -> list[Late]:
+    def collect(self, *, everything: bool = False) -> list[LateError]:
         """Finish the stops that have completed, or all stops, and return their errors."""
         must_wait = len(self._stopping) > _MAX_STOPPING
         for entry in list(self._stopping):

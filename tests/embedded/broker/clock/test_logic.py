@@ -420,7 +420,7 @@ def test_the_children_learn_when_the_clock_runs_and_stops(broker):
     assert [call[0][1]["base"] for call in broker.sent("set")] == [None, 0, None, 0]
 
 
-@pytest.mark.parametrize("reason", ["patience", "job", "timer", "submission", "canceled"])
+@pytest.mark.parametrize("reason", ["timeout", "job", "timer", "submission", "canceled"])
 def test_auto_jumps_to_a_passive_timer_only_for_a_reason(broker, reason):
     broker.timer(60)
     broker.keeper.auto.planned["fault"] = reason == "submission"
@@ -431,7 +431,7 @@ def test_auto_jumps_to_a_passive_timer_only_for_a_reason(broker, reason):
         broker.timer(60)
     if reason == "canceled":
         broker.keeper.auto.planned.pop("fault")
-    assert (broker.run(1) if reason == "patience" else broker.change(has_jobs=reason == "job")) == 60
+    assert (broker.run(1) if reason == "timeout" else broker.change(has_jobs=reason == "job")) == 60
     assert (broker.real.due(), bool(broker.keeper.auto.planned)) == (
         None,
         reason not in ("submission", "canceled"),

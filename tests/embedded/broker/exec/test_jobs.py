@@ -183,12 +183,12 @@ def test_arguments_are_templates(runner: Runner) -> None:
     ended = runner.run("echo", "{{taskid}}", "{{size}}", "{{unknown}}", tasks=2)
     assert sorted(ended.text().splitlines()) == ["0 2 {{unknown}}", "1 2 {{unknown}}"]
     assert ended.messages == []
-    for template, complaint in (
+    for template, error_message in (
         ("{{id.x}}", "Invalid jobid encoding 'id.x' specified"),
         ("a{{id", "mustache template error at pos=3"),
     ):
         ended = runner.run("echo", template)
-        assert (ended.text(), ended.messages) == (f"{template}\n", [complaint])
+        assert (ended.text(), ended.messages) == (f"{template}\n", [error_message])
 
 
 # -- ends

@@ -24,8 +24,8 @@ def _node(shell: int) -> dict[str, Any]:
     return {"id": shell, "name": f"host{shell}", "resources": {"cores": "0-1", "ncores": 2}}
 
 
-def _tags(size: int, complaints: list[str]) -> Tags:
-    return Tags(JOB, "ƒStpTUK", "work", 4, _node, size, "/tmp/x", complaints.append)
+def _tags(size: int, error_messages: list[str]) -> Tags:
+    return Tags(JOB, "ƒStpTUK", "work", 4, _node, size, "/tmp/x", error_messages.append)
 
 
 TAGS = _tags(2, [])
@@ -68,11 +68,11 @@ def test_rendering_asks_for_each_tag() -> None:
 
 
 def test_mistakes_are_told_once() -> None:
-    complaints: list[str] = []
-    tags = _tags(2, complaints)
+    error_messages: list[str] = []
+    tags = _tags(2, error_messages)
     for _ in range(2):
         assert tags.render("{{ä}}{{jobid.x}}{{idle}}{{id", node=0) == "{{ä}}{{jobid.x}}{{idle}}{{id"
-    assert complaints == ["Invalid jobid encoding 'id.x' specified", "mustache template error at pos=27"]
+    assert error_messages == ["Invalid jobid encoding 'id.x' specified", "mustache template error at pos=27"]
 
 
 CORES = [frozenset((0, 4)), frozenset((1, 5)), frozenset((2, 6)), frozenset((3, 7))]

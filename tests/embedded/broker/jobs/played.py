@@ -24,7 +24,7 @@ from pytest_flux.protocol.signed_jobspec import sign_none
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.reactor import Reactor
 
-_PATIENCE = 20.0
+_TIMEOUT = 20.0
 _INTERVAL = 0.01
 
 ENDS = {"timeout": 142 << 8}
@@ -129,7 +129,7 @@ class PlayedInstance:
     def run_until(self, condition: Callable[[], bool]) -> None:
         """Run the broker until ``condition`` holds."""
         reactor = self.broker.reactor
-        deadline = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _TIMEOUT
         while not condition():
             assert time.monotonic() < deadline, "the condition did not come true"
             # Not everything that makes it true stops the reactor.

@@ -53,7 +53,7 @@ def test_ids_grow(tmp_path: Path) -> None:
 
 
 def test_without_validation(tmp_path: Path) -> None:
-    """The scheduler then is the first to complain."""
+    """The scheduler then is the first to report an error."""
     with played_instance(tmp_path) as flux:
         job_id = flux.submit({"version": 1}, flags=8)
         flux.wait_end(job_id)

@@ -42,7 +42,7 @@ def store(reactor: Reactor, tmp_path: Path) -> Iterator[ContentStore]:
 
 
 def open_store(reactor: Reactor, path: Path, hash_name: str = "sha1", *, volatile: bool = False) -> ContentStore:
-    return ContentStore(reactor, str(path), hash_name, volatile=volatile, complain=pytest.fail)
+    return ContentStore(reactor, str(path), hash_name, volatile=volatile, report_error=pytest.fail)
 
 
 def rows(path: Path) -> dict[bytes, tuple[str, int, bytes]]:
@@ -77,7 +77,7 @@ def test_without_sqlite(reactor: Reactor, tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setitem(sys.modules, "pytest_flux.storage.content_sqlite", None)
     monkeypatch.setitem(sys.modules, "sqlite3", None)
     said: list[str] = []
-    store = ContentStore(reactor, str(tmp_path), "sha1", volatile=True, complain=said.append)
+    store = ContentStore(reactor, str(tmp_path), "sha1", volatile=True, report_error=said.append)
     digest = store.store(SMALL)
     with pytest.raises(FluxError, match="sqlite"):
         store.flush()
@@ -247,21 +247,23 @@ def test_a_file_that_is_no_database(reactor: Reactor, tmp_path: Path) -> None:
 
 
 def test_a_store_that_cannot_write_says_so_and_keeps_what_it_has(reactor: Reactor, tmp_path: Path) -> None:
-    complaints: list[str] = []
-    store = ContentStore(reactor, str(tmp_path / "missing"), "sha1", volatile=False, complain=complaints.append)
+    error_messages: list[str] = []
+    store = ContentStore(
+        reactor, str(tmp_path / "missing"), "sha1", volatile=False, report_error=error_messages.append
+    )
     digest = store.store(SMALL)
     with pytest.raises(FluxError):
         store.flush()
     assert store.load(digest) == SMALL
     store.close()
-    assert complaints[0] == "content store: unable to open database file"
-    assert "1 blobs are lost" in complaints[-1]
+    assert error_messages[0] == "content store: unable to open database file"
+    assert "1 blobs are lost" in error_messages[-1]
 
 
 @pytest.mark.parametrize("volatile", [True, False])
 def test_a_full_disk(reactor: Reactor, tmp_path: Path, *, volatile: bool) -> None:
-    complaints: list[str] = []
-    store = ContentStore(reactor, str(tmp_path), "sha1", volatile=volatile, complain=complaints.append)
+    error_messages: list[str] = []
+    store = ContentStore(reactor, str(tmp_path), "sha1", volatile=volatile, report_error=error_messages.append)
     store.put_checkpoint({"sequence": 1})
     with contextlib.closing(sqlite3.connect(":memory:")) as database:
         limit = database.execute("PRAGMA max_page_count").fetchone()[0]
@@ -274,7 +276,7 @@ def test_a_full_disk(reactor: Reactor, tmp_path: Path, *, volatile: bool) -> Non
     with pytest.raises(FluxError) as error:
         store.put_checkpoint({"sequence": 2})
     assert error.value.errnum == errno.ENOSPC
-    assert complaints == ["content store: No space left on device"]
+    assert error_messages == ["content store: No space left on device"]
     assert 0 < len(store.dirty) < 100
     assert all(store.load(digest) for digest in digests)
     assert store.checkpoints() == [{"sequence": 1}]

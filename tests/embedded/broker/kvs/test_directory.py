@@ -104,7 +104,7 @@ class Store:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.reactor = Reactor()
-        self.content = ContentStore(self.reactor, str(path), "sha1", volatile=False, complain=print)
+        self.content = ContentStore(self.reactor, str(path), "sha1", volatile=False, report_error=print)
         self.kvs = Kvs(self.reactor, self.content, lambda topic, payload: None, print)
 
     def fill(self) -> None:

@@ -43,10 +43,10 @@ class Store:
 
     def __init__(self, path: Path, *, volatile: bool = True) -> None:
         self.reactor = Reactor()
-        self.content = ContentStore(self.reactor, str(path), "sha1", volatile=volatile, complain=pytest.fail)
+        self.content = ContentStore(self.reactor, str(path), "sha1", volatile=volatile, report_error=pytest.fail)
         self.events: list[tuple[str, dict[str, Any]]] = []
-        self.complaints: list[str] = []
-        self.kvs = Kvs(self.reactor, self.content, self._publish, self.complaints.append)
+        self.error_messages: list[str] = []
+        self.kvs = Kvs(self.reactor, self.content, self._publish, self.error_messages.append)
 
     def _publish(self, topic: str, payload: bytes) -> None:
         self.events.append((topic, json.loads(payload.rstrip(b"\0"))))
@@ -587,7 +587,7 @@ def test_the_primary_namespace_survives(tmp_path: Path) -> None:
 
 def second_checkpoints(path: Path) -> list[Any]:
     reactor = Reactor()
-    content = ContentStore(reactor, str(path), "sha1", volatile=False, complain=pytest.fail)
+    content = ContentStore(reactor, str(path), "sha1", volatile=False, report_error=pytest.fail)
     found = content.checkpoints()
     content.close()
     reactor.close()
@@ -651,7 +651,7 @@ def test_checkpoints_of_no_use(tmp_path: Path, value: object) -> None:
     store = Store(tmp_path, volatile=False)
     store.content.put_checkpoint(value)
     assert refused(store.kvs.namespaces) == errno.EINVAL
-    assert len(store.complaints) == 1
+    assert len(store.error_messages) == 1
     store.close()
 
 
@@ -666,7 +666,7 @@ def test_an_older_checkpoint_takes_the_place_of_one_of_no_use(tmp_path: Path) ->
     store = Store(tmp_path, volatile=False)
     assert store.kvs.lookup("a") == b"1"
     assert store.kvs.namespace("primary").sequence == good["sequence"]
-    assert [line.split(":")[0].split(" (")[0] for line in store.complaints] == [
+    assert [line.split(":")[0].split(" (")[0] for line in store.error_messages] == [
         "checkpoint 0",
         "checkpoint 1",
         "starting from the older checkpoint 2",
@@ -756,7 +756,7 @@ def test_a_failed_sync_loses_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
     with monkeypatch.context() as patch:
         patch.setattr(first.content.backing, "store", refuse)
-        patch.setattr(first.content, "_complain", first.complaints.append)
+        patch.setattr(first.content, "_report_error", first.error_messages.append)
         assert first.commit(put_op("big.refused", "1"), flags=SYNC) == errno.ENOSPC
     first.commit(put_op("elsewhere", "1"))
     first.close()

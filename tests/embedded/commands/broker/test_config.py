@@ -34,7 +34,7 @@ def test_config_get(bed: ScriptedBroker, words: list[str], output: str, capsys: 
 
 
 @pytest.mark.parametrize(
-    ("words", "complaint"),
+    ("words", "error_message"),
     [
         (["nosuch"], "nosuch is not set"),
         (["kvs.n.deeper"], "kvs.n.deeper is not set"),
@@ -46,10 +46,10 @@ def test_config_get(bed: ScriptedBroker, words: list[str], output: str, capsys: 
         (["-c", "/no-such-path"], "stat: /no-such-path: No such file or directory"),
     ],
 )
-def test_config_get_that_fails(bed: ScriptedBroker, words: list[str], complaint: str, capsys: Capture) -> None:
+def test_config_get_that_fails(bed: ScriptedBroker, words: list[str], error_message: str, capsys: Capture) -> None:
     bed.on("config.get", CONFIG)
     assert main(["config", "get", *words]) == 1
-    assert capsys.readouterr().err == f"flux-config: {complaint}\n"
+    assert capsys.readouterr().err == f"flux-config: {error_message}\n"
 
 
 def test_config_get_quietly(bed: ScriptedBroker, capsys: Capture) -> None:

@@ -167,7 +167,7 @@ def test_wait(bed: ScriptedBroker, network: Network, capsys: Capture) -> None:
 
 @pytest.mark.usefixtures("network")
 @pytest.mark.parametrize(
-    ("words", "complaint"),
+    ("words", "error_message"),
     [
         (["-r", "9"], "flux-overlay: No route to host"),
         (["-w", "bad"], "flux-overlay: invalid --wait state"),
@@ -180,9 +180,9 @@ def test_wait(bed: ScriptedBroker, network: Network, capsys: Capture) -> None:
         (["-Lx"], "flux overlay status: Invalid argument to --color: 'x'"),
     ],
 )
-def test_status_that_fails(words: list[str], complaint: str, capsys: Capture) -> None:
+def test_status_that_fails(words: list[str], error_message: str, capsys: Capture) -> None:
     assert main(["overlay", "status", *words]) == 1
-    assert capsys.readouterr().err == f"{complaint}\n"
+    assert capsys.readouterr().err == f"{error_message}\n"
 
 
 @pytest.mark.usefixtures("damaged")
@@ -221,7 +221,7 @@ def test_translations(words: list[str], output: str, capsys: Capture) -> None:
 
 @pytest.mark.usefixtures("network")
 @pytest.mark.parametrize(
-    ("words", "complaint"),
+    ("words", "error_message"),
     [
         (["lookup"], "single TARGET argument is required"),
         (["lookup", "foo"], "host foo not found in host map"),
@@ -233,9 +233,9 @@ def test_translations(words: list[str], output: str, capsys: Capture) -> None:
         (["disconnect", "foo"], "TARGET must be a valid rank or hostname"),
     ],
 )
-def test_translations_that_fail(words: list[str], complaint: str, capsys: Capture) -> None:
+def test_translations_that_fail(words: list[str], error_message: str, capsys: Capture) -> None:
     assert main(["overlay", *words]) == 1
-    assert capsys.readouterr().err == f"flux-overlay: {complaint}\n"
+    assert capsys.readouterr().err == f"flux-overlay: {error_message}\n"
 
 
 @pytest.mark.usefixtures("network")

@@ -44,7 +44,7 @@ def test_ping_options(bed: ScriptedBroker, capsys: Capture) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "complaint"),
+    ("words", "error_message"),
     [
         (["nosuch"], "nosuch.ping: Function not implemented"),
         (["2!nosuch"], "2!nosuch.ping: Function not implemented"),
@@ -57,9 +57,9 @@ def test_ping_options(bed: ScriptedBroker, capsys: Capture) -> None:
         (["-p", "4G", "kvs"], "flux-ping: pad: value 4G too large (must be < 2G)"),
     ],
 )
-def test_ping_that_fails(bed: ScriptedBroker, words: list[str], complaint: str, capsys: Capture) -> None:
+def test_ping_that_fails(bed: ScriptedBroker, words: list[str], error_message: str, capsys: Capture) -> None:
     assert main(["ping", "-c1", *words] if "-b" not in words else ["ping", *words]) == 1
-    assert capsys.readouterr().err == f"flux-ping: {complaint}\n"
+    assert capsys.readouterr().err == f"flux-ping: {error_message}\n"
 
 
 def test_ping_that_is_answered_wrongly(bed: ScriptedBroker, capsys: Capture) -> None:

@@ -379,5 +379,5 @@ def test_resources_that_are_written_out(flux: Commands, tmp_path: Path) -> None:
         (tmp_path / "resources").write_text(json.dumps(value))
         assert flux("run", f"--resources-json={tmp_path}/resources", "echo", "x").out == "x\n" * 4
     failed = flux("run", f"--resources-shape={shape}=", "true")
-    complaint = "expected a positive number or a range at position 19"
-    assert failed.shown == (1, "", f"flux-run: ERROR: --resources-shape: '{shape}=': {complaint}\n")
+    error_message = "expected a positive number or a range at position 19"
+    assert failed.shown == (1, "", f"flux-run: ERROR: --resources-shape: '{shape}=': {error_message}\n")

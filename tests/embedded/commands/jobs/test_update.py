@@ -38,7 +38,7 @@ def test_durations(flux: Commands, job: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("words", "complaint"),
+    ("words", "error_message"),
     [
         ("duration=-500", "cannot be reduced by 500"),
         ("duration=bogus", "invalid Flux standard duration"),
@@ -50,10 +50,10 @@ def test_durations(flux: Commands, job: str) -> None:
         ("attributes.user.x=1", "update of attributes.user.x not supported"),
     ],
 )
-def test_what_cannot_be(flux: Commands, job: str, words: str, complaint: str) -> None:
+def test_what_cannot_be(flux: Commands, job: str, words: str, error_message: str) -> None:
     result = flux("update", job, words)
     assert result.code == 1
-    assert result.err.endswith(f"{complaint}\n")
+    assert result.err.endswith(f"{error_message}\n")
     assert _duration(flux, job) == "100.0"
 
 

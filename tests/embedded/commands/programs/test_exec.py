@@ -322,7 +322,7 @@ def test_what_the_program_is_given(
 
 @pytest.mark.usefixtures("processes")
 @pytest.mark.parametrize(
-    ("words", "complaint"),
+    ("words", "error_message"),
     [
         (["-r", "0-9", "true"], "One or more invalid --ranks specified: 0-9"),
         (["-r", "", "true"], "One or more invalid --ranks specified: "),
@@ -338,9 +338,9 @@ def test_what_the_program_is_given(
         (["--setopt=x", "true"], "error handling 'x' option: Invalid argument"),
     ],
 )
-def test_mistakes(words: list[str], complaint: str, capsys: Capture) -> None:
+def test_mistakes(words: list[str], error_message: str, capsys: Capture) -> None:
     assert main(["exec", *words]) == 1
-    assert capsys.readouterr().err == f"flux-exec: {complaint}\n"
+    assert capsys.readouterr().err == f"flux-exec: {error_message}\n"
 
 
 def test_what_only_flux_core_has(capsys: Capture) -> None:

@@ -120,7 +120,7 @@ def test_trace(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "complaint"),
+    ("words", "error_message"),
     [
         (["get", "{0.x}"], "flux-pmi: get {0.x}: key not found"),
         (["get", "--ranks=x", "a"], "flux-pmi: could not decode --ranks argument"),
@@ -129,9 +129,9 @@ def test_trace(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
         (["--timeout=x", "barrier"], "flux pmi: pmi: Invalid argument for option 'timeout': 'x'"),
     ],
 )
-def test_mistakes(words: list[str], complaint: str, capsys: Capture) -> None:
+def test_mistakes(words: list[str], error_message: str, capsys: Capture) -> None:
     assert main(["pmi", *words]) == 1
-    assert capsys.readouterr().err == f"{complaint}\n"
+    assert capsys.readouterr().err == f"{error_message}\n"
 
 
 def test_no_method_works(monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:

@@ -26,9 +26,9 @@ TOOL = """
     import pytest
     from pytest_flux.faults import drain, kill, stop_queue
 
-    def run_all(flux, *, patience):
+    def run_all(flux, *, attempts):
         jobs = [flux.submit_mock("10m") for _ in range(2)]
-        for _ in range(patience):
+        for _ in range(attempts):
             time.sleep(60)
             if all(job.state == "INACTIVE" for job in jobs):
                 return jobs
@@ -42,10 +42,10 @@ def test_the_smallest_day_is_shown(run: Run) -> None:
         TOOL
         + """
     def test_impatient(flux_instance):
-        assert run_all(flux_instance, patience=40)
+        assert run_all(flux_instance, attempts=40)
 
     def test_patient(flux_instance):
-        assert run_all(flux_instance, patience=4000)
+        assert run_all(flux_instance, attempts=4000)
 
     def test_without_an_instance():
         pass
@@ -79,7 +79,7 @@ def test_the_test_chooses_its_faults(run: Run) -> None:
 
     @pytest.mark.flux_faults(kinds=[kill])
     def test_kind(flux_instance):
-        assert all(job.returncode == 0 for job in run_all(flux_instance, patience=4000))
+        assert all(job.returncode == 0 for job in run_all(flux_instance, attempts=4000))
 
     @pytest.mark.flux_faults()
     def test_none(flux_instance):
@@ -221,7 +221,7 @@ def test_workers_draw_the_same_days(run: Run) -> None:
         + """
     @pytest.mark.parametrize("number", range(3))
     def test_impatient(flux_instance, number):
-        assert run_all(flux_instance, patience=40)
+        assert run_all(flux_instance, attempts=40)
     """
     )
     outputs = [run(source, "--flux-bad-days=3", *more).stdout.str() for more in ([], ["-n2"])]
