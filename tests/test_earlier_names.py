@@ -153,7 +153,7 @@ def test_a_changed_signature_is_noticed() -> None:
     assert not _still_works("f(a)", "f()")
 
 
-def test_other_names_of_the_same() -> None:
+def test_older_attribute_names_still_work() -> None:
     with pytest_flux.start(broker="embedded") as flux:
         result = flux.submit("exit 3").result()
         assert (result.succeeded, result.return_code, result.name) == (False, 3, "FAILED")

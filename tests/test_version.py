@@ -31,7 +31,7 @@ def test_changelog_has_one_section_for_each_version():
         ("0.10.1", "changed", "0.10.1 is not recorded"),
     ],
 )
-def test_rule(version, digest, problem):
+def test_a_version_is_checked_against_the_released_digests(version, digest, problem):
     found = find_problem(version, digest, {"0.9.0": "nine", "0.10.0": "ten"})
     assert (found and found.partition(":")[0]) == problem
 

@@ -92,7 +92,7 @@ def test_post_wants_no_response() -> None:
     assert (request.matchtag, request.nodeid) == (0, NODEID_ANY)
 
 
-def test_a_second_response_to_a_finished_call_is_nobodys() -> None:
+def test_a_second_response_to_a_finished_call_is_dropped() -> None:
     core = open_core()
     first = begin(core)
     core.feed(response(first.matchtag))
@@ -131,7 +131,7 @@ def test_a_stream_ends_with_its_error() -> None:
     assert [message.errnum for message in call.responses] == [0, 0, errno.ENODATA]
 
 
-def test_late_response_to_an_abandoned_call_is_nobodys() -> None:
+def test_a_late_response_to_an_abandoned_call_is_dropped() -> None:
     core = open_core()
     call = begin(core, streaming=True)
     core.feed(response(1, b"x"))
@@ -165,7 +165,7 @@ def test_answer_goes_back_the_way_the_request_came() -> None:
     assert answer.rolemask == 0  # the broker fills in ours, not the requester's
 
 
-def test_who_wants_no_answer_gets_none() -> None:
+def test_the_noresponse_flag_suppresses_the_response() -> None:
     core = open_core()
     core.respond(Message(REQUEST, "mine.hello", flags=FLAG_NORESPONSE, routes=["a"]))
     assert not core.output

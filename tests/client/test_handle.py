@@ -164,7 +164,7 @@ def test_callbacks(flux: Flux) -> None:
     assert seen == [0, 1, 2, 3, 4]
 
 
-def test_callback_for_what_is_here_already(flux: Flux) -> None:
+def test_a_callback_added_after_the_response_still_runs(flux: Flux) -> None:
     rpc = flux.rpc("echo.echo", {"a": 1})
     flux.rpc("echo.echo").get(WAIT)
     assert rpc.is_ready()
@@ -292,13 +292,13 @@ def test_a_finished_instance_on_this_host_is_not_looked_for_by_ssh(tmp_path, mon
 
 
 @pytest.mark.parametrize("uri", ["bogus", "ssh://host", "local://", "local:///" + "x" * 200])
-def test_uri_that_is_none(uri: str) -> None:
+def test_an_invalid_uri_is_rejected(uri: str) -> None:
     with pytest.raises(ValueError, match="cannot connect to") as caught:
         Flux(uri)
     assert uri in str(caught.value)
 
 
-def test_nobody_there(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_socket_raises_file_not_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FLUX_LOCAL_CONNECTOR_RETRY_COUNT", "0")
     with pytest.raises(FileNotFoundError) as caught:
         Flux("local:///no-such-path/local")
@@ -306,7 +306,7 @@ def test_nobody_there(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("count", ["x", "-1", ""])
-def test_retry_count_that_is_none(count: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_invalid_retry_count_is_rejected(count: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FLUX_LOCAL_CONNECTOR_RETRY_COUNT", count)
     with pytest.raises(ValueError, match="expected a number of retries"):
         Flux("local:///no-such-path/local")
@@ -347,7 +347,7 @@ def test_broker_goes_away(broker: ScriptedBroker, flux: Flux) -> None:
     assert caught.value.filename == broker.uri
 
 
-def test_what_came_before_the_broker_went_away_is_called_back(broker: ScriptedBroker, flux: Flux) -> None:
+def test_responses_before_a_disconnect_reach_their_callbacks(broker: ScriptedBroker, flux: Flux) -> None:
     seen: list[dict[str, int]] = []
     flux.rpc("echo.echo", {"a": 1}).then(lambda rpc: seen.append(rpc.get()))
     flux.rpc("echo.echo").get(WAIT)
@@ -363,7 +363,7 @@ def test_close_is_seen_by_the_broker(broker: ScriptedBroker) -> None:
     assert broker.disconnected.wait(WAIT)
 
 
-def test_ranks_that_are_none_and_endless_waits(flux: Flux) -> None:
+def test_invalid_ranks_are_rejected_and_infinite_timeouts_work(flux: Flux) -> None:
     """An error of Flux's kind, whatever a user has made of a rank or a duration."""
     for nodeid in (-1, 1 << 32):
         with pytest.raises(FluxError, match="is not a valid broker rank"):

@@ -113,14 +113,14 @@ def test_every_rank_reads_what_it_and_others_wrote(running: Running, kvs: Kvs) -
                 assert here.get(f"rank{rank}") == b"%d" % rank
 
 
-def test_errors_from_afar(far: Flux) -> None:
+def test_errors_reach_a_client_on_another_rank(far: Flux) -> None:
     kvs = Kvs(far)
     assert refused(lambda: kvs.get("nope")) == errno.ENOENT
     assert refused(lambda: Kvs(far, "nope").getroot()) == errno.ENOTSUP
     assert refused(lambda: far.rpc("kvs.nope").get()) == errno.ENOSYS
 
 
-def test_content_from_afar(flux: Flux, far: Flux) -> None:
+def test_content_is_stored_and_loaded_from_another_rank(flux: Flux, far: Flux) -> None:
     far.rpc("content.dropcache").get()
     blob = os.urandom(100_000)
     digest = far.rpc("content.store", blob).get_bytes()
@@ -136,7 +136,7 @@ def test_content_from_afar(flux: Flux, far: Flux) -> None:
     assert far.rpc("content-backing.load", digest).get_bytes() == blob
 
 
-def test_watching_from_afar(kvs: Kvs, far: Flux) -> None:
+def test_a_key_can_be_watched_from_another_rank(kvs: Kvs, far: Flux) -> None:
     watched = Kvs(far, kvs.namespace).watch("log", wait=True, append=True, timeout=WAIT)
     kvs.append("log", "a")
     assert next(watched) == b"a"
@@ -171,7 +171,7 @@ def test_waiting_for_a_version_ends_with_the_client(running: Running, kvs: Kvs) 
         assert time.monotonic() < deadline
 
 
-def test_a_namespace_that_goes_fails_who_waits_in_it(flux: Flux) -> None:
+def test_removing_a_namespace_fails_its_pending_waits(flux: Flux) -> None:
     Kvs(flux).create_namespace("short-lived")
     rpc = flux.rpc("kvs.wait-version", {"namespace": "short-lived", "rootseq": 9})
     Kvs(flux).remove_namespace("short-lived")

@@ -87,7 +87,7 @@ def test_without_flow_control(broker: ScriptedBroker, flux: Flux) -> None:
 
 
 @pytest.mark.parametrize("errnum", [errno.ENOENT, errno.EHOSTUNREACH])
-def test_process_that_cannot_be(broker: ScriptedBroker, flux: Flux, errnum: int) -> None:
+def test_a_process_that_cannot_start_fails_with_the_errno(broker: ScriptedBroker, flux: Flux, errnum: int) -> None:
     answer_with(broker, errnum)
     process = RemoteProcess.start(flux, 0, COMMAND)
     assert follow(flux, process) == []

@@ -126,7 +126,7 @@ def run_as_job(arguments):
 @pytest.mark.slow
 @pytest.mark.usefixtures("machine", "project")
 @pytest.mark.parametrize("row", list(parameters()))
-def test_row(row, pytester, run_pytest):
+def test_a_combination_of_features_has_the_expected_outcome(row, pytester, run_pytest):
     arguments = ["suite.py", "-rs", "--tb=short", "--junitxml=results.xml", *axes.RUNS[row["run"]]]
     arguments += axes.ENVIRONS[row["environ"]] + axes.ISOLATIONS[row["isolation"]]
     if row["fixture"] == "session":

@@ -107,7 +107,7 @@ def test_where_the_package_can_be_imported(tree: Tree, rundir: Path, trap: Path)
     assert told["path"][-1] == str(tree.root)
 
 
-def test_where_another_version_can(tree: Tree, rundir: Path, trap: Path, tmp_path: Path) -> None:
+def test_another_version_on_pythonpath_is_ignored(tree: Tree, rundir: Path, trap: Path, tmp_path: Path) -> None:
     tree.write_script(rundir)
     other = Tree(tmp_path / "other")
     (other.root / "pytest_flux" / "__init__.py").write_text("from pytest_flux.cli import flux\n")
@@ -116,7 +116,7 @@ def test_where_another_version_can(tree: Tree, rundir: Path, trap: Path, tmp_pat
 
 
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="Python 3.11 has it first")
-def test_where_python_is_safe_already(tree: Tree, rundir: Path, trap: Path) -> None:
+def test_the_script_works_with_pythonsafepath(tree: Tree, rundir: Path, trap: Path) -> None:
     tree.write_script(rundir)
     told = run_script(rundir, trap, PYTHONSAFEPATH="1")
     assert told["path"][0].endswith(".zip")

@@ -47,7 +47,7 @@ FULL = bad_day(
 
 
 @given(pytest_flux.bad_days(size=3))
-def test_the_text_of_a_day_is_the_day(day: BadDay) -> None:
+def test_the_repr_of_a_day_evaluates_to_an_equal_day(day: BadDay) -> None:
     assert eval(repr(day), vars(faults)) == day
 
 
@@ -185,7 +185,7 @@ class Campaign:
 
 
 @pytest.mark.slow
-def test_a_right_campaign_survives() -> None:
+def test_a_correct_campaign_survives_the_faults() -> None:
     with FULL.instance() as flux:
         campaign = Campaign(flux, 12)
         campaign.wait()

@@ -26,7 +26,7 @@ def test_every_kind_is_declared():
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_no_place_is_missed(kind):
+def test_each_kind_is_exported_documented_and_tested(kind):
     name = kind.__name__
     assert getattr(faults, name, None) is kind, f"import {name} in pytest_flux/faults.py"
     assert name in faults.__all__, f"add {name} to __all__ in pytest_flux/faults.py"

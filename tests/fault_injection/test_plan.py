@@ -121,7 +121,9 @@ def test_only_some_faults_affect_clients(flux):
         ("manual", 0, True, 0, False),
     ],
 )
-def test_an_idle_clock_spends_a_fault(flux, mode, active, is_expected, new_jobs, is_spent):
+def test_a_fault_that_passes_while_the_instance_is_idle_is_marked(
+    flux, mode, active, is_expected, new_jobs, is_spent
+):
     flux.clock.mode, flux.rpc.return_value = mode, {"active_jobs": active, "max_jobid": 5}
     plan = plan_of(flux)
     plan.add(Harmless(lasts=10), 0, is_expected=is_expected)

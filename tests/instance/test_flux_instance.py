@@ -161,7 +161,7 @@ def test_broker_handle_outlives_its_instance() -> None:
         broker.send_signal(0)
 
 
-def test_the_store_is_not_that_of_a_job_around_us(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_kvs_namespace_of_an_enclosing_job_is_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FLUX_KVS_NAMESPACE", "job-1234")
     with pytest_flux.start(broker="embedded") as instance:
         instance.kvs.put("a", "1")

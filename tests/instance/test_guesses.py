@@ -50,7 +50,7 @@ def test_states_of_a_job(engine: str) -> None:
             held.wait("run")
 
 
-def test_one_spelling(flux: Flux, tmp_path: Path) -> None:
+def test_instances_and_dumps_use_the_same_attribute_names(flux: Flux, tmp_path: Path) -> None:
     job = flux.submit("echo hi; exit 3")
     result, output = job.result(), job.output(text=True)
     assert (output.stdout, output.stderr) == ("hi\n", "")

@@ -196,7 +196,7 @@ def test_the_exit_code_is_that_of_the_initial_program(slurm: Slurm) -> None:
 
 
 @pytest.mark.slow
-def test_programs_do_not_believe_to_be_tasks(slurm: Slurm) -> None:
+def test_the_initial_program_has_no_slurm_or_pmi_variables(slurm: Slurm) -> None:
     result = srun(slurm, "--broker=embedded", "env")
     names = {line.partition("=")[0] for line in result.stdout.splitlines()}
     assert "FLUX_URI" in names

@@ -126,7 +126,7 @@ def test_a_configuration_of_ones_own_overrides_the_systems_with_a_warning() -> N
     assert announcement(spec._replace(verbose=2), ["b", "", "c d"], 3) == f"{warning}flux-start: 3: b  c d\n"
 
 
-def test_command_lines_are_for_the_verbose() -> None:
+def test_command_lines_are_printed_only_if_verbose() -> None:
     assert announcement(LaunchSpec(), ["b"], None) == ""
     assert announcement(LaunchSpec(verbose=-1), ["b"], None) == ""
     assert announcement(LaunchSpec(verbose=1), ["b"], None) == "flux-start: b\n"

@@ -226,7 +226,7 @@ def test_restarted_rank_does_not_stop_the_exit_timer(start: Start) -> None:
         assert "flux-start: Exit timeout: killed rank 0-1\n" in session.end().stderr
 
 
-def test_clients_come_and_go_with_a_word(start: Start) -> None:
+def test_verbose_mode_logs_connects_and_disconnects(start: Start) -> None:
     session = start("-v", "-s1", broker=BROKER)
     with connected(session) as client:
         client.send("start.kill", {"rank": 0, "signum": 0}, flags=FLAG_NORESPONSE)

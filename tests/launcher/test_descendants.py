@@ -44,7 +44,7 @@ def run(code: str) -> str:
     return done.stdout
 
 
-def test_nothing_is_found_where_there_is_nothing() -> None:
+def test_a_process_without_children_has_no_descendants() -> None:
     assert run("print(descendants(), reap(), kill_descendants(), end_descendants(0))") == "[] False True True\n"
 
 

@@ -106,7 +106,7 @@ def test_an_installed_flux_tells_its_environment(choice: str, tmp_path: Path) ->
     assert engine.prefix(environ) == str(tmp_path / "opt")
 
 
-def test_a_dry_run_asks_nobody(tmp_path: Path) -> None:
+def test_a_dry_run_does_not_run_the_installed_flux(tmp_path: Path) -> None:
     broker = install(tmp_path / "opt")
     executable(tmp_path / "opt" / "bin" / "flux", f"#!/bin/sh\ntouch {tmp_path}/asked\n")
     environ = path_with(tmp_path / "opt" / "bin")

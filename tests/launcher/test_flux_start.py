@@ -142,7 +142,7 @@ def test_enough_recordings_are_replayed() -> None:
 )
 @pytest.mark.system_flux
 @pytest.mark.since("0.84", "its options and their abbreviations are others")
-def test_as_the_real_one(args: list[str | bytes], place: Place, system_flux: str) -> None:
+def test_output_matches_the_real_flux_start(args: list[str | bytes], place: Place, system_flux: str) -> None:
     """With a real Flux at hand: what was never recorded. Its broker path is what both shall show."""
     environ = {"PATH": f"{os.path.dirname(system_flux)}:/usr/bin:/bin", "TMPDIR": str(place.temporary)}
     place.environ.pop("FLUX_EXEC_PATH")
@@ -209,7 +209,7 @@ def test_no_process_is_started_with_noexec(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_a_chosen_broker_shows(place: Place) -> None:
+def test_a_verbose_dry_run_prints_the_chosen_broker(place: Place) -> None:
     other = write_script(place.directory / "other", "")
     assert place.run("-vX", f"--broker={other}").stderr == f"flux-start: {other}\n"
     assert place.run("-vX", "--broker=other").stderr == "flux-start: ./other\n"
@@ -220,7 +220,7 @@ def test_a_chosen_broker_shows(place: Place) -> None:
     assert result.stderr.startswith("flux-start: --broker=/noexist: No such file or directory (")
 
 
-def test_the_embedded_broker_shows(place: Place) -> None:
+def test_a_verbose_dry_run_prints_the_embedded_broker(place: Place) -> None:
     expected = f"flux-start: {ROOT}/pytest_flux/embedded/libexec/flux-broker p\n"
     assert place.run("-vX", "--broker=embedded", "p") == (0, "", expected)
     assert place.run("-vX", "p", FLUX_EXEC_PATH="") == (0, "", expected)

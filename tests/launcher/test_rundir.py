@@ -55,7 +55,7 @@ def test_the_umask_does_not_matter(here: Path) -> None:
         rundir.remove()
 
 
-def test_the_path_is_good_anywhere(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_relative_tmpdir_gives_an_absolute_path(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TMPDIR", ".")
     rundir = prepare_rundir(LaunchSpec(size=1))
     assert os.path.dirname(rundir.path) == str(here)
@@ -156,7 +156,7 @@ def make_tree(top: str) -> None:
     os.chmod(f"{top}/jobs/1", 0o500)
 
 
-def test_everything_below_goes_and_nothing_behind_links(here: Path) -> None:
+def test_removal_is_recursive_but_follows_no_links(here: Path) -> None:
     rundir = prepare_rundir(LaunchSpec(size=1))
     make_tree(rundir.path)
     (here / "outside").mkdir()
@@ -169,7 +169,7 @@ def test_everything_below_goes_and_nothing_behind_links(here: Path) -> None:
 
 
 @pytest.mark.parametrize("replacement", ["nothing", "link", "directory", "file"])
-def test_what_took_the_place_is_not_removed(replacement: str, here: Path) -> None:
+def test_a_path_that_has_replaced_the_rundir_is_not_removed(replacement: str, here: Path) -> None:
     rundir = prepare_rundir(LaunchSpec(size=1))
     (here / "outside").mkdir()
     (here / "outside" / "file").touch()

@@ -104,7 +104,7 @@ echo $?
 
 
 @pytest.mark.slow
-def test_too_few_open_files_are_said_so(start: Start) -> None:
+def test_a_low_limit_of_open_files_is_reported(start: Start) -> None:
     def lower_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (100, 100))
 
@@ -152,7 +152,7 @@ def test_abort_kills_all(start: Start) -> None:
     assert without_pids(ended.stderr)[0] == "flux-start: 0 (pid N) Killed"
 
 
-def test_last_words_of_a_broker_are_heard(start: Start) -> None:
+def test_pmi_requests_sent_just_before_an_exit_are_traced(start: Start) -> None:
     # It exits at once, and its end may well be noticed before what it has said.
     broker = CLIENT + "s.sendall(b'cmd=get_maxes\\ncmd=get_appnum\\n'); os._exit(5)"
     ended = start("-s1", "-vv", broker=broker, interpreter=PYTHON3).end()

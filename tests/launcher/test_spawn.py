@@ -89,7 +89,7 @@ def test_process_is_listed_under_its_own_name() -> None:
 
 
 @pytest.mark.parametrize(("end", "code"), [("3", 3), ("None", 0), ("'text'", 1), ("", 0)])
-def test_exit_from_within_is_an_exit(end: str, code: int) -> None:
+def test_sys_exit_in_main_sets_the_exit_code(end: str, code: int) -> None:
     assert run(f"def main(argv, lifeline):\n    sys.exit({end})\nrun(main)") == (f"{code}\n", "")
 
 

@@ -106,7 +106,7 @@ def test_broker_that_does_not_let_us_in_says_nothing(broker: Broker) -> None:
     assert broker.ask() == []
 
 
-def test_only_a_temporary_statedir_is_to_go(tmp_path: Path) -> None:
+def test_only_a_temporary_statedir_is_removed(tmp_path: Path) -> None:
     place = {"value": str(tmp_path)}
     assert temporary_statedir([]) is None
     assert temporary_statedir([place, {"value": "0"}]) is None
@@ -129,7 +129,7 @@ def make(place: Path, name: str, mode: int = 0o700) -> None:
     (place / name).chmod(mode)
 
 
-def test_untold_statedir_is_known_by_all_of_its_marks(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unreported_statedir_must_match_all_criteria(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pytest_flux.launcher.statedir._others", lambda since: [])
     make(place, "flux-tooOld")
     since = before_all = os.stat(place / "flux-tooOld").st_ctime
@@ -148,7 +148,7 @@ def test_untold_statedir_is_known_by_all_of_its_marks(place: Path, monkeypatch: 
     assert before - set(os.listdir(place)) == {"flux-abcDE6"}
 
 
-def test_untold_statedir_stays_if_it_might_be_anothers(place: Path, start: Start) -> None:
+def test_an_unreported_statedir_stays_if_another_instance_may_own_it(place: Path, start: Start) -> None:
     make(place, "flux-abcDE6")
     session = start("-s1", broker="echo ready; exec tail -f /dev/null")
     session.stdout.line()

@@ -60,7 +60,9 @@ class Watched:
         ("leader", (), 0),
     ],
 )
-def test_mode_decides_when_it_runs(reactor: Reactor, mode: str, running: tuple[int, ...], expirations: int) -> None:
+def test_the_exit_mode_decides_when_the_exit_timer_runs(
+    reactor: Reactor, mode: str, running: tuple[int, ...], expirations: int
+) -> None:
     watched = Watched(reactor, mode)
     watched.update(*running)
     assert watched.expirations() == expirations
@@ -90,7 +92,7 @@ def test_it_is_armed_again_when_the_condition_has_been_false(reactor: Reactor) -
     assert watched.expirations() == 2
 
 
-def test_infinity_never_comes(reactor: Reactor) -> None:
+def test_an_infinite_timeout_never_expires(reactor: Reactor) -> None:
     watched = Watched(reactor, "any", math.inf)
     watched.update(1)
     assert watched.expirations() == 0

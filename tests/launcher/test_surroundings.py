@@ -138,7 +138,7 @@ def test_few_open_files() -> None:
 
 
 @pytest.mark.slow
-def test_an_instance_around_it() -> None:
+def test_flux_start_works_inside_another_instance() -> None:
     inner = shlex.join([sys.executable, "-I", "-c", START.format(ROOT), "-s2", "sh", "-c", PROGRAM])
     done = run(program=f"FLUX_URI=local:///nowhere {inner}")
     assert (done.stdout, done.stderr) == (EXPECTED, "")

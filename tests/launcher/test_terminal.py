@@ -112,7 +112,7 @@ def on_terminal() -> Iterator[OpenTerminals]:
 
 
 @pytest.mark.needs("signals of terminals")
-def test_interrupt_key_is_not_passed_on_to_who_has_got_it(on_terminal: OpenTerminals, tmp_path: Path) -> None:
+def test_ctrl_c_is_not_forwarded_to_a_broker_that_has_received_it(on_terminal: OpenTerminals, tmp_path: Path) -> None:
     # Not a shell, whose `read` misses a signal that arrives just before it.
     broker = f"""{PYTHON_SHEBANG}
 import signal

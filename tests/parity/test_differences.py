@@ -340,5 +340,5 @@ def test_every_lost_test_has_one_cause() -> None:
     assert len(lost) == len(set(lost)) == 278
 
 
-def test_checks_are_of_differences() -> None:
+def test_each_check_belongs_to_a_listed_difference() -> None:
     assert CHECKS.keys() <= DIFFERENCES.keys()

@@ -109,7 +109,7 @@ def test_many_at_once(raw: Raw) -> None:
     assert tags == list(range(1, 101))
 
 
-def test_credentials_of_an_owner_may_be_others(raw: Raw) -> None:
+def test_the_owner_may_send_the_credentials_of_another_user(raw: Raw) -> None:
     raw.send(Message(REQUEST, "broker.ping", b"{}\0", aux1=NODEID_ANY, aux2=1, routes=[], userid=4242, rolemask=2))
     answer = raw.receive().json()
     assert (answer["userid"], answer["rolemask"]) == (4242, 2)

@@ -19,7 +19,7 @@ assert _PARTS is not None
 @pytest.mark.system_flux
 @pytest.mark.slow
 @pytest.mark.parametrize("part", _PARTS[1].split(", "))
-def test_the_same_answers(system_flux: str, part: str) -> None:
+def test_the_bindings_give_the_same_output_on_both_engines(system_flux: str, part: str) -> None:
     script = f"flux python {shlex.quote(str(SCRIPT))} {part}; echo exit code $?"
     expected = on_real(system_flux, script)
     assert expected[-1] == "exit code 0", expected

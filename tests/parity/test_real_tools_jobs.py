@@ -144,7 +144,7 @@ SCRIPTS = {
 @pytest.mark.system_flux
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_the_same_answers(system_flux: str, name: str) -> None:
+def test_real_job_commands_give_the_same_output_on_both_engines(system_flux: str, name: str) -> None:
     """Line by line."""
     expected = hide_varying(on_real(system_flux, SCRIPTS[name]))
     assert expected

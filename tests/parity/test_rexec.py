@@ -217,7 +217,7 @@ def test_background(flux: Flux) -> None:
     flux.rpc("rexec.kill", {"pid": pid, "signum": 9}, nodeid=1).get(WAIT)
 
 
-def test_zombies_wait_for_whom_it_concerns(flux: Flux, three: Running) -> None:
+def test_a_waitable_process_stays_a_zombie_until_it_is_waited_for(flux: Flux, three: Running) -> None:
     pid = background(flux, "true", flags=WAITABLE)
 
     def state() -> str:

@@ -105,7 +105,7 @@ def test_services_hear_of_clients_that_go(three: Running) -> None:
             assert message.routes[0] == asked[0].routes[0]
 
 
-def test_server_that_goes(three: Running, flux: Flux) -> None:
+def test_a_service_is_removed_when_its_client_disconnects(three: Running, flux: Flux) -> None:
     server = Flux(f"local://{three.rundir}/local-1")
     server.service_add("parity")
     flux.rpc("parity.x", {}, nodeid=1, timeout=WAIT)

@@ -55,7 +55,7 @@ def interrupt(terminal: Terminal) -> None:
     terminal.expect(PROMPT)
 
 
-def test_session_of_a_person(terminal: Terminal) -> None:
+def test_an_interactive_shell_handles_commands_and_control_keys(terminal: Terminal) -> None:
     run(terminal, "flux getattr size", r"\n2\r\n")
     # ^C at the prompt gives a new one.
     terminal.type("ech")
@@ -88,7 +88,7 @@ def test_session_of_a_person(terminal: Terminal) -> None:
 
 
 @pytest.mark.slow
-def test_end_of_input_is_the_end(terminal: Terminal) -> None:
+def test_ctrl_d_ends_the_instance(terminal: Terminal) -> None:
     run(terminal, "true", "true")
     terminal.type("\x04")
     terminal.expect("exit")

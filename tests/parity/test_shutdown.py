@@ -156,7 +156,7 @@ def test_second_signal_hangs_cleanup_up(engine: Engine) -> None:
 
 
 @pytest.mark.slow
-def test_user_signals_are_no_end(engine: Engine) -> None:
+def test_sigusr1_does_not_stop_the_broker(engine: Engine) -> None:
     with engine.running("-s1", "-o,-v") as running:
         running.kill(0, signal.SIGUSR1)
         running.wait_for(r"broker\.info\[0\]: signal 10$")
@@ -197,7 +197,7 @@ def test_shutdown_tells_what_happens(engine: Engine) -> None:
 
 
 @pytest.mark.slow
-def test_shutdown_that_cannot_be(engine: Engine) -> None:
+def test_shutdown_during_rc1_is_rejected(engine: Engine) -> None:
     rc1 = "flux shutdown; echo $?"
     outcome = engine.run("-s2", "-o,-v", f"-Sbroker.rc1_path={rc1}", "true")
     assert "<3>broker.err[0]: rc1.0: flux-shutdown: shutdown cannot be initiated in state init" in outcome.log

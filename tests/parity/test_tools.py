@@ -83,7 +83,9 @@ def pair(tools: str) -> Iterator[tuple[Running, Running]]:
 
 
 @pytest.mark.parametrize("script", SCRIPTS)
-def test_tools_cannot_tell(tools: str, pair: tuple[Running, Running], script: str) -> None:
+def test_real_tools_give_the_same_results_on_both_engines(
+    tools: str, pair: tuple[Running, Running], script: str
+) -> None:
     ours, theirs = pair
     processes = [use(tools, running, script) for running in (ours, theirs)]
     here, there = (outcome(process) for process in processes)

@@ -102,7 +102,7 @@ def test_pipes(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_what_is_said(tmp_path: Path) -> None:
+def test_dump_and_restore_print_the_messages_of_flux_core(tmp_path: Path) -> None:
     """As recorded of flux-core 0.88."""
     script = "flux kvs put a=1 b=2; flux kvs unlink -R resource admin; flux dump d.tar; flux restore --key=k d.tar"
     done = shell("-s1", script=script, cwd=tmp_path)
@@ -288,7 +288,7 @@ def test_fsck_moves_whole_jobs(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.system_flux
 @pytest.mark.since("0.80", "it does not restore keys that are not ASCII")
-def test_both_ways(system_flux: str, tmp_path: Path) -> None:
+def test_each_engine_reads_the_saved_state_of_the_other(system_flux: str, tmp_path: Path) -> None:
     state = tmp_path / "state"
     state.mkdir(mode=0o700)
     script = f"{FILL}; flux run echo hello; flux dump -q ours.tgz"

@@ -74,7 +74,7 @@ def test_rc3_cannot_write(disk: Path, removed: str) -> None:
 
 
 @pytest.mark.slow
-def test_what_was_promised_can_be_opened(disk: Path) -> None:
+def test_data_saved_before_the_disk_filled_can_be_recovered(disk: Path) -> None:
     statedir = f"{disk}/state"
     look = "flux fsck && flux kvs get first"
     done = on_small_disk(

@@ -108,7 +108,7 @@ LARGE = (repeated, inflated, countless)
     "make",
     [pytest.param(make, marks=[pytest.mark.slow, pytest.mark.soak]) if make in LARGE else make for make in MADE],
 )
-def test_what_is_made_to_do_harm(make: Callable[[Maker], None], tmp_path: Path) -> None:
+def test_malicious_state_opens_with_bounded_memory(make: Callable[[Maker], None], tmp_path: Path) -> None:
     make(Maker(tmp_path))
     source = """with pytest_flux.postmortem.dump.open_dump(sys.argv[1]) as dump:
         dump.jobs()
@@ -221,7 +221,7 @@ def test_a_log_of_drains_that_makes_no_sense(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("member", [b"x", None])
-def test_jobs_that_are_something_else(member: bytes | None, tmp_path: Path) -> None:
+def test_a_malformed_job_directory_does_not_prevent_recovery(member: bytes | None, tmp_path: Path) -> None:
     path = tmp_path / "dump.tar"
     path.write_bytes(archive_of(("job", member, "job"), ("good", b"fine", "")).getvalue())
     done = shell("-s1", f"--recovery={path}", script="flux jobs -a -n; flux kvs get good", cwd=tmp_path)

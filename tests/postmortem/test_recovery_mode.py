@@ -129,7 +129,7 @@ def test_output_of_jobs_that_ran_is_not_there(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_person_is_told_where_they_are(tmp_path: Path) -> None:
+def test_an_interactive_shell_announces_recovery_mode(tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
     process = subprocess.Popen(
         EMBEDDED.command("-s1", f"--recovery={RECORDED}"),

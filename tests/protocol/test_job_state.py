@@ -28,7 +28,7 @@ from pytest_flux.protocol.job_state import (
 )
 
 
-def test_the_way_of_a_job() -> None:
+def test_the_states_of_a_successful_job() -> None:
     """The events of every recorded job that came out well."""
     state, seen = NEW, []
     for event in ("submit", "validate", "depend", "priority", "alloc", "start", "finish", "release", "free", "clean"):
@@ -45,13 +45,13 @@ def test_a_fatal_exception_ends_every_state(state: int) -> None:
 
 
 @pytest.mark.parametrize("state", [NEW, INACTIVE])
-def test_except_the_first_and_the_last(state: int) -> None:
+def test_a_fatal_exception_leaves_new_and_inactive_unchanged(state: int) -> None:
     """Which have nothing to clean up."""
     assert next_state(state, "exception", {"severity": 0}) == state
 
 
 @pytest.mark.parametrize("event", ["urgency", "jobspec-update", "flux-restart"])
-def test_ways_back(event: str) -> None:
+def test_only_sched_can_return_to_priority(event: str) -> None:
     """From SCHED alone."""
     assert next_state(SCHED, event, {}) == PRIORITY
     assert next_state(RUN, event, {}) == RUN

@@ -38,7 +38,7 @@ GOOD: dict[str, Any] = {
 }
 
 
-def test_a_good_one() -> None:
+def test_a_valid_jobspec_is_accepted_and_counted() -> None:
     """And what it asks for."""
     validate_jobspec(GOOD)
     assert jobspec_counts(GOOD) == Counts(2, 4, 3, 0, False, 0.0)

@@ -62,7 +62,7 @@ def test_text_that_is_not_unicode(text: bytes) -> None:
         decode_json(text, strict=True)
 
 
-def test_what_is_only_near_to_it() -> None:
+def test_values_just_within_the_limits_of_jansson_are_accepted() -> None:
     assert decode_json(rb'["\ud83d\ude00", "\\ud800"]', strict=True) == ["\U0001f600", "\\ud800"]
     assert decode_json(str((1 << 63) - 1)) == (1 << 63) - 1
     assert decode_json("-1e308") == -1e308

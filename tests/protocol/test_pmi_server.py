@@ -303,7 +303,7 @@ def enter(server: PmiServer, rank: int, group: str) -> list[str]:
     return said(server.receive(rank, f"cmd=barrier_in group={group}\n".encode()))
 
 
-def test_all_go_on_once_all_have_come() -> None:
+def test_a_barrier_releases_all_clients_once_all_have_entered() -> None:
     server = PmiServer(3)
     for _ in range(2):
         assert server.receive(2, BARRIER) == []
@@ -334,7 +334,7 @@ def test_a_client_that_is_gone_neither_counts_nor_is_answered() -> None:
     assert said(server.receive(2, BARRIER)) == [f"0 {OUT}", f"2 {OUT}"]
 
 
-def test_a_process_started_again_repeats_what_is_over() -> None:
+def test_a_restarted_client_passes_completed_barriers() -> None:
     server = PmiServer(2)
     for _ in range(2):
         server.receive(0, BARRIER)
@@ -394,7 +394,7 @@ def test_two_threads_may_wait_for_the_same_group() -> None:
         assert enter(server, 1, "0,1") == [f"0 {OUT} tag=0", f"1 {OUT} tag=0"]
 
 
-def test_who_is_gone_waits_in_no_group() -> None:
+def test_a_disconnected_client_leaves_its_group_barriers() -> None:
     server = server_of(3)
     enter(server, 0, "0,1")
     enter(server, 0, "0,2")

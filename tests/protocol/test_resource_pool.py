@@ -108,7 +108,7 @@ def test_constraints() -> None:
         (Need(0, 3, 1, exclusive=True), "need 3 exclusive node(s), only 2 eligible"),
     ],
 )
-def test_what_can_never_be_had(need: Need, text: str) -> None:
+def test_unsatisfiable_requests_are_rejected(need: Need, text: str) -> None:
     with pytest.raises(Infeasible) as caught:
         _pool((2, 0), (2, 0)).check(need)
     assert str(caught.value) == f"unsatisfiable request: {text}"

@@ -152,7 +152,7 @@ def test_limits_are_the_programs_alone() -> None:
     assert resource.getrlimit(resource.RLIMIT_NOFILE) == before
 
 
-def test_limits_that_would_strike_us() -> None:
+def test_limits_on_cpu_time_and_open_files_reach_the_program() -> None:
     limits = [(resource.RLIMIT_CPU, 77), (resource.RLIMIT_NOFILE, 50)]
     assert _spawned("sh", "-c", "ulimit -t; ulimit -n; pwd", limits=limits, cwd="/") == "77\n50\n/\n"
 

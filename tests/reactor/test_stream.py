@@ -94,7 +94,7 @@ def test_a_close_loses_nothing_of_its_round(pair: Pair) -> None:
     assert pair.read_all() == b"012"
 
 
-def test_who_waits_for_the_peer_hears_of_what_was_sent_together(pair: Pair) -> None:
+def test_when_below_fires_after_batched_writes(pair: Pair) -> None:
     drained: list[int] = []
     pair.stream.write(b"first")
     pair.stream.write(b"second")
@@ -154,7 +154,7 @@ def test_last_words_of_a_peer_that_was_behind(pair: Pair) -> None:
     assert left == [0]
 
 
-def test_close_of_our_own_is_not_told(pair: Pair) -> None:
+def test_a_local_close_does_not_run_the_close_callback(pair: Pair) -> None:
     pair.stream.close()
     pair.work()
     assert (pair.closed, pair.peer.recv(1)) == (0, b"")
@@ -193,7 +193,7 @@ def test_rest_is_read_at_once(pair: Pair) -> None:
     pair.stream.read_rest()
 
 
-def test_rest_of_a_peer_that_is_alive_is_what_is_there(pair: Pair) -> None:
+def test_read_rest_reads_available_data_and_keeps_a_live_peer(pair: Pair) -> None:
     pair.peer.send(b"abc")
     pair.stream.read_rest()
     assert (pair.received, pair.closed, pair.stream.is_open) == (b"abc", 0, True)
@@ -219,7 +219,7 @@ def test_first_in_first_out(tmp_path_factory: pytest.TempPathFactory, steps: lis
     spool.close()
 
 
-def test_there_is_no_file_to_be_found(tmp_path: Path) -> None:
+def test_a_spool_has_no_visible_file(tmp_path: Path) -> None:
     spool = Spool(str(tmp_path))
     spool.write(b"x" * 100)
     assert list(tmp_path.iterdir()) == []

@@ -116,7 +116,9 @@ def test_client_is_refused(path: str) -> None:
         (ROLE_USER, (7, ROLE_OWNER), (os.getuid(), ROLE_USER | ROLE_LOCAL)),
     ],
 )
-def test_only_owners_are_believed(path: str, roles: int, claimed: tuple[int, int], believed: tuple[int, int]) -> None:
+def test_only_owners_may_claim_other_credentials(
+    path: str, roles: int, claimed: tuple[int, int], believed: tuple[int, int]
+) -> None:
     service = Service(path, roles)
     with service.connect() as client:
         client.sendall(encode_frame(request(*claimed)))
@@ -126,7 +128,7 @@ def test_only_owners_are_believed(path: str, roles: int, claimed: tuple[int, int
     service.close()
 
 
-def test_other_users_are_nobody() -> None:
+def test_other_users_get_no_role() -> None:
     assert owner_only(os.getuid()) == ROLE_OWNER
     assert owner_only(os.getuid() + 1) == ROLE_NONE
 

@@ -18,7 +18,7 @@ def instance(engine: str) -> Iterator[FluxInstance]:
         yield instance
 
 
-def test_everything(instance: FluxInstance) -> None:
+def test_jobs_and_logs_of_all_ranks_are_collected(instance: FluxInstance) -> None:
     started = time.time()
     both = instance.submit(["true"], nodes=2, num_tasks=2)
     failed = instance.submit("echo no >&2; exit 3")
@@ -76,7 +76,7 @@ def test_a_rank_is_dead() -> None:
 
 
 @pytest.mark.slow
-def test_nobody_answers() -> None:
+def test_a_suspended_rank_times_out_and_the_rest_is_collected() -> None:
     """A rank that is stopped costs no more than the total_timeout, and the rest is there."""
     with pytest_flux.start(size=2, broker="embedded") as instance:
         instance.brokers[1].stop()

@@ -64,7 +64,7 @@ def data_of(text: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("nasty", NASTY)
-def test_data_stay_data(nasty: str) -> None:
+def test_data_cannot_escape_its_script_element(nasty: str) -> None:
     data = {"title": nasty, nasty: [nasty, {"a": nasty}]}
     # What a browser takes for the end of a script is more than what Python's parser does.
     assert not set("<>&") & set(page.encode(data))

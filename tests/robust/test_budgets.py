@@ -74,7 +74,9 @@ def refusal(client: Client, data: bytes) -> tuple[int, str | None]:
         ("groups.get", {"name": "x"}),
     ],
 )
-def test_who_waits_must_be_small(client: Client, topic: str, payload: dict[str, object]) -> None:
+def test_a_waiting_request_with_a_large_payload_is_rejected(
+    client: Client, topic: str, payload: dict[str, object]
+) -> None:
     """Thousands of requests may wait. Each used to keep its whole payload: 600 of them needed 1.2 GB."""
     data = request(topic, {**payload, "pad": "x" * limits.MAX_WAITING})
     errnum, text = refusal(client, data)

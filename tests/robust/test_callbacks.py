@@ -306,7 +306,7 @@ def test_one_callback_does_not_end_a_broker(rig: Rig, kind: Callable[[Rig], None
     assert any(text.endswith("Fault: number 1") for text in rig.texts())
 
 
-def test_every_one_in_turn(rig: Rig) -> None:
+def test_a_broker_survives_several_kinds_of_failing_callbacks_in_a_row(rig: Rig) -> None:
     for kind in KINDS:
         if kind.__name__ not in ("receiver", "handler", "maker"):
             rig.count = 0

@@ -143,7 +143,7 @@ def test_many_answers_of_a_megabyte(hops: int) -> None:
 
 
 @pytest.mark.slow
-def test_who_reads_late_gets_all(clients: list[Client]) -> None:
+def test_a_client_that_reads_late_gets_all_responses(clients: list[Client]) -> None:
     """More than any buffer holds is written before a byte is read; the requests alone fill the socket."""
     with pytest_flux.start(size=2, broker="embedded") as flux:
         put_big(flux)
@@ -202,7 +202,7 @@ def test_a_service_may_need_a_lookup_to_answer_its_own_lookups():
 
 
 @pytest.mark.slow
-def test_events_for_who_never_reads(clients: list[Client]) -> None:
+def test_subscribers_that_never_read_use_bounded_memory(clients: list[Client]) -> None:
     with pytest_flux.start(size=1, broker="embedded") as flux:
         for _ in range(5):
             client = Client(flux.uri)
@@ -282,7 +282,7 @@ def test_too_many_subscriptions() -> None:
         check(flux)
 
 
-def test_a_stranger_is_no_rank() -> None:
+def test_another_process_cannot_join_as_a_rank() -> None:
     """A process of the same user says hello as rank 1: it is refused, and the true rank 1 stays."""
     with pytest_flux.start(size=2, broker="embedded") as flux:
         path = f"{os.path.dirname(flux.uri.removeprefix('local://'))}/tbon-0"

@@ -166,7 +166,7 @@ def test_sweep_leaves_directories_of_others(shared: Path) -> None:
     assert (theirs / ".pytest-flux").exists()
 
 
-def test_sweep_believes_no_note_of_others(shared: Path) -> None:
+def test_sweep_ignores_notes_owned_by_other_users(shared: Path) -> None:
     # In a directory of ours, which others may write to, and by a link to a file of others.
     for number, mode in enumerate((0o777, 0o700)):
         ours = shared / f"flux-bbbbb{number}"

@@ -189,7 +189,7 @@ def test_threads_that_poll_look_less_often_if_nothing_happens(instance: FluxInst
 
 
 @pytest.mark.slow
-def test_a_second_is_a_second(instance: FluxInstance) -> None:
+def test_sleeps_of_one_second_are_not_stretched(instance: FluxInstance) -> None:
     """Only shorter waits are stretched."""
     with instance.clock.follow(stretch=True):
         begin = now()

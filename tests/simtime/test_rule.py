@@ -86,7 +86,7 @@ def outcome(flux, command, mode, timeout=50):
 )
 @produces("clock-jumped")
 @avoids("clock-jumped")
-def test_matrix(flux, told, job, mode):
+def test_each_kind_of_job_has_its_outcome_or_a_remedy_in_each_mode(flux, told, job, mode):
     command, status, blind, remedy = JOBS[job]
     if mode in blind:
         found = outcome(flux, command, mode, timeout=4)

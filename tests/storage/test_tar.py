@@ -62,7 +62,7 @@ def test_links(name: str, target: str) -> None:
 
 
 @pytest.mark.parametrize("form", [tarfile.USTAR_FORMAT, tarfile.GNU_FORMAT, tarfile.PAX_FORMAT])
-def test_forms_of_others(form: int) -> None:
+def test_each_format_of_tarfile_can_be_read(form: int) -> None:
     file = io.BytesIO()
     with tarfile.open(fileobj=file, mode="w", format=form) as archive:
         for name in ("a", f"{'d' * 120}/{'n' * 90}"):

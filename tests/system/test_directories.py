@@ -65,7 +65,7 @@ def test_modes_do_not_matter(top: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not AS_ROOT, reason="only root can give directories away")
-def test_what_cannot_go_keeps_nothing_else(top: str) -> None:
+def test_an_unremovable_directory_does_not_keep_its_siblings(top: str) -> None:
     os.makedirs(f"{top}/a/theirs/c")
     os.makedirs(f"{top}/a/ours/c")
     os.chown(f"{top}/a/theirs", 65534, 65534)

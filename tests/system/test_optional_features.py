@@ -220,7 +220,7 @@ def test_programs_may_run_if_the_system_does_not_tell() -> None:
     assert run("os.statvfs = fail(errno.ENOSYS)", code) == "False\n"
 
 
-def test_room_of_pipes() -> None:
+def test_room_for_writing_works_with_and_without_f_getpipe_sz() -> None:
     code = """
 import select
 from pytest_flux.system.optional_features import room_for_writing

@@ -181,7 +181,7 @@ def test_the_order_is_that_of_the_trace() -> None:
     assert ["unsatisfiable" in reason for reason in result.reasons] == [True, True, True, False]
 
 
-def test_only_jobs_that_are_chosen_must_be_fit(tmp_path: Path) -> None:
+def test_only_selected_jobs_are_validated(tmp_path: Path) -> None:
     (tmp_path / "trace").write_text("\n \n1 0 -1 60 4\n2 5 -1 60 4 -1 -1 4 99999999999\n")
     jobs = read_trace(tmp_path / "trace")
     assert [job.name for job in choose(ReplayOptions(most=1), jobs)] == ["1"]

@@ -95,7 +95,7 @@ def test_processors_and_nodes_of_sacct(columns: str, values: str, processors: in
     assert (job.processors, job.nodes) == (processors, nodes)
 
 
-def test_files_as_people_have_them() -> None:
+def test_missing_columns_and_other_spellings_are_accepted() -> None:
     """Without the last columns, with words for numbers, with other names and formats."""
     assert list(parse_trace(["7\t0 -1 60 4", "8 5 -1 60 -1 -1 -1 2"], "swf")) == [
         TraceJob("7", 0.0, 60.0, 4, 60.0),
@@ -149,7 +149,7 @@ def test_a_list_of_flux() -> None:
 
 
 @pytest.mark.parametrize(("text", "kind"), [(SWF, "swf"), (SACCT, "sacct"), (FLUX, "flux"), ("1 2 3", "swf")])
-def test_the_format_shows(text: str, kind: str) -> None:
+def test_the_format_is_guessed_from_the_first_line(text: str, kind: str) -> None:
     assert guess_format(text.splitlines()[0]) == kind
 
 

@@ -221,7 +221,7 @@ def _most(changes: list[tuple[float, int]]) -> int:
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_everything_together(policy: str) -> None:
+def test_random_workloads_break_no_rule_and_lose_no_job(policy: str) -> None:
     """Random dependencies, limits, priorities and failures: no rule is broken, and no job is lost."""
     source, interrupted = random.Random(policy), 0
     for _ in range(12):

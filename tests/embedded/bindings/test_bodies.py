@@ -47,7 +47,7 @@ def check(raised: str | None) -> None:
 
 
 @pytest.mark.parametrize("part", parts_of("TOGETHER"))
-def test_together(shared: dict[str, str | None], part: str) -> None:
+def test_parts_that_share_a_process_pass(shared: dict[str, str | None], part: str) -> None:
     check(shared[part])
 
 
@@ -55,5 +55,5 @@ def test_together(shared: dict[str, str | None], part: str) -> None:
 @pytest.mark.parametrize(
     "part", [*parts_of("ALONE"), *(pytest.param(part, marks=pytest.mark.slow) for part in parts_of("LONG"))]
 )
-def test_alone(instance: FluxInstance, client: Client, part: str) -> None:
+def test_parts_that_need_their_own_process_pass(instance: FluxInstance, client: Client, part: str) -> None:
     check(run_parts(instance, client, [part])[part])

@@ -30,7 +30,7 @@ from pytest_flux.protocol.release import FOLLOWED
 from tests.embedded.bindings.sides import instance_of, our_client
 
 
-def test_the_directory_is_enough(flux_python: str, tmp_path: Path) -> None:
+def test_the_bindings_directory_on_pythonpath_is_enough_to_import_them(flux_python: str, tmp_path: Path) -> None:
     """A Python that does not have pytest-flux finds it by the directory, and leaves sys.path alone."""
     script = (
         "import sys; before = list(sys.path)\n"
@@ -189,7 +189,7 @@ def test_handles_are_held_weakly() -> None:
     assert Argument(NULL).get() is NULL
 
 
-def test_values_of_c() -> None:
+def test_ffi_imitates_c_values_and_types() -> None:
     assert ffi.new("char *[1]") == [NULL]
     assert ffi.new("double[1]") == [0.0]
     assert ffi.string(b"text\0rest") == b"text"
@@ -324,7 +324,7 @@ def test_a_broker_that_dies_ends_what_waits_for_it() -> None:
 
 
 @pytest.mark.slow
-def test_jobs_of_other_programs_find_it() -> None:
+def test_submitted_jobs_can_import_flux() -> None:
     """Their environment is that of this process, which knows nothing of the instance."""
     with instance_of("embedded") as instance:
         job = instance.submit([sys.executable, "-c", "import flux; print(flux.Flux().attr_get('size'))"])

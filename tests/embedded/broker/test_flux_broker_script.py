@@ -83,7 +83,7 @@ def test_a_package_that_python_finds_by_itself_does_not_hide_the_standard_librar
     )
 
 
-def test_a_link_to_it_will_do(tmp_path: Path) -> None:
+def test_the_script_works_through_a_symlink(tmp_path: Path) -> None:
     script = install(tmp_path / "src")
     link = tmp_path / "flux-broker"
     link.symlink_to(script)

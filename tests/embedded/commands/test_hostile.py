@@ -145,7 +145,7 @@ def test_any_command_line(seed: int, capfd: pytest.CaptureFixture[str]) -> None:
 
 @pytest.mark.parametrize("words", ["jobs --help", "help", "submit --dry-run true", "kvs put --help", "job id 1 2 3"])
 @pytest.mark.parametrize("streams", ["| true", ">&-", ">&- 2>&-", "<&-", ">/dev/full"])
-def test_unkind_streams(words: str, streams: str) -> None:
+def test_closed_or_full_streams_cause_no_traceback(words: str, streams: str) -> None:
     """Who does not read, or has no room, gets no story of our insides."""
     command = f"{PYTHON} -m pytest_flux.embedded.commands.flux {words} {streams}"
     buffered = {name: value for name, value in os.environ.items() if name != "PYTHONUNBUFFERED"}

@@ -85,7 +85,7 @@ def test_pages_are_without_mistakes(installed: Path) -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_text_is_no_command() -> None:
+def test_text_is_escaped_for_roff() -> None:
     assert manual.escaped(".SH -x 'y' \\z") == "\\&.SH \\-x \\(aqy\\(aq \\ez"
     assert manual.quoted('a "b"') == '"a \\(dqb\\(dq"'
 
@@ -115,7 +115,7 @@ def test_help_is_text_for_a_pipe() -> None:
 
 
 @pytest.mark.slow
-def test_wheel_installs_them(tmp_path: Path) -> None:
+def test_the_wheel_installs_the_manual_pages(tmp_path: Path) -> None:
     pytest.importorskip("hatchling", reason="hatchling is not installed")
     source = tmp_path / "source"
     shutil.copytree(ROOT, source, ignore=shutil.ignore_patterns(".*", "tests", "benchmarks", "__pycache__"))

@@ -40,7 +40,7 @@ def test_an_unused_statedir_can_be_recovered(tmp_path: Path) -> None:
     assert (done.returncode, done.stdout) == (0, "")
 
 
-def test_an_empty_database_is_told(tmp_path: Path) -> None:
+def test_an_empty_database_is_reported(tmp_path: Path) -> None:
     (tmp_path / "content.sqlite").touch()
     done = _start(f"-Sstatedir={tmp_path}", "true", cwd=tmp_path)
     assert done.returncode == 0

@@ -66,7 +66,7 @@ def system(monkeypatch):
         ({**TASK, "FLUX_URI": "local:///gone/local-0"}, Origin(), 0),
     ],
 )
-def test_the_environment_tells(system, env, expected, connections):
+def test_the_origin_is_found_from_the_environment(system, env, expected, connections):
     system.names, origins = ["solver"], Origins(OURS, "/ours", 1)
     assert ([origins.find(env, PROCESS) for _ in range(2)], len(system.connections)) == ([expected] * 2, connections)
 
@@ -81,7 +81,7 @@ def test_the_environment_tells(system, env, expected, connections):
         ({"FLUX_URI": INNER}, "solver flux-shell", {}, Origin((7,))),
     ],
 )
-def test_otherwise_the_ancestors_tell(system, env, names, tasks, expected):
+def test_the_origin_is_found_from_ancestor_processes(system, env, names, tasks, expected):
     system.names, system.tasks = names.split(), {uri: PROCESS + index for uri, index in tasks.items()}
     assert Origins(OURS, "/ours", 1).find(env, PROCESS) == expected
 

@@ -51,7 +51,7 @@ def test_a_conftest_sets_the_option(run, pytester):
 
 @pytest.mark.usefixtures("flux_python")
 @pytest.mark.slow
-def test_workers_have_it_too(run: Run) -> None:
+def test_xdist_workers_can_import_flux(run: Run) -> None:
     source = "import flux\nimport pytest\n@pytest.mark.parametrize('n', range(2))\ndef test(n): assert flux.Flux"
     run(source, "--flux-bindings", "-n2").assert_outcomes(passed=2)
 
@@ -132,7 +132,7 @@ def test_an_old_version_is_one_usage_error(
 
 
 @pytest.mark.slow
-def test_without_the_wheel_there_is_a_way_to_it(pytester: pytest.Pytester) -> None:
+def test_the_error_for_a_missing_wheel_says_how_to_install_it(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
         hide="""
         from importlib import metadata

@@ -31,7 +31,7 @@ IDLE = Thread(0.0, 0.0, is_runnable=True, cpus={0})
         pytest.param(0.01, 0.09, (1, 0), (0.1, 0), True, 0.9, id="one of many short commands"),
     ],
 )
-def test_the_rule(ran, waited, busy, own, is_new, lost):
+def test_time_lost_to_load_is_computed_from_two_samples(ran, waited, busy, own, is_new, lost):
     before = Sample(0.0, {0: 0.0, 1: 0.0}, {}, {} if is_new else {7: IDLE})
     thread = IDLE._replace(ran=ran, waited=waited)
     after = Sample(1.0, dict(enumerate(busy)), {7: (0, own[0]), 8: (1, own[1])}, {7: thread})

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.plugin.conftest import Run
 
 
-def test_nothing_goes_unnoticed(run: Run) -> None:
+def test_missed_faults_and_broken_conditions_are_reported(run: Run) -> None:
     result = run(
         """
         import time

@@ -29,7 +29,7 @@ pytestmark = pytest.mark.flux(broker="embedded", clock="manual", conf=SITE)
         pytest.param(100, 0, 100, False, id="stands still"),
     ],
 )
-def test_the_rule(now, woken, due, expected):
+def test_which_advances_of_the_clock_count_as_progress(now, woken, due, expected):
     assert Progress(0, now, woken, due).has_advanced(Progress(0, 100), elapsed=1, left=600) == expected
 
 

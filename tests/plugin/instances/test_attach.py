@@ -190,7 +190,7 @@ def test_what_is_kept_alive_is_not_for_the_next_version(run: Run, pytester: pyte
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("own_tmpdir")
-def test_what_is_kept_alive_is_put_right_at_hand_over(run: Run, pytester: pytest.Pytester) -> None:
+def test_a_kept_alive_instance_is_restored_before_reuse(run: Run, pytester: pytest.Pytester) -> None:
     source = """
         import pytest
 

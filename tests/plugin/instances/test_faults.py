@@ -59,7 +59,7 @@ def test_brokers_one_by_one(run: Run) -> None:
 
 
 @pytest.mark.slow
-def test_what_a_test_can_do(run: Run) -> None:
+def test_the_main_methods_of_the_fixture_work(run: Run) -> None:
     result = run(
         """
         import os, subprocess

@@ -62,7 +62,7 @@ def test(left):
 
 
 @pytest.mark.slow
-def test_what_is_not_there(run: Run) -> None:
+def test_a_missing_recovery_path_is_an_error(run: Run) -> None:
     result = run("def test(flux_instance): pass", "--flux-recovery=/nonexist")
     result.assert_outcomes(errors=1)
     result.stdout.fnmatch_lines(["*flux-start: /nonexist: No such file or directory*"])
@@ -284,7 +284,7 @@ def test_instances_that_make_way_are_not_those_of_the_next_test(run: Run) -> Non
 
 
 @pytest.mark.slow
-def test_a_place_that_a_test_removes(run: Run) -> None:
+def test_a_test_may_remove_the_dump_directory(run: Run) -> None:
     source = """
         import pytest, shutil
 
@@ -313,7 +313,7 @@ def test_tests_that_pass_leave_no_directory(
 
 
 @pytest.mark.slow
-def test_a_place_that_is_full(run: Run) -> None:
+def test_a_dump_that_does_not_fit_is_reported(run: Run) -> None:
     result = run(
         """
         import os, resource
@@ -330,7 +330,7 @@ def test_a_place_that_is_full(run: Run) -> None:
 
 
 @pytest.mark.slow
-def test_a_place_that_cannot_be(run: Run) -> None:
+def test_an_invalid_dump_directory_is_reported(run: Run) -> None:
     result = run("def test(flux_instance): assert 0", "--flux-dump=failed", "--flux-dump-dir=/dev/null/x")
     result.assert_outcomes(failed=1)
     result.stdout.fnmatch_lines(["none: *Not a directory: '/dev/null/x'"])

@@ -8,7 +8,7 @@ import pytest_flux
 from tests.plugin.conftest import Run
 
 
-def test_the_next_one_boots_meanwhile(run: Run) -> None:
+def test_prestart_boots_the_next_instances_during_a_test(run: Run) -> None:
     result = run(
         """
         import pytest
@@ -33,7 +33,7 @@ def test_the_next_one_boots_meanwhile(run: Run) -> None:
 
 
 @pytest.mark.slow
-def test_its_failure_is_its_own_tests(run: Run) -> None:
+def test_a_failed_prestart_affects_only_its_own_test(run: Run) -> None:
     result = run(
         """
         import pytest
@@ -52,7 +52,7 @@ def test_its_failure_is_its_own_tests(run: Run) -> None:
 
 
 @pytest.mark.slow
-def test_what_nobody_came_for_is_gone(run: Run) -> None:
+def test_unused_prestarted_instances_are_stopped(run: Run) -> None:
     # The suite's own leak check would find it.
     source = "def test_a(flux_instance): assert False\ndef test_b(flux_instance): pass\n"
     result = run(source, "--flux-prestart=3", "-x")
@@ -111,7 +111,7 @@ def test_an_attached_run_starts_nothing_ahead(run: Run) -> None:
 
 
 @pytest.mark.slow
-def test_what_a_test_has_changed_is_not_for_the_next(run: Run) -> None:
+def test_prestart_does_not_pass_on_the_environment_or_cwd_of_a_test(run: Run) -> None:
     """The environment and the working directory, which an instance has from the moment of its start."""
     result = run(
         """

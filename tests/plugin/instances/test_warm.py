@@ -65,7 +65,7 @@ def test_without_workers(run: Run, pytester: pytest.Pytester) -> None:
 
 
 @pytest.mark.slow
-def test_groups_are_shapes(run: Run) -> None:
+def test_loadgroup_groups_tests_by_their_settings(run: Run) -> None:
     result = run(SUITE, "--flux-scope=session", "-n2", "--dist=loadgroup", "-v")
     result.assert_outcomes(passed=50)
     workers: dict[str, set[str]] = {}

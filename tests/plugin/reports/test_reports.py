@@ -37,7 +37,7 @@ def test_logs_of_the_tests_own_time(run: Run, scope: str) -> None:
     assert "not of this test" not in result.stdout.str()
 
 
-def test_instances_of_other_fixtures_are_not_told(run: Run) -> None:
+def test_instances_of_unrelated_fixtures_are_not_reported(run: Run) -> None:
     result = run(
         """
         import pytest

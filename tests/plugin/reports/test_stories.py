@@ -154,7 +154,7 @@ def story(text: str) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", GOLDEN)
-def test_the_whole_story(run: Run, name: str) -> None:
+def test_a_failure_report_matches_the_expected_text(run: Run, name: str) -> None:
     source, golden = GOLDEN[name]
     result = run(source)
     result.assert_outcomes(failed=1)

@@ -24,7 +24,7 @@ def test_batch(flux_instance):
 
 
 @pytest.mark.slow
-def test_modules_of_the_tests_are_none_of_the_instances(pytester: pytest.Pytester) -> None:
+def test_modules_beside_the_tests_do_not_shadow_those_of_brokers(pytester: pytest.Pytester) -> None:
     # Which pytest puts first of all places to import from.
     tests = pytester.mkdir("tests")
     (tests / "test_it.py").write_text(TEST)

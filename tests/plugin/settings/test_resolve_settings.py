@@ -34,7 +34,7 @@ def test_nearest_marker_wins_and_others_fill_in(run: Run) -> None:
 
 
 @pytest.mark.slow
-def test_lists_multiply_with_readable_ids(run: Run) -> None:
+def test_lists_parametrize_with_readable_ids(run: Run) -> None:
     result = run(
         """
         import pytest
@@ -52,7 +52,7 @@ def test_lists_multiply_with_readable_ids(run: Run) -> None:
 
 
 @pytest.mark.slow
-def test_lists_that_cannot_multiply_are_usage_errors(run: Run) -> None:
+def test_lists_that_cannot_parametrize_are_usage_errors(run: Run) -> None:
     result = run(
         """
         import unittest, pytest, pytest_flux

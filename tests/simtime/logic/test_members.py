@@ -105,7 +105,7 @@ def test_a_wait_that_is_to_end_next_needs_the_agent(member, helpers):
         (WAKE_ALL, False, "xx."),
     ],
 )
-def test_the_agent_obeys(member, message, is_done, expected):
+def test_the_agent_ends_the_waits_that_a_message_selects(member, message, is_done, expected):
     waits = [begin(member, 1), begin(member, 1), begin(member, None, is_done=lambda: is_done)]
     fields, member.leader.asked = member.board.fields, 1
     fields[shared.NOW], fields[shared.LESSEE] = S, PID

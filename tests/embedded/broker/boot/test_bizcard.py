@@ -66,7 +66,7 @@ def test_what_was_encoded_is_decoded(card: Bizcard) -> None:
 
 @pytest.mark.slow
 @given(cards, cards)
-def test_the_frame_tells_cards_of_the_same_host(one: Bizcard, other: Bizcard) -> None:
+def test_a_frame_matches_only_cards_of_the_same_host(one: Bizcard, other: Bizcard) -> None:
     begin, end = one.frame()
     for card in (one, one._replace(uri=other.uri), other):
         text = card.encode()

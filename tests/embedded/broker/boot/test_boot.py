@@ -156,7 +156,7 @@ def test_many_cards(kvsname: str) -> None:
 @pytest.mark.parametrize(
     ("host", "hostlist"), [("vm", ",".join(["vm"] * 70)), ("n{}", "n[0-69]")], ids=["one", "fake"]
 )
-def test_rank_0_tells_many_that_they_are_alike(host: str, hostlist: str) -> None:
+def test_a_large_instance_skips_fetching_identical_cards(host: str, hostlist: str) -> None:
     """Then nobody else has to get the cards of all."""
     topology = Topology("kary:2", 70)
 
@@ -403,7 +403,7 @@ def test_a_host_that_is_not_configured() -> None:
         bootstrap({}, {"bootstrap": {"curve_cert": "/dev/null", "hosts": HOSTS}}, "vm")
 
 
-def test_a_configuration_of_one() -> None:
+def test_an_empty_bootstrap_table_gives_one_broker() -> None:
     boot = bootstrap({}, {"bootstrap": {}}, "vm")
     assert (boot.method, boot.rank, boot.size) == ("config", 0, 1)
     assert boot.exchange(Bizcard("vm"), Topology("custom", 1)).hostlist == "vm"
@@ -510,7 +510,7 @@ def test_servers_that_misbehave(answers: tuple[bytes, ...], text: str) -> None:
         (b"cmd=get_result rc=0 value={}\n", "error decoding rank 1 business card: business card"),
     ],
 )
-def test_cards_that_are_none(answer: bytes, text: str) -> None:
+def test_invalid_cards_fail_the_boot(answer: bytes, text: str) -> None:
     with scripted(*GREETINGS, b"cmd=put_result rc=0\n", b"cmd=barrier_out rc=0\n", answer) as environ:
         boot = bootstrap(environ, {}, "vm")
         with pytest.raises(BootError) as failure:

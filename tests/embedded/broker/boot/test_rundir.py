@@ -203,7 +203,7 @@ class TestCleanup:
         assert cleanup.remove()
 
     @pytest.mark.forks
-    def test_not_by_a_child(self, tmp_path: Path) -> None:
+    def test_a_forked_child_removes_nothing(self, tmp_path: Path) -> None:
         cleanup = Cleanup.of(str(tmp_path))
         child = os.fork()
         if child == 0:
@@ -213,7 +213,7 @@ class TestCleanup:
         assert tmp_path.exists()
 
     @unprivileged
-    def test_it_tells_if_something_stays(self, tmp_path: Path) -> None:
+    def test_a_failed_removal_is_reported(self, tmp_path: Path) -> None:
         (tmp_path / "d").mkdir()
         cleanup = Cleanup.of(str(tmp_path / "d"))
         tmp_path.chmod(0o500)

@@ -33,7 +33,7 @@ def test_while_processes_follow_the_clock(instance, tmp_path, arguments, expecte
     assert instance.run(f"date {arguments}", env=env, check=True).stdout == f"{expected}\n"
 
 
-def test_otherwise_the_time_is_real(instance, tmp_path):
+def test_date_shows_real_time_outside_follow(instance, tmp_path):
     before = int(time.time())
     for more in ({}, {"PYTEST_FLUX_FOLLOW": str(tmp_path / "removed")}):
         assert int(instance.run("date +%s", env={**instance.env, **more}, check=True).stdout) >= before

@@ -705,7 +705,7 @@ def test_one_client_at_a_time_borrows_the_clock(broker, service):
     assert broker.keeper.mode == "manual"
 
 
-def test_the_start(broker):
+def test_clock_start_is_parsed_and_validated(broker):
     for text, seconds in (("0", 0), ("1970-01-02T00:00", 86400), ("1970-01-02T00:00+01:00", 82800)):
         assert start.make_clock(Attributes({"clock.mode": "auto", "clock.start": text})).time() == seconds
     for mode, text, problem in ((None, "0", "needs"), ("x", "0", "mode=x"), ("auto", str(start.LAST_DATE), "start=")):

@@ -164,7 +164,7 @@ def test_wrong_requests(single: FluxInstance) -> None:
         single.clock.mode = "fast"
 
 
-def test_what_never_comes_true(single: FluxInstance) -> None:
+def test_run_until_raises_if_its_condition_is_never_met(single: FluxInstance) -> None:
     begin = single.clock.now()
     with pytest.raises(ClockError, match="nothing more is due"):
         single.clock.run_until(lambda: False)
@@ -195,7 +195,7 @@ def test_real_and_mock_jobs_depend_on_each_other(instance: FluxInstance) -> None
 
 
 @pytest.mark.slow
-def test_an_instance_within_lives_as_long_as_its_job(four: FluxInstance) -> None:
+def test_a_nested_instance_has_the_time_limit_of_its_job(four: FluxInstance) -> None:
     script = "flux run -t 30m echo inner; flux run -t 3h true"
     done = four.run(f"flux run -t 2h flux start sh -c '{script}'")
     assert done.stdout == "inner\n"
@@ -426,7 +426,7 @@ def test_the_start_is_an_attribute() -> None:
 
 
 @pytest.mark.parametrize("start", ["1960-06-01", "-1", "soon"])
-def test_a_start_that_cannot_be(start: str) -> None:
+def test_an_invalid_clock_start_is_rejected(start: str) -> None:
     with pytest.raises(pytest_flux.InstanceError, match=f"clock.start={start}: expected seconds since 1970"):
         pytest_flux.start(broker="embedded", clock="manual", attrs={"clock.start": start})
 

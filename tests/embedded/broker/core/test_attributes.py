@@ -100,7 +100,7 @@ def test_flags(attributes: Attributes, name: str, flags: int) -> None:
     assert attributes.flags(name) == flags
 
 
-def test_users_set_once_what_is_not_there(attributes: Attributes) -> None:
+def test_users_can_set_a_new_attribute_only_once(attributes: Attributes) -> None:
     attributes.update("test-nr.b", "3")
     with pytest.raises(FluxError) as raised:
         attributes.update("test-nr.b", "4")

@@ -98,7 +98,7 @@ class TestFiles:
         with pytest.raises(ConfigError, match=r"^c\.toml: line 1: not utf-8 \(byte 0xff\): save the file as UTF-8$"):
             load_config("c.toml")
 
-    def test_what_is_not_there(self) -> None:
+    def test_a_missing_path_is_an_error(self) -> None:
         with pytest.raises(ConfigError, match=r"^stat: noexist: No such file or directory$"):
             load_config("noexist")
         os.mkdir("d")

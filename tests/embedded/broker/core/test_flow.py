@@ -92,7 +92,7 @@ class TestEndless:
 
 
 @pytest.mark.slow
-def test_all_of_it_comes_in_the_end(instance: FluxInstance) -> None:
+def test_a_suspended_reader_gets_the_remaining_output(instance: FluxInstance) -> None:
     with _flux(instance, "run", "-N3", "-n3", *MUCH) as process:
         _read(process, 1 << 16)
         process.send_signal(signal.SIGSTOP)

@@ -90,7 +90,7 @@ def test_a_service_that_nobody_has() -> None:
     ]
 
 
-def test_above_rank_0_is_nobody() -> None:
+def test_upstream_of_rank_0_is_unreachable() -> None:
     hub = Hub(rank=0)
     hub.request("kvs.lookup", nodeid=0, flags=FLAG_UPSTREAM)
     assert hub.refusals() == [(errno.EHOSTUNREACH, None)]
@@ -104,7 +104,7 @@ def test_a_rank_out_of_reach(target: int) -> None:
     assert hub.refusals() == [(errno.EHOSTUNREACH, None)]
 
 
-def test_who_wants_no_answer_gets_none() -> None:
+def test_the_noresponse_flag_suppresses_an_error_response() -> None:
     hub = Hub(rank=0)
     hub.request("nothing.here", flags=FLAG_NORESPONSE)
     assert hub.answers == []

@@ -12,7 +12,7 @@ from pytest_flux.embedded.broker.exec.job_tmpdir import Directories
 from pytest_flux.embedded.broker.exec.options import ShellFailure
 
 
-def test_they_are_in_the_rundir_and_used_again(tmp_path: Path) -> None:
+def test_job_tmpdirs_are_in_the_rundir_and_reused(tmp_path: Path) -> None:
     directories = Directories(str(tmp_path), 0)
     first = directories.make("f1", 0, "/no-such-path")
     assert first == f"{tmp_path}/jobtmp-0-f1"
@@ -27,7 +27,7 @@ def test_they_are_in_the_rundir_and_used_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("obstacle", ["missing", "link", "directory"])
-def test_what_others_have_made_is_not_taken(tmp_path: Path, obstacle: str) -> None:
+def test_an_existing_path_is_not_used_as_a_job_tmpdir(tmp_path: Path, obstacle: str) -> None:
     rundir, tmpdir, bait = (tmp_path / name for name in ("rundir", "tmp", "bait"))
     for directory in (tmpdir, bait):
         directory.mkdir()
@@ -46,6 +46,6 @@ def test_what_others_have_made_is_not_taken(tmp_path: Path, obstacle: str) -> No
     assert os.listdir(made) == os.listdir(bait) == []
 
 
-def test_there_may_be_no_place(tmp_path: Path) -> None:
+def test_the_shell_fails_if_no_job_tmpdir_can_be_created(tmp_path: Path) -> None:
     with pytest.raises(ShellFailure, match="error creating FLUX_JOB_TMPDIR: No such file or directory"):
         Directories(str(tmp_path / "a"), 0).make("f1", 0, str(tmp_path / "b"))

@@ -69,7 +69,7 @@ def test_marks_of_output(runner: Runner) -> None:
     assert "invalid client.lwm and/or client.hwm specified" in wrong.messages
 
 
-def test_signals_that_are_none(runner: Runner) -> None:
+def test_invalid_signals_are_logged_and_ignored(runner: Runner) -> None:
     jobid = runner.submit("sleep", "inf")
     runner.jobs.wait_event(jobid, "shell.start", path="guest.exec.eventlog", timeout=DEADLINE)
     for payload in ({}, {"signum": 199}):

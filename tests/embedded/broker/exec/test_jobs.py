@@ -215,7 +215,7 @@ def _wait_output(runner: Runner, jobid: int, count: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.flux(size=1, broker="embedded", conf={"exec": {"kill-timeout": "0.2s"}})
-def test_a_task_that_ignores_its_end(flux_instance: FluxInstance) -> None:
+def test_a_task_that_ignores_sigterm_is_killed(flux_instance: FluxInstance) -> None:
     runner = Runner(flux_instance)
     jobid = runner.submit("sh", "-c", "trap '' TERM; echo ready; while :; do sleep 0.05; done")
     _wait_output(runner, jobid, 1)
@@ -266,7 +266,7 @@ def test_a_job_without_pmi_leaves_its_server_alone(runner: Runner) -> None:
 
 
 @pytest.mark.slow
-def test_the_end_of_one_task_can_be_that_of_all(runner: Runner) -> None:
+def test_exit_on_error_and_exit_timeout_end_the_other_tasks(runner: Runner) -> None:
     command = ("sh", "-c", "test $FLUX_TASK_RANK = 1 && exit 3; sleep 1000")
     for options, text in (
         ({"exit-on-error": 1}, "failed (Exit 3) and exit-on-error is set"),
@@ -443,7 +443,9 @@ def test_job_ids_in_ascii(runner: Runner, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("first", [0, 1])
 @pytest.mark.parametrize("options", [{"exit-on-error": 1}, {"exit-timeout": 0.1}])
-def test_the_end_of_one_shell_can_be_that_of_all(runner: Runner, first: int, options: dict[str, object]) -> None:
+def test_the_exit_of_a_task_can_end_the_tasks_of_other_shells(
+    runner: Runner, first: int, options: dict[str, object]
+) -> None:
     """Whichever shell has no task left: the first one stays to end the job."""
     script = f"test $FLUX_TASK_RANK = {first} && exit 3; sleep 1000"
     ended = runner.run("sh", "-c", script, tasks=2, nodes=2, options=options)
@@ -550,7 +552,7 @@ def test_an_exit_that_is_no_failure_but_too_early(runner: Runner) -> None:
 
 @pytest.mark.parametrize("words", ["verbose", "dry-run", "verbose,per-task", "dry-run,verbose,per-task"])
 @pytest.mark.needs("second core")
-def test_affinity_that_is_told(binding: Runner, words: str) -> None:
+def test_verbose_cpu_affinity_is_logged(binding: Runner, words: str) -> None:
     ended = binding.run("true", options={"cpu-affinity": words}, tasks=2, nodes=1)
     assert ended.messages[0].startswith("cpus: ")
     tasks = [text.partition(":")[0] for text in ended.messages[1:]]

@@ -167,7 +167,7 @@ _NO_FILE = "shell_init: No such file or directory"
         ),
     ],
 )
-def test_what_makes_no_sense(runner: Runner, options: dict[str, Any], messages: list[str]) -> None:
+def test_invalid_shell_options_fail_the_job(runner: Runner, options: dict[str, Any], messages: list[str]) -> None:
     ended = runner.run("true", options=options)
     assert ended.messages == messages
     assert [exception["note"] for exception in ended.exceptions] == messages[-1:]
@@ -284,7 +284,7 @@ def test_tasks_by_a_file_of_hosts(runner: Runner, tmp_path: Path) -> None:
     assert runner.run("true", options=options).messages[0] == text
 
 
-def test_more_tasks_than_can_be() -> None:
+def test_too_many_tasks_fail_the_job() -> None:
     jobspec = from_command(["true"], environment={"PATH": os.defpath})
     jobspec["tasks"][0]["count"] = {"total": 1 << 62}
     runner = Runner(pytest_flux.start(broker="embedded"))

@@ -209,7 +209,7 @@ def test_files_are_written_in_order(bench: Bench, tmp_path: Path) -> None:
     assert process.is_idle
 
 
-def test_what_fails_with_files_is_told(bench: Bench, tmp_path: Path) -> None:
+def test_file_errors_are_reported_with_their_errno(bench: Bench, tmp_path: Path) -> None:
     process = bench.processes.take()
     answers: list[int] = []
     process.open(str(tmp_path / "no" / "file"), os.O_WRONLY, lambda _, errnum: answers.append(errnum))

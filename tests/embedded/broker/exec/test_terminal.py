@@ -81,7 +81,7 @@ def test_a_conversation(flux: Flux) -> None:
     assert flux.jobs.output(job.jobid).stdout == b""
 
 
-def test_it_ends_with_its_task_if_the_system_does_not_tell_its_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_terminal_closes_with_its_task_on_systems_without_hangups(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(terminal, "terminals_hang_up", lambda: False)
     reactor = Reactor()
     written = []
@@ -102,7 +102,7 @@ def test_it_ends_with_its_task_if_the_system_does_not_tell_its_end(monkeypatch: 
     reactor.close()
 
 
-def test_it_waits_to_be_seen(flux: Flux) -> None:
+def test_a_terminal_waits_for_its_first_client(flux: Flux) -> None:
     """A task that has ended long ago is there for the first client."""
     job = Attached(flux, "echo", "hi", capture=1)
     assert job.context["capture"] == 1
@@ -112,7 +112,7 @@ def test_it_waits_to_be_seen(flux: Flux) -> None:
     assert flux.jobs.output(job.jobid, 30).stdout == b"hi\r\n"
 
 
-def test_it_waits_longer_than_other_tasks_may(flux: Flux, runner: Runner) -> None:
+def test_exit_timeout_does_not_end_the_wait_for_a_client(flux: Flux, runner: Runner) -> None:
     """The option ``exit-timeout`` is about tasks, and none is left."""
     jobspec = from_command(["true"])
     set_option(jobspec, "pty", {"interactive": 1})

@@ -167,7 +167,7 @@ def test_guest_logs(tmp_path: Path, *, own_namespace: bool, early: bool) -> None
             assert [answer["event"] for answer in call.answers if answer] == [LINE % number for number in (1, 2, 3)]
 
 
-def test_a_guest_log_that_never_is(tmp_path: Path) -> None:
+def test_watching_a_guest_log_that_is_never_created_ends(tmp_path: Path) -> None:
     """A job that did not start ends the stream; one that wrote nothing has no such key."""
     with played_instance(tmp_path) as flux:
         never = flux.submit(jobspec(), urgency=0)
@@ -203,7 +203,7 @@ def test_updates_that_others_write_into_the_log(tmp_path: Path) -> None:
         assert [answer["R"]["execution"]["expiration"] for answer in call.all()] == [0.0, 100.0]
 
 
-def test_a_log_that_is_none(tmp_path: Path) -> None:
+def test_a_malformed_eventlog_is_an_error(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         _append(flux, 7, "submit", {})
         with pytest.raises(FluxError, match="error parsing eventlog"):

@@ -14,7 +14,7 @@ from tests.embedded.broker.jobs.played import jobspec, played_instance
 
 @pytest.mark.slow
 @given(texts=st.lists(st.binary(max_size=60_000), min_size=1, max_size=5))
-def test_texts_stay_the_same(texts: list[bytes]) -> None:
+def test_packed_strings_round_trip(texts: list[bytes]) -> None:
     packer = Packer()
     packed = [packer.pack(text) for text in texts]
     assert [packer.unpack(data) for data in packed] == texts

@@ -111,7 +111,7 @@ EXAMPLE = (
         ("conservative", [0, 0, 20, 10, 30, 30]),
     ],
 )
-def test_an_example(policy: str, expected: list[float]) -> None:
+def test_each_policy_gives_the_expected_start_times(policy: str, expected: list[float]) -> None:
     """8 nodes. Job 2 needs all and waits for job 1, until 20. From 10 on, 6 nodes are idle until then."""
     assert starts(policy, 8, *EXAMPLE) == expected
 

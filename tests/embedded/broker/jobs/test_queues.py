@@ -24,7 +24,7 @@ def _start(flux: PlayedInstance, name: str | None = None) -> None:
     flux.rpc("job-manager.queue-start", {"start": True, "all": True, **({"name": name} if name else {})})
 
 
-def test_the_policy_of_a_queue_lies_over_that_of_all(tmp_path: Path) -> None:
+def test_the_policy_of_a_queue_overrides_the_global_policy(tmp_path: Path) -> None:
     policy = {"limits": {"duration": "1h"}, "jobspec": {"defaults": {"system": {"queue": "batch"}}}}
     batch = {"requires": ["fast"], "policy": {"limits": {"duration": "1m"}}}
     with played_instance(tmp_path) as flux:

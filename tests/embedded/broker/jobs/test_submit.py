@@ -64,7 +64,7 @@ def test_without_validation(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("config", [{}, {"policy": {"limits": {"job-size": {"max": {"nnodes": 2}}}}}], ids=str)
-def test_nonsense_that_nobody_has_checked_waits_for_nothing(tmp_path: Path, config: dict[str, Any]) -> None:
+def test_a_malformed_unvalidated_job_does_not_stay_active(tmp_path: Path, config: dict[str, Any]) -> None:
     """Such a job is refused, or fails. Nothing stays active."""
     spec = jobspec()
     spec["resources"][0]["type"] = []

@@ -126,7 +126,7 @@ def test_nothing_is_made_before_it_is_needed(reactor: Reactor, tmp_path: Path) -
     assert (tmp_path / "content.sqlite").exists()
 
 
-def test_what_goes_with_the_broker_is_not_written_at_its_end(reactor: Reactor, tmp_path: Path) -> None:
+def test_a_volatile_store_writes_nothing_on_close(reactor: Reactor, tmp_path: Path) -> None:
     store = open_store(reactor, tmp_path, volatile=True)
     store.store(LARGE)
     store.close()

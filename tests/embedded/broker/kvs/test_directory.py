@@ -85,7 +85,7 @@ def test_a_version_is_not_changed_by_the_next() -> None:
     assert (before.encode(), before.digest("sha1")) == (text, digest)
 
 
-def test_everything_may_go() -> None:
+def test_all_entries_can_be_removed() -> None:
     names = [f"{number:04d}" for number in range(1000)]
     directory = Directory.of({name: treeobj.val(b"") for name in names}).changed(dict.fromkeys(names))
     check(directory, {})
@@ -153,7 +153,7 @@ def test_a_version_that_is_replaced_at_once_is_not_written(store: Store) -> None
     assert is_written(store, second)
 
 
-def test_it_can_be_loaded_for_a_while(store: Store) -> None:
+def test_a_recently_replaced_version_can_still_be_loaded(store: Store) -> None:
     first = store.ref("d")
     store.change(3)
     assert len(treeobj.load_treeobj(store.content.load(decode_blobref(first))).data) == COUNT
@@ -182,7 +182,7 @@ def test_a_copy_keeps_its_version(store: Store) -> None:
 
 
 @pytest.mark.slow
-def test_a_copy_of_what_is_above_keeps_it_too(store: Store) -> None:
+def test_a_copy_of_an_ancestor_directory_keeps_the_version(store: Store) -> None:
     store.kvs.commit([put_op("a.b.c.x", "1"), Op("a.b.c.d", treeobj.dirref(store.ref("d")))])
     store.change(1, "a.b.c.d")
     inner = store.ref("a.b.c.d")

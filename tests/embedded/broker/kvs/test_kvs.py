@@ -118,7 +118,7 @@ def test_commits_of_one_round_share_a_root(store: Store) -> None:
     assert len(store.events[-1][1]["names"]) == 5
 
 
-def test_those_that_want_to_be_alone_are(store: Store) -> None:
+def test_commits_with_no_merge_get_their_own_root(store: Store) -> None:
     for flags in (0, 0, NO_MERGE, 0, 0):
         store.kvs.commit([put_op("a", str(flags))], flags=flags)
     store.run()
@@ -319,7 +319,7 @@ def test_keys_that_are_not_there(filled: Store, key: str) -> None:
     assert filled.kvs.entry(key) is None
 
 
-def test_other_views(filled: Store) -> None:
+def test_lookups_of_tree_objects_links_and_directories(filled: Store) -> None:
     assert entry(filled, ".").data == [filled.root()[0]]
     assert entry(filled, "l").type == "symlink"
     assert entry(filled, "l2", READLINK).data == {"target": "l"}
@@ -336,7 +336,7 @@ def test_old_roots_can_be_looked_at(store: Store) -> None:
     assert found.value() == b"old"
 
 
-def test_guests_have_what_is_theirs(filled: Store) -> None:
+def test_guests_can_access_only_their_own_namespaces(filled: Store) -> None:
     guest = Credentials(12345, ROLE_USER)
     filled.kvs.create_namespace("theirs", owner=12345)
     assert filled.kvs.namespace("theirs", guest).owner == 12345
@@ -396,7 +396,7 @@ def test_what_was_appended_is_seen_at_once_and_in_its_order(store: Store) -> Non
     assert store.kvs.lookup("log") == b"cd"
 
 
-def test_a_flood_is_gathered(store: Store) -> None:
+def test_many_appends_are_merged_into_fewer_blobs(store: Store) -> None:
     left = 100
 
     def step() -> None:
@@ -647,7 +647,7 @@ def test_statistics(values: list[int]) -> None:
 @pytest.mark.parametrize(
     "value", [{}, {"version": 1, "rootref": "x"}, {"version": 7, "rootref": "sha1-" + "0" * 40}, 5]
 )
-def test_checkpoints_of_no_use(tmp_path: Path, value: object) -> None:
+def test_an_invalid_checkpoint_is_reported(tmp_path: Path, value: object) -> None:
     store = Store(tmp_path, volatile=False)
     store.content.put_checkpoint(value)
     assert refused(store.kvs.namespaces) == errno.EINVAL
@@ -686,7 +686,7 @@ operations = st.one_of(
 @pytest.mark.slow
 @given(st.lists(operations, max_size=25))
 @settings(max_examples=60, deadline=None)
-def test_it_is_a_tree_of_dictionaries(
+def test_random_commits_match_a_model_of_nested_dictionaries(
     tmp_path_factory: pytest.TempPathFactory, todo: list[tuple[str, str, str]]
 ) -> None:
     store = Store(tmp_path_factory.mktemp("kvs"))
@@ -732,7 +732,7 @@ def read(store: Store, key: str) -> dict[str, Any]:
     return found
 
 
-def test_whoever_counts_versions_gets_them(store: Store) -> None:
+def test_a_gc_threshold_counts_as_a_watcher(store: Store) -> None:
     # `flux shutdown` compares their number with the threshold.
     assert not store.kvs.is_watched
     store.kvs.configure({"kvs": {"gc-threshold": 5}})

@@ -259,7 +259,7 @@ def test_rank_0_stays_until_the_client_that_ended_it_knows(make: Callable[..., R
     assert rig.machine.state == "goodbye"
 
 
-def test_shutdown_is_for_rank_0_and_for_once(make: Callable[..., Rig]) -> None:
+def test_shutdown_needs_rank_0_and_the_run_state(make: Callable[..., Rig]) -> None:
     rig = make()
     with pytest.raises(ValueError, match="shutdown cannot be initiated in state load-builtins"):
         rig.machine.shut_down()

@@ -155,7 +155,7 @@ def test_a_status_travels_up(short_path: Path) -> None:
         pair.close()
 
 
-def test_the_way_there_and_back(pair: Pair) -> None:
+def test_a_request_reaches_the_parent_and_its_response_returns(pair: Pair) -> None:
     pair.link()
     asked: list[Message] = []
     answers: list[tuple[int, object]] = []
@@ -201,7 +201,7 @@ def test_a_child_that_loses_its_parent_hears_so_once(pair: Pair) -> None:
     assert pair.child.router.peers == {}
 
 
-def test_a_goodbye_is_no_loss(pair: Pair) -> None:
+def test_a_child_that_leaves_cleanly_is_offline_not_lost(pair: Pair) -> None:
     pair.link()
     parted: list[None] = []
     pair.child.overlay.part(lambda: parted.append(None))
@@ -211,7 +211,7 @@ def test_a_goodbye_is_no_loss(pair: Pair) -> None:
     assert not pair.child.has_lost_parent
 
 
-def test_who_comes_too_late_is_sent_away(pair: Pair) -> None:
+def test_a_child_that_connects_too_late_is_disconnected(pair: Pair) -> None:
     pair.parent.admits = False
     pair.child.connect(pair.uri)
     pair.until(lambda: pair.child.has_lost_parent)
@@ -329,7 +329,7 @@ def test_a_bad_hello(
     assert pair.parent.changes == []
 
 
-def test_who_does_not_say_hello_is_sent_away(pair: Pair, stranger: Stranger) -> None:
+def test_a_peer_that_skips_the_hello_is_disconnected(pair: Pair, stranger: Stranger) -> None:
     stranger.send("kvs.lookup", {})
     pair.until(stranger.read)
     assert [message.type for message in stranger.got] == [CONTROL]
@@ -362,7 +362,7 @@ def test_a_status_that_does_not_exist_is_unknown(pair: Pair, stranger: Stranger,
     assert pair.parent.changes == [(1, UNKNOWN)]
 
 
-def test_a_rank_is_who_the_launcher_started(pair: Pair, stranger: Stranger) -> None:
+def test_a_hello_without_the_boot_secret_is_rejected(pair: Pair, stranger: Stranger) -> None:
     pair.parent.overlay.secret = pair.child.overlay.secret = "of this boot"
     pair.link()
     for secret in ({}, {"secret": "guessed"}, {"secret": None}, {"secret": ["of this boot"]}):

@@ -66,7 +66,7 @@ def test_every_broker_offers_what_the_host_has(instance: FluxInstance) -> None:
     assert instance.rpc("resource.get") == {"R": status["R"], "method": "dynamic-discovery"}
 
 
-def test_what_jobs_have_shows(instance: FluxInstance) -> None:
+def test_the_resources_of_a_running_job_are_shown_as_allocated(instance: FluxInstance) -> None:
     jobs = instance.client.jobs
     jobid = jobs.submit(from_command(["sleep", "1000"], tasks=2, nodes=2, environment={}))
     jobs.wait_event(jobid, "start", timeout=DEADLINE)

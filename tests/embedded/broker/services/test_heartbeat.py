@@ -47,7 +47,7 @@ def test_arguments_and_configuration(instance: FluxInstance) -> None:
     assert instance.rpc("heartbeat.stats-get")["period"] == 2.0
 
 
-def test_what_lasts_for_ever_can_be_described(instance: FluxInstance) -> None:
+def test_infinite_durations_can_be_encoded_in_statistics(instance: FluxInstance) -> None:
     """JSON has no infinity."""
     forever = "infinity"
     config = {

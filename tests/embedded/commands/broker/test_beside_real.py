@@ -280,7 +280,7 @@ def both(system_flux: str) -> Iterator[tuple[str, str]]:
         "sproc ps -n -r1",
     ],
 )
-def test_as_the_real_one(both: tuple[str, str], line: str) -> None:
+def test_output_and_exit_code_match_the_real_command(both: tuple[str, str], line: str) -> None:
     path, uri = both
     expected = Result((path,), tuple(line.split()), uri)
     result = ours(uri, *line.split())

@@ -65,7 +65,7 @@ def test_scripts(instance: FluxInstance, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_what_is_known(instance: FluxInstance) -> None:
+def test_show_and_list_dependencies_describe_a_module(instance: FluxInstance) -> None:
     assert json.loads(modprobe(instance, "show", "sched"))["name"] == "sched-simple"
     tree = modprobe(instance, "list-dependencies", "kvs-watch").split()
     names = [word for word in tree if word[0].isalpha()]

@@ -195,7 +195,7 @@ def test_errors(capsys: Capture) -> None:
     ]
 
 
-def test_errors_of_who_cannot_be_asked(network: Network, capsys: Capture) -> None:
+def test_errors_lists_a_broker_that_does_not_respond(network: Network, capsys: Capture) -> None:
     network.silent = {2}
     assert main(["overlay", "errors", "-t", "20ms"]) == 0
     assert sorted(capsys.readouterr().out.splitlines()) == [

@@ -51,7 +51,7 @@ def test_modules(bed: ScriptedBroker, capsys: Capture) -> None:
     assert output.err == "flux-module: No route to host\n"
 
 
-def test_overlay_for_people(bed: ScriptedBroker, capsys: Capture) -> None:
+def test_overlay_trace_in_human_readable_format(bed: ScriptedBroker, capsys: Capture) -> None:
     stream(bed, "overlay.trace", {**ANSWERED, "name": None}, {**SENT, "name": None}, {**FAILED, "name": None})
     assert main(["overlay", "trace", "-r1", "--color=always", "-H", "kvs.*"]) == 1
     assert bed.received[0].json() == {"topic_glob": "kvs.*", "nodeid": 1, "typemask": 0, "full": False}

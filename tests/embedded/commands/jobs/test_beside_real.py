@@ -230,7 +230,9 @@ def job(uri: str, tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_same(case: str, uri: str, job: str, system_flux: str, flux: Commands, tmp_path: Path) -> None:
+def test_output_and_exit_code_match_the_real_command(
+    case: str, uri: str, job: str, system_flux: str, flux: Commands, tmp_path: Path
+) -> None:
     words = [word.replace("JOB", job).replace("SELF", str(os.getpid())) for word in case.split(" ")]
     real = Commands((system_flux,), uri, tmp_path)
     code, output, errors = flux(*words).shown

@@ -106,7 +106,7 @@ def test_the_window_changes(flux: Commands) -> None:
 
 
 @pytest.mark.slow
-def test_what_cannot_be(flux: Commands) -> None:
+def test_attach_fails_in_read_only_mode_and_after_a_cancel(flux: Commands) -> None:
     job = flux.id("submit", "-o", "pty.interactive", "cat")
     assert flux("job", "attach", "--read-only", job).shown == (
         1,

@@ -50,7 +50,9 @@ def test_durations(flux: Commands, job: str) -> None:
         ("attributes.user.x=1", "update of attributes.user.x not supported"),
     ],
 )
-def test_what_cannot_be(flux: Commands, job: str, words: str, error_message: str) -> None:
+def test_an_invalid_update_fails_and_changes_nothing(
+    flux: Commands, job: str, words: str, error_message: str
+) -> None:
     result = flux("update", job, words)
     assert result.code == 1
     assert result.err.endswith(f"{error_message}\n")

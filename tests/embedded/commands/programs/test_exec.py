@@ -205,7 +205,7 @@ def test_stdin_that_is_closed(processes: Processes) -> None:
     assert (result.stdout, result.stderr, result.returncode) == (b"", b"", 0)
 
 
-def test_who_does_not_read_does_not_hold_us(processes: Processes) -> None:
+def test_unread_stdin_does_not_block_the_command(processes: Processes) -> None:
     processes.credit = 10
     assert run_exec("true", stdin=b"x" * 100_000) == (b"", "", 0)
 

@@ -86,7 +86,7 @@ def _serve(server: PmiServer, ends: list[socket.socket]) -> list[Abort]:
         (["get"], ""),
     ],
 )
-def test_alone(words: list[str], output: str, capsys: Capture) -> None:
+def test_subcommands_work_without_a_launcher(words: list[str], output: str, capsys: Capture) -> None:
     assert main(["pmi", *words]) == 0
     assert capsys.readouterr().out == output
 

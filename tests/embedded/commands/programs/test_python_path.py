@@ -34,7 +34,7 @@ def output(instance: FluxInstance, *command: str) -> str:
 
 
 @pytest.mark.slow
-def test_programs_and_jobs_have_it(instance: FluxInstance) -> None:
+def test_programs_and_jobs_have_our_bindings_on_pythonpath(instance: FluxInstance) -> None:
     places = output(instance, "printenv", "PYTHONPATH").rstrip().split(":")
     assert (places[0], places[-1]) == (OURS, "/users")
     assert output(instance, "flux", "run", "printenv", "PYTHONPATH").rstrip().split(":") == places
@@ -42,7 +42,7 @@ def test_programs_and_jobs_have_it(instance: FluxInstance) -> None:
 
 
 @pytest.mark.slow
-def test_commands_set_it(instance: FluxInstance) -> None:
+def test_flux_commands_set_pythonpath(instance: FluxInstance) -> None:
     """As flux-core's do, wherever they run."""
     bare = {"env": {**instance.env, "PYTHONPATH": "/users"}}
     links = output(instance, "flux", "config", "builtin", "python_path").rstrip()
@@ -82,14 +82,14 @@ def test_the_value_keeps_what_users_have(value, added, removed, monkeypatch):
 
 
 @pytest.mark.parametrize(("value", "expected"), [(OURS, None), (f"{OURS}:/users", "/users"), ("/users", "/users")])
-def test_real_brokers_do_not_get_it(value: str, expected: str | None) -> None:
+def test_real_brokers_do_not_get_our_bindings(value: str, expected: str | None) -> None:
     engine = Engine("system", "/nowhere/flux-broker", {})
     environ = broker_environ(LaunchSpec(), engine, None, "", {"PYTHONPATH": value})
     assert environ.get("PYTHONPATH") == expected
 
 
 @pytest.mark.system_flux
-def test_a_real_flux_inside_finds_its_own(instance: FluxInstance, system_flux: str) -> None:
+def test_a_real_flux_command_imports_its_own_bindings(instance: FluxInstance, system_flux: str) -> None:
     core, size = output(instance, system_flux, "python", "-c", WHICH).split()
     assert not core.startswith(OURS)
     assert size == "1"
@@ -97,7 +97,7 @@ def test_a_real_flux_inside_finds_its_own(instance: FluxInstance, system_flux: s
 
 
 @pytest.mark.system_flux
-def test_real_files_behind_ours_find_their_own(instance: FluxInstance, system_flux: str) -> None:
+def test_real_bindings_later_on_pythonpath_use_their_own_c_module(instance: FluxInstance, system_flux: str) -> None:
     """As in a program whose author has put Flux's own bindings on PYTHONPATH."""
     script = "import os, sys, flux; print(sys.executable, os.path.dirname(os.path.dirname(flux.__file__)))"
     python, place = output(instance, system_flux, "python", "-c", script).split()
@@ -108,7 +108,7 @@ def test_real_files_behind_ours_find_their_own(instance: FluxInstance, system_fl
 
 @pytest.mark.system_flux
 @pytest.mark.since("0.71", "all its commands add to PYTHONPATH")
-def test_a_real_instance_inside_has_its_own(instance: FluxInstance, system_flux: str) -> None:
+def test_a_nested_real_instance_gets_only_the_users_pythonpath(instance: FluxInstance, system_flux: str) -> None:
     environ = {**instance.env, "PATH": f"{os.path.dirname(system_flux)}:{instance.env['PATH']}"}
     command = [
         sys.executable,

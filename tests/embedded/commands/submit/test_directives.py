@@ -20,7 +20,7 @@ def test_comments_about_flux() -> None:
     assert parse_directives(HEAD + "# FLUX - a job\n# Flux: the -n option\n# FLUX-core\n# see flux --help\n") == []
 
 
-def test_quotes_of_three() -> None:
+def test_triple_quotes() -> None:
     text = (
         HEAD
         + '# FLUX: --setattr=x=\'\'\'a "b" c\'\'\'\n# FLUX: --conf="""\n# FLUX: [a]\n# FLUX:   b = 1\n# FLUX: """\n'

@@ -26,7 +26,7 @@ def pytest_flux_instance_stopped(instance): pass
 
 
 @pytest.mark.slow
-def test_workers_have_their_own(run: Run, pytester: pytest.Pytester) -> None:
+def test_each_worker_has_its_own_session_instance(run: Run, pytester: pytest.Pytester) -> None:
     result = run(
         """
         import pytest
@@ -51,7 +51,7 @@ RARE = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize("dist", ["load", *RARE])
-def test_one_for_all(run: Run, pytester: pytest.Pytester, dist: str) -> None:
+def test_all_workers_use_one_shared_instance(run: Run, pytester: pytest.Pytester, dist: str) -> None:
     pytester.makeconftest(CONFTEST)
     result = run(
         """
@@ -73,7 +73,7 @@ def test_one_for_all(run: Run, pytester: pytest.Pytester, dist: str) -> None:
 
 
 @pytest.mark.slow
-def test_one_for_all_that_has_ended_is_replaced(run: Run) -> None:
+def test_a_shared_instance_that_has_exited_is_replaced(run: Run) -> None:
     result = run(
         """
         import time

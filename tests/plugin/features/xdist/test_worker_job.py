@@ -116,7 +116,9 @@ def test_a_worker_that_crashes_gets_a_successor(run: Run, inside: pytest_flux.Fl
         ),
     ],
 )
-def test_what_cannot_be_is_said(run: Run, inside: pytest_flux.FluxInstance, arguments: list[str], told: str) -> None:
+def test_invalid_options_are_usage_errors(
+    run: Run, inside: pytest_flux.FluxInstance, arguments: list[str], told: str
+) -> None:
     result = run("def test(): pass\n", *arguments, *PLAIN)
     assert result.ret == pytest.ExitCode.USAGE_ERROR
     result.stderr.fnmatch_lines([f"ERROR: {told}"])
@@ -138,7 +140,7 @@ def test_a_temporary_directory_with_a_long_path(run: Run, monkeypatch: pytest.Mo
 
 
 @pytest.mark.slow
-def test_who_waits_for_resources_is_told_at_once(inside: pytest_flux.FluxInstance, tmp_path: Path) -> None:
+def test_a_wait_for_resources_is_reported_immediately(inside: pytest_flux.FluxInstance, tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text("def test(): pass\n")
     blocker = inside.submit(["sleep", "1000"], num_tasks=2, nodes=2, exclusive=True)
     command = [sys.executable, "-m", "pytest", "-n1", "--flux-workers", *PLAIN, "-p", "no:cacheprovider"]

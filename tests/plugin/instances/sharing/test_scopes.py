@@ -65,7 +65,7 @@ def leaks() -> Iterator[ParameterSet]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("leak", "told", "same", "strict"), list(leaks()))
-def test_leaks_are_put_right_and_named(run: Run, leak: str, told: str, same: bool, strict: bool) -> None:
+def test_leaked_state_is_restored_and_reported(run: Run, leak: str, told: str, same: bool, strict: bool) -> None:
     source = LEAKS.replace("LEAK", leak).replace("SAME", str(same))
     arguments = ["--flux-size=2", "--flux-scope=module", *(["--flux-strict"] if strict else [])]
     result = run(source, *arguments)
@@ -298,7 +298,7 @@ def test_least_recently_used_ones_end(run: Run, pytester: pytest.Pytester) -> No
 
 
 @pytest.mark.slow
-def test_harmful_tests_get_their_own(run: Run, pytester: pytest.Pytester) -> None:
+def test_a_test_marked_fresh_gets_a_private_instance(run: Run, pytester: pytest.Pytester) -> None:
     result = run(
         """
         import pytest
@@ -455,7 +455,7 @@ def test_what_a_wide_fixture_has_prepared_is_there_for_all_its_tests(run: Run) -
 
 
 @pytest.mark.slow
-def test_what_a_wide_fixture_has_left_that_failed_is_gone(run: Run) -> None:
+def test_the_state_of_a_failed_wide_fixture_is_removed(run: Run) -> None:
     result = run(
         """
         import pytest
@@ -578,7 +578,7 @@ def test_a_fixture_that_is_asked_for_late_has_the_shape_of_its_test(run: Run) ->
 
 
 @pytest.mark.slow
-def test_what_is_asked_for_late_is_put_right_and_told(run: Run) -> None:
+def test_an_instance_from_getfixturevalue_is_restored_and_reported(run: Run) -> None:
     result = run(
         """
         import pytest
