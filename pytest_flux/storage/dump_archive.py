@@ -191,8 +191,8 @@ def unpack(
 ) -> Restored:
     """Make the database ``path`` from an archive: blobs and one checkpoint, as flux-core's ``content.restore`` does.
 
-    An existing database is replaced, but only if everything has succeeded. ``report_error`` gets a line for each value
-    that is left out.
+    An existing database is replaced, but only if everything has succeeded. ``report_error`` gets a line for each
+    value that is left out.
 
     Raises ProtocolError if the archive is damaged; with ``partial``, only if nothing can be read. Raises FluxError if
     the database cannot be written, and OSError if a file cannot be read, removed or renamed.

@@ -58,8 +58,8 @@ class Tags:
     """The values of tags in one job.
 
     ``nodes`` describes the node of each shell, ``tmpdir`` is the directory of this shell. ``f58`` is the job's id as
-    the shell writes it. ``report_error`` is called once for each error, although templates are processed again for each
-    task.
+    the shell writes it. ``report_error`` is called once for each error, although templates are processed again for
+    each task.
     """
 
     def __init__(
