@@ -186,7 +186,8 @@ def test_a_directory_without_sockets_is_named_with_its_setting(pytester, library
 
 @pytest.mark.slow
 def test_proc_with_only_processes(pytester):
-    mount = ["unshare", "-Urmpf", "sh", "-c", 'mount -t proc -o subset=pid proc /proc && "$@"; exit', "sh"]
+    # Recent kernels also hide /proc/PID/net, unless whoever mounts /proc controls the network, as systemd does.
+    mount = ["unshare", "-Urmnpf", "sh", "-c", 'mount -t proc -o subset=pid proc /proc && "$@"; exit', "sh"]
     if lacks("user namespaces") or run(*mount, "true").returncode:
         pytest.skip("cannot mount a private /proc")
     pytester.makepyfile(

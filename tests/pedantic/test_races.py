@@ -189,6 +189,8 @@ def output_after_side_effect(flux, directory, correct):
     job = _start(flux, True, "sh", "-c", f"read _ <{fifo}; echo hello; echo >{fifo}; exec sleep 1000")
     fifo.write_text("\n")
     fifo.read_text()
+    # Let the broker read the output first. It cannot report a race with output that it has not seen.
+    flux.rpc("broker.ping", {}).get()
     if correct:
         flux.jobs.wait_event(job, "data", OUTPUT)
     output = flux.jobs.lookup(job, OUTPUT)[OUTPUT]
