@@ -170,6 +170,8 @@ class _Removal:
             status = os.fstat(directory)
             if status.st_uid != os.geteuid() or status.st_dev != self._device:
                 raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
+            if _remove_if_empty(self._directory, name):
+                return
             os.fchmod(directory, 0o700)
             problem = _clear(directory, lambda entry: self._move_up(directory, entry))
         finally:
@@ -205,6 +207,17 @@ def _clear(directory: int, remove_directory: Callable[[str], None]) -> OSError |
         except OSError as error:
             problem = problem or error
     return problem
+
+
+def _remove_if_empty(parent: int, name: str) -> bool:
+    """Raises EBUSY for a mount point. That also reveals a bind mount, whose device number may be that of the tree."""
+    try:
+        os.rmdir(name, dir_fd=parent)
+    except OSError as error:
+        if error.errno == errno.EBUSY:
+            raise
+        return False
+    return True
 
 
 def _open_below(parent: int, name: str) -> int:

@@ -80,10 +80,11 @@ def test_a_tree_that_was_moved_is_not_removed_through_a_link(tmp_path):
 
 
 @pytest.mark.needs("user namespaces")
-def test_a_file_system_that_is_mounted_in_a_tree_stays(tmp_path):
+@pytest.mark.parametrize("source", ["-t tmpfs tmpfs", "--bind mounted"])
+def test_a_file_system_that_is_mounted_in_a_tree_stays(tmp_path, source):
     make_directory(tmp_path / "ours")
     (tmp_path / "mounted").mkdir()
-    script = 'mount -t tmpfs tmpfs mounted && : >mounted/data && "$@"; echo */*'
+    script = f'mount {source} mounted && : >mounted/data && "$@"; echo */*'
     command = ["unshare", "-Urm", "sh", "-c", script, "sh", sys.executable, "-c", REMOVE_TREE, tmp_path]
     assert subprocess.check_output(command, cwd=tmp_path, text=True) == "mounted/data\n"
 
