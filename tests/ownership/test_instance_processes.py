@@ -100,7 +100,8 @@ def test_killing_job_shells_spares_other_descendants(start, monkeypatch):
     assert [each.is_alive() for each in programs] == [False, True, True]
 
 
-def test_the_orphans_of_a_job_exclude_a_job_with_a_longer_id(start, rundir):
+def test_the_orphans_of_a_job_have_exactly_its_variable(start, rundir):
     ours = start(**in_job(rundir, "f1"))
     start(**in_job(rundir, "f12"))
+    start(SAVED_FLUX_JOB_TMPDIR=f"{rundir}/jobtmp-0-f1")
     assert find_by_directory(f"{rundir}/jobtmp-0-f1") == [ours.pid]

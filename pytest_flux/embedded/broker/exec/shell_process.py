@@ -49,7 +49,7 @@ from pytest_flux.reactor.program import STDIN, Program, close_all, spawn
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.current_process import close_all_but
 from pytest_flux.system.optional_features import allowed_cpus, name_process, traits, use_cpus
-from pytest_flux.system.process_table import has_exited, with_environment
+from pytest_flux.system.process_table import environment_of, has_exited, with_environment
 from pytest_flux.system.sockets import receive_descriptors, send_descriptors, socket, socketpair
 
 TYPE_CHECKING = False
@@ -296,7 +296,8 @@ class ShellProcess:
 
 def find_by_directory(directory: str) -> list[int]:
     """Return the processes that have inherited the environment of the job with this FLUX_JOB_TMPDIR."""
-    return list(with_environment([os.fsencode(f"FLUX_JOB_TMPDIR={directory}\0")]))
+    entry = os.fsencode(f"FLUX_JOB_TMPDIR={directory}")
+    return [pid for pid in with_environment([entry]) if entry in environment_of(pid).split(b"\0")]
 
 
 def send_signal(pid: int, signum: int, *, to_group: bool) -> None:
