@@ -466,6 +466,9 @@ def _print_session(spec: LaunchSpec, engine: Engine) -> int:
     from pytest_flux.launcher.rundir import prepare_rundir
 
     rundir = prepare_rundir(spec)
+    if spec.rundir is not None and rundir.cleanup and rundir.is_served():
+        report(f"Warning: {rundir.path} is not removed, because another instance is running in it")
+        rundir = rundir._replace(cleanup=False)
     try:
         spec = with_conf_file(spec, engine, rundir.path)
         for rank in range(spec.size or 0):

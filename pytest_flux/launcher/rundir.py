@@ -97,12 +97,20 @@ class Rundir(NamedTuple):
         except OSError:
             # The file system does not support locks.
             pass
-        is_used = self._is_served(descriptor, sockets)
+        is_used = self._has_server(descriptor, sockets)
         if is_used or not is_locked:
             os.close(descriptor)
         return not is_used
 
-    def _is_served(self, descriptor: int, sockets: Iterable[str]) -> bool:
+    def is_served(self) -> bool:
+        """Whether an instance answers in the directory. Unlike :meth:`claim`, this changes nothing."""
+        descriptor = os.open(self.location, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            return self._has_server(descriptor, ["local-0"])
+        finally:
+            os.close(descriptor)
+
+    def _has_server(self, descriptor: int, sockets: Iterable[str]) -> bool:
         """Look for an instance that holds no lock: one in a temporary directory, a single broker or `flux start`."""
         from pytest_flux.reactor.listener import BROKER_EXIT, stays_served
 

@@ -55,6 +55,14 @@ def test_the_temporary_rundir_of_a_session_is_unchanged(engine):
 
 
 @pytest.mark.slow
+def test_a_dry_run_does_not_remove_the_rundir_of_a_session():
+    with running("-s1") as rundir:
+        before = files_in(rundir)
+        subprocess.run([*START, "--noexec", "-s1", f"--test-rundir={rundir}", "--test-rundir-cleanup"], check=True)
+        assert files_in(rundir) == before
+
+
+@pytest.mark.slow
 def test_the_directories_of_a_single_broker_are_unchanged(engine, tmp_path):
     (state := tmp_path / "state").mkdir()
     subprocess.run([*START, f"-Scontent.dump={tmp_path}/dump.tar", "true"], check=True)
