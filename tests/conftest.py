@@ -126,8 +126,9 @@ def pytest_configure() -> None:
 @pytest.hookimpl(optionalhook=True, tryfirst=True)
 def pytest_xdist_auto_num_workers() -> int:
     """pytest-xdist counts all CPUs of the machine, even if a container or a batch job may use only one."""
-    usable = min(len(allowed_cpus()), math.ceil(cgroup.processors() or MAX_WORKERS), MAX_WORKERS)
-    return int(os.environ.pop("PYTEST_XDIST_AUTO_NUM_WORKERS", usable))
+    usable = min(len(allowed_cpus()), math.ceil(cgroup.processors() or MAX_WORKERS))
+    workers = min(math.ceil(usable * float(os.environ.pop("WORKERS_PER_CPU", "1"))), MAX_WORKERS)
+    return int(os.environ.pop("PYTEST_XDIST_AUTO_NUM_WORKERS", workers))
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -9,12 +9,10 @@ import os
 import pytest
 
 from pytest_flux.launcher.engine import find_system_socket
+from pytest_flux.launcher.role import command_to_hide
 
 SOCKET = find_system_socket(os.environ)
-REASON = (
-    f"a Flux system instance is at {SOCKET}: to hide it, put"
-    f" `bwrap --dev-bind / / --tmpfs {os.path.dirname(SOCKET)}` before the command"
-)
+REASON = f"a Flux system instance is at {SOCKET}: to hide it, put `{command_to_hide(SOCKET)}` before the command"
 _REFUSAL = f"role 'guest': this machine has a Flux system instance at {SOCKET}."
 
 skip_on_login_node = pytest.mark.skipif(bool(SOCKET), reason=REASON)

@@ -263,6 +263,7 @@ def test_drawing_is_current_and_shown(source: Path) -> None:
     assert [problem for reference in references if (problem := _problem(reference))] == []
 
 
+@pytest.mark.tools
 @pytest.mark.skipif(shutil.which("dot") is None, reason="no Graphviz: `dot` is not on PATH")
 @pytest.mark.parametrize("source", sorted(MAP.glob("*.dot")), ids=lambda source: source.stem)
 def test_drawing_is_without_mistakes(source: Path) -> None:

@@ -194,6 +194,7 @@ def test_a_correct_campaign_survives_the_faults() -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.version_info < (3, 11), reason="exceptions have no notes")
+@pytest.mark.heavy
 def test_a_planted_mistake_is_found() -> None:
     days = []
 

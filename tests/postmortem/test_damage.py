@@ -206,6 +206,7 @@ class _Zeros(io.RawIOBase):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("compress", ["gz", "bz2"])
+@pytest.mark.heavy
 def test_bombs(compress: str, tmp_path: Path) -> None:
     path = tmp_path / "bomb.tar"
     _bomb(path, 400 << 20, compress)

@@ -38,6 +38,7 @@ async def wait_in_a_loop(flux):
     ],
     ids=["job", "run", "async"],
 )
+@pytest.mark.heavy
 def test_a_brief_wait_times_out(flux, blocker, wait):
     with pytest.raises((JobTimeout, subprocess.TimeoutExpired)):
         wait(flux)

@@ -67,6 +67,7 @@ def test_a_command_that_only_reads_is_no_event(flux, stretch, interval, list_job
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_a_shell_loop_needs_few_polls_and_sees_the_end_in_time(flux):
     script = 'for n in $(seq 400); do [ -n "$(flux jobs -n)" ] || break; sleep 1; done; echo $n'
     with flux.clock.follow(stretch="5s"), recorded() as found:

@@ -86,6 +86,7 @@ def outcome(flux, command, mode, timeout=50):
 )
 @produces("clock-jumped")
 @avoids("clock-jumped")
+@pytest.mark.heavy
 def test_each_kind_of_job_has_its_outcome_or_a_remedy_in_each_mode(flux, told, job, mode):
     command, status, blind, remedy = JOBS[job]
     if mode in blind:
@@ -99,6 +100,7 @@ def test_each_kind_of_job_has_its_outcome_or_a_remedy_in_each_mode(flux, told, j
 
 @pytest.mark.parametrize("mode", ["advance", "wait_all", "follow", "processes"])
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_time_stands_still_for_the_function_of_a_stand_in(flux, told, mode):
     flux.program("slow", lambda _: unpatched.time.sleep(3) or {"takes": "10m"})
     assert outcome(flux, ["slow"], mode) == "COMPLETED"
@@ -149,6 +151,7 @@ def test_a_function_can_read_from_a_process_that_sleeps(flux):
 
 @pytest.mark.parametrize("script", ["while :; do /bin/sleep 0.05; done", "yes | cat >/dev/null", "tail -f /dev/null"])
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_grace_periods_do_not_count_against_the_timeout(flux, told, script):
     job = flux.submit(script, time_limit="1h")
     job.wait("RUN")
@@ -228,6 +231,7 @@ async def wait_in_a_loop(flux):
     ids=["run", "sleep", "polls", "real polls", "job", "async"],
 )
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_waiting_for_a_clock_that_nobody_moves(flux, block):
     flux.settings = replace(flux.settings, timeout=2)
     with pytest.raises(ClockError, match=r"(?s) 2 s.*clock\.follow"):
@@ -245,6 +249,7 @@ def test_waiting_for_a_clock_that_nobody_moves(flux, block):
     ],
 )
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_waits_that_end_are_left_alone(flux, command):
     def move():
         while "solver" in command and not done.wait(0.4):

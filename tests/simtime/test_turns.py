@@ -69,6 +69,7 @@ def test_a_thread_cancels_a_job_in_time(flux, move):
 
 
 @each_move
+@pytest.mark.heavy
 def test_a_thread_has_its_turn_beside_one_that_holds_the_clock(flux, move):
     ours, theirs = socket.socketpair()
     with theirs, ThreadPoolExecutor() as pool, ours:

@@ -42,6 +42,7 @@ def test_a_timeout_command_that_virtual_time_ended(run):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("option", ["--capture=fd", "--capture=no", "-n1"])
+@pytest.mark.heavy
 def test_a_stalled_subprocess_is_explained_while_it_hangs(pytester, option):
     source = """
         import os, subprocess, time, pytest

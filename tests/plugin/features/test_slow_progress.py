@@ -120,6 +120,7 @@ def test(flux_instance, request):
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_a_slow_test_is_explained_and_passes(pytester):
     # The explanation competes with the loop for the GIL, so there is no telling how long it takes.
     pytester.makeconftest(

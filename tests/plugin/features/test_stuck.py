@@ -181,6 +181,7 @@ def test_jobs_that_keep_changing_are_no_stall(run_stuck, clock):
 
 @pytest.mark.parametrize(("command", "explanations"), [("missing-solver", 1), ("true", 0)])
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_endless_retries_are_explained(pytester, engine, command, explanations):
     source = f"""
         def test(flux_instance):
@@ -290,6 +291,7 @@ PAUSES = {
 
 @pytest.mark.parametrize("place", PAUSES)
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_a_debugger_suspends_the_watch_and_the_clock(run_stuck, pytester, place):
     pytester.makepyfile(pausing=PAUSE)
     source = f"""

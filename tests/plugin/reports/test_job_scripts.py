@@ -52,6 +52,7 @@ def test_the_fallback_stops_at_what_only_the_site_has(run_pytest, script, line):
 @pytest.mark.slow
 @pytest.mark.needs("bubblewrap")
 @pytest.mark.parametrize(("right", "wrong", "message"), MISTAKES.values(), ids=MISTAKES)
+@pytest.mark.heavy
 def test_the_example_names_a_mistake(run_pytest, script, right, wrong, message):
     script.write_text(script.read_text().replace(right, wrong))
     result = run_pytest("test_job.py::test_job")

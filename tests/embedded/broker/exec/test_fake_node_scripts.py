@@ -90,6 +90,7 @@ def prolog(*command, **settings):
         ("trap '' TERM; case $HOSTNAME in n0|n70) exec sleep 9999; esac; exec sleep 40", "0,70"),
     ],
 )
+@pytest.mark.heavy
 def test_a_timeout_drains_the_same_nodes_as_if_all_ran_together(tmp_path, script, drained):
     with start_plain(tmp_path, 140, conf=prolog("sh", "-c", script, timeout="1m", kill_timeout=300.0)) as instance:
         job = instance.submit_mock(1, nodes=140)

@@ -145,6 +145,7 @@ def test_fixtures(run: Run) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.heavy
 def test_failures_without_a_reason_in_the_day(run: Run) -> None:
     result = run(
         """
