@@ -15,8 +15,11 @@ SOCKET = find_system_socket(os.environ)
 REASON = f"a Flux system instance is at {SOCKET}: to hide it, put `{command_to_hide(SOCKET)}` before the command"
 _REFUSAL = f"role 'guest': this machine has a Flux system instance at {SOCKET}."
 
-skip_on_login_node = pytest.mark.skipif(bool(SOCKET), reason=REASON)
-"""For a test that would hide the refusal, or that expects to find no instance without FLUX_URI."""
+
+def skip_on_login_node():
+    """For a test that expects to find no system instance."""
+    if SOCKET:
+        pytest.skip(REASON)
 
 
 @pytest.hookimpl(hookwrapper=True, tryfirst=True)

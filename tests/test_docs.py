@@ -18,7 +18,7 @@ import pytest
 from packaging.version import Version
 
 from pytest_flux.instance.settings import NAMES
-from pytest_flux.instance.submission import _OTHER, _SAME
+from pytest_flux.instance.submission import _JOBSPEC_KEYWORDS, _OTHER_KEYWORDS
 from pytest_flux.launcher.flux_start import OPTIONS
 from pytest_flux.plugin.settings.interface import MARKER
 from pytest_flux.plugin.settings.resolve_settings import FRESH
@@ -117,7 +117,7 @@ def test_lists_of_options_and_keywords_are_complete() -> None:
     reference = (DOCS / "reference.rst").read_text(encoding="utf-8")
     assert [name for name in keywords if not re.search(rf"``{name}(=\w+)?``", reference)] == []
     jobs = (DOCS / "jobs.rst").read_text(encoding="utf-8")
-    assert [name for name in (*_SAME, *_OTHER) if f"``{name}``" not in jobs] == []
+    assert [name for name in (*_JOBSPEC_KEYWORDS, *_OTHER_KEYWORDS) if f"``{name}``" not in jobs] == []
     own = [option.name for option in OPTIONS if option.group == 3 and option.name]
     assert len(own) > 5
     page = (DOCS / "flux-start.rst").read_text(encoding="utf-8")

@@ -92,6 +92,8 @@ def parameter(case: dict[str, Any]) -> ParameterSet:
 @pytest.mark.parametrize("case", [parameter(case) for case in CASES])
 @pytest.mark.usefixtures("english")
 def test_case_is_as_recorded(case: dict[str, Any], engine: str, tmp_path: Path) -> None:
+    if case["id"] == "vX-recovery-system":
+        skip_on_login_node()
     expected = {key: case[key] for key in ("rc", "stdout", "stderr", "files", "after")}
     if case["id"] in DIFFERENCES:
         expected.update(DIFFERENCES[case["id"]].instead)

@@ -20,7 +20,7 @@ from pytest_flux.launcher.old_broker import find_reused_database
 from pytest_flux.launcher.recovery_risk import find_recovery_risk
 from pytest_flux.launcher.spec import LaunchSpec
 from tests.findings.support import avoids, produces, recorded
-from tests.releases.check import find_installations
+from tests.releases.check import StepFailed, find_installations
 from tests.shell import PYTHON
 
 
@@ -170,7 +170,7 @@ def test_the_release_check_accepts_several_installations(install, monkeypatch):
     monkeypatch.setenv("PYTEST_FLUX_SYSTEM", ":".join(versions))
     assert find_installations() == versions
     monkeypatch.setenv("PYTEST_FLUX_SYSTEM", ":".join([*versions, "/missing/flux"]))
-    with pytest.raises(SystemExit, match="/missing/flux"):
+    with pytest.raises(StepFailed, match="/missing/flux"):
         find_installations()
 
 

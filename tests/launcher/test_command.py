@@ -12,6 +12,7 @@ import pytest
 from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, with_conf_file
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from tests.login_node import skip_on_login_node
 
 ENGINE = Engine("system", "/opt/x/libexec/flux/cmd/flux-broker", {})
 OTHER = Engine("system", "./flux-broker", {})
@@ -177,6 +178,7 @@ def test_recovery_from_a_statedir_of_others(tmp_path: Path) -> None:
 
 
 def test_the_system_instance_must_not_run() -> None:
+    skip_on_login_node()
     with tempfile.TemporaryDirectory(prefix="si-", dir="/tmp") as prefix:
         engine = Engine("system", f"{prefix}/libexec/flux/cmd/flux-broker", {})
         os.makedirs(f"{prefix}/var/run/flux")

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import pytest
 
 import pytest_flux
+from tests.login_node import skip_on_login_node
 
 ROOT = Path(pytest_flux.__file__).parent.parent
 CASES: list[dict[str, Any]] = json.loads((ROOT / "tests/conformance/flux-start-cases.json").read_text())
@@ -89,6 +90,8 @@ def needs_no_broker(case: dict[str, Any]) -> bool:
 
 @pytest.mark.parametrize("case", [case for case in CASES if needs_no_broker(case)], ids=lambda case: case["id"])
 def test_recorded(case: dict[str, Any], place: Place) -> None:
+    if case["id"] == "vX-recovery-system":
+        skip_on_login_node()
     if case["id"] == "vX-recovery-system" and os.path.exists("/var/lib/flux"):
         pytest.skip("this machine has the state of a system instance")
     if case["setup"]:

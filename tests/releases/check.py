@@ -45,7 +45,6 @@ def require(condition, problem):
         raise StepFailed(problem)
 
 
-@functools.cache
 def find_installations():
     """The version of each real `flux`. Without one, tests would be skipped, and the check would pass."""
     versions = {}

@@ -76,7 +76,7 @@ def share(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return share
 
 
-@pytest.fixture(scope="module", params=["bash", "zsh", "fish"])
+@pytest.fixture(scope="module", params=["bash", "zsh", pytest.param("fish", marks=pytest.mark.tools)])
 def shell(request: pytest.FixtureRequest, share: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
     name: str = request.param
     path = shutil.which(name)

@@ -9,6 +9,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux import FluxInstance, InstanceError, Settings, SettingsError
+from tests.login_node import skip_on_login_node
 
 
 @pytest.mark.slow
@@ -52,6 +53,8 @@ def test_statedir_inside_a_missing_rundir_is_not_removed_with_it():
 @pytest.mark.parametrize("target", [".", "removed", True])
 def test_recovery_without_state_names_statedir(target, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    if target is True:
+        skip_on_login_node()
     if target is True and os.path.exists("/var/lib/flux"):
         pytest.skip("this machine has a system instance")
     with pytest.raises(InstanceError, match=r"(?s)No such file or directory.* statedir=DIR"):
