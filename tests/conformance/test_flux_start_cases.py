@@ -16,6 +16,7 @@ from _pytest.mark import ParameterSet
 
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from tests.conformance.differences import DIFFERENCES
+from tests.login_node import skip_on_login_node
 
 CASES: list[dict[str, Any]] = json.loads(Path(__file__).with_name("flux-start-cases.json").read_text())
 
