@@ -40,7 +40,7 @@ def has_locks(directory: str, *, of_records: bool = False) -> bool:
 
 @contextmanager
 def locking_database(path: str, timeout: float = 0.0) -> Iterator[None]:
-    """Exclude other processes from an SQLite database, even a damaged one. Raises FluxError EBUSY if it stays in use.
+    """Keep brokers away from an SQLite database, even a damaged one. Raises FluxError EBUSY if it stays in use.
 
     The lock ends early if this process closes any descriptor of the file. A file that is missing, or that cannot be
     locked at all, counts as unused.
@@ -68,7 +68,8 @@ def _open_locked(path: str) -> int | None:
     except OSError:
         return None
     try:
-        fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        # A broker needs an exclusive lock. A shared one excludes that, but tolerates a user's idle connection.
+        fcntl.lockf(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except OSError as error:
         os.close(descriptor)
         if error.errno in (errno.EAGAIN, errno.EACCES):

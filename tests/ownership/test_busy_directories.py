@@ -1,6 +1,7 @@
 """A start that is refused leaves the directories of the running instance unchanged, and no other start is refused."""
 
 import os
+import sqlite3
 import subprocess
 import sys
 from contextlib import ExitStack, closing, contextmanager
@@ -83,6 +84,16 @@ def test_the_directories_of_a_single_broker_are_unchanged(engine, tmp_path):
         assert files_in(rundir, state) == before
     for reason, error in zip(reasons.values(), errors, strict=True):
         assert reason in error
+
+
+@pytest.mark.slow
+def test_an_idle_reader_does_not_prevent_a_restore(tmp_path):
+    start = [*START, f"-Sstatedir={tmp_path}"]
+    subprocess.run([*start, f"-Scontent.dump={tmp_path}/dump.tar", "flux kvs put key=42"], check=True)
+    with closing(sqlite3.connect(tmp_path / "content.sqlite")) as reader:
+        reader.execute("SELECT count(*) FROM objects").fetchall()
+        restore = [*start, f"-Scontent.restore={tmp_path}/dump.tar", "flux kvs get key"]
+        assert subprocess.check_output(restore) == b"42\n"
 
 
 @pytest.mark.slow
