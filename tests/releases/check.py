@@ -154,6 +154,8 @@ def main(arguments=None):
     names = list(dict.fromkeys(parser.parse_args(arguments).steps or STEPS))
     if unknown := [name for name in names if name not in STEPS]:
         parser.error(f"unknown step {unknown[0]!r}; valid steps: {', '.join(STEPS)}")
+    if seed := os.environ.get(sampling.VARIABLE, pytest_flux.__version__):
+        print(f"on a real Flux, the combinations and the corpus are sampled ({sampling.VARIABLE}={seed})", flush=True)
     problems = []
     with tempfile.TemporaryDirectory(prefix="release-") as scratch:
         for name in names:
