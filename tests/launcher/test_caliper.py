@@ -17,6 +17,7 @@ RECORDER = r"""
 
 static char calls[1 << 20], *next = calls;
 
+void cali_config_set(char *name, char *value) { next += sprintf(next, "set %s=%s\n", name, value); }
 void cali_create_attribute(char *name, int type, int bits) { next += sprintf(next, "%s %d %d\n", name, type, bits); }
 void cali_begin_int_byname(char *name, int value) { next += sprintf(next, "begin %s=%d\n", name, value); }
 void cali_begin_string_byname(char *name, char *value) { next += sprintf(next, "begin %s=%s\n", name, value); }
@@ -123,3 +124,19 @@ def test_the_real_library_reports_the_time_of_each_topic(start, real_library, mo
     monkeypatch.setenv("CALI_CONFIG", "runtime-report")
     done = start("--caliper-profile=default", "flux ping -c1 0")
     assert re.search(r"^broker\.ping +\d", done.stderr, re.MULTILINE)
+
+
+def test_the_real_library_does_not_overwrite_the_output_of_a_job(start, real_library, tmp_path, monkeypatch):
+    monkeypatch.setenv("CALI_RECORDER_FILENAME", "app.cali")
+    assert start("-s2", PROFILE, "flux run sh -c 'echo mine >$CALI_RECORDER_FILENAME'").returncode == 0
+    assert (tmp_path / "app.cali").read_text() == "mine\n"
+    assert {path.name for path in tmp_path.glob("app.*.cali")} == {"app.broker-0.cali", "app.broker-1.cali"}
+
+
+@pytest.mark.parametrize(("name", "own"), [("app.txt", ["app.broker-0.txt"]), ("stdout", []), ("%flux.rank%", [])])
+def test_a_broker_gets_its_own_output_file(start, build_library, tmp_path, monkeypatch, name, own):
+    build_library(RECORDER)
+    monkeypatch.setenv("CALI_REPORT_FILENAME", name)
+    assert start(PROFILE, "printenv CALI_REPORT_FILENAME").stdout == f"{name}\n"
+    [calls] = tmp_path.glob("*.cali")
+    assert re.findall("set CALI_REPORT_FILENAME=(.*)", calls.read_text()) == own

@@ -7,6 +7,9 @@ would create a second file.
 
 from __future__ import annotations
 
+import os
+from collections.abc import Iterator
+
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.core.router import Receiver, Router
 from pytest_flux.protocol.message import Message
@@ -27,6 +30,8 @@ def profile_requests(router: Router, log: BrokerLog) -> None:
 
         library = ctypes.CDLL(_LIBRARY)
         begin, end = library.cali_begin_string_byname, library.cali_end_byname
+        for variable, path in _own_output_files(router.rank):
+            library.cali_config_set(variable.encode(), os.fsencode(path))
         library.cali_create_attribute(_TOPIC, _CALI_TYPE_STRING, _CALI_ATTR_NESTED)
         library.cali_begin_int_byname(b"flux.rank", router.rank)
     except (ImportError, OSError, AttributeError) as error:
@@ -45,3 +50,13 @@ def profile_requests(router: Router, log: BrokerLog) -> None:
             end(_TOPIC)
 
     router.call_service = call_in_region
+
+
+def _own_output_files(rank: int) -> Iterator[tuple[str, str]]:
+    """Jobs and other ranks inherit the same file names, and the last process to exit would overwrite their output."""
+    for variable in ("CALI_RECORDER_FILENAME", "CALI_REPORT_FILENAME"):
+        path = os.environ.get(variable, "")
+        is_stream = path in ("stdout", "stderr", "none") or (os.path.exists(path) and not os.path.isfile(path))
+        if path and not is_stream and "%flux.rank%" not in path:
+            stem, suffix = os.path.splitext(path)
+            yield variable, f"{stem}.broker-{rank}{suffix}"
