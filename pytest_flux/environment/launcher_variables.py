@@ -28,9 +28,17 @@ def remember() -> None:
     """Record the present values as the launcher's. The package calls this when it is imported."""
     if any(name in os.environ for name in _OF_A_TASK):
         _inherited.update({name: value for name, value in os.environ.items() if _is_of_launcher(name)})
-    elif _INTEL_LIBRARY in os.environ:
+    elif _INTEL_LIBRARY in os.environ and not _was_set_here(_INTEL_LIBRARY):
         # Without a launcher, the other variables are the user's settings for MPI.
         _inherited[_INTEL_LIBRARY] = os.environ[_INTEL_LIBRARY]
+
+
+def _was_set_here(name: str) -> bool:
+    """Whether this process is known to have started with another value."""
+    from pytest_flux.system.process_table import environment_of
+
+    at_start = environment_of(os.getpid())
+    return bool(at_start) and os.fsencode(f"{name}={os.environ[name]}") not in at_start.split(b"\0")
 
 
 def chosen_names() -> list[str]:

@@ -75,3 +75,10 @@ def test_xdist_workers_keep_only_the_values_of_a_conftest(pytester, monkeypatch)
             assert "PMIX_NAMESPACE" not in flux_instance.env
     """)
     pytester.runpytest_subprocess("-n1", "--flux-broker=embedded").assert_outcomes(passed=1)
+
+
+@pytest.mark.slow
+def test_an_intel_library_that_is_set_before_the_import_is_kept():
+    code = f"import os; os.environ[{INTEL!r}] = 'mine'; import pytest_flux\n"
+    code += f"with pytest_flux.start(broker='embedded') as flux: print(flux.env[{INTEL!r}])"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60) == "mine\n"
