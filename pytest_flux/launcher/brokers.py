@@ -166,7 +166,7 @@ class Brokers:
             self._pmi.serve(rank, connection)
 
     def _booted(self, rank: int) -> None:
-        if rank == 0 and self._spec.wrap:
+        if rank == 0 and self._spec.wrap and not self._spec.has_custom_socket:
             self._stopping.wrapped_leader_booted()
         self._notify(f"booted {rank}")
 

@@ -124,7 +124,7 @@ class Rundir(NamedTuple):
 
 def required_sockets(spec: LaunchSpec, kind: str) -> Iterator[str]:
     """Yield the sockets that must be free for brokers of this kind to start. Real brokers replace any socket."""
-    if kind == "embedded" and not any("local-uri=" in word for word in (*spec.setattrs, *spec.broker_opts)):
+    if kind == "embedded" and not spec.has_custom_socket:
         for rank in range((spec.size or 0) if spec.start_mode == "all" else 1):
             yield f"local-{rank}"
 

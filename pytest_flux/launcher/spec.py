@@ -92,6 +92,11 @@ class LaunchSpec(NamedTuple):
     named_resources: str | None = None
 
     @property
+    def has_custom_socket(self) -> bool:
+        """Whether the brokers listen somewhere other than ``local-RANK`` in the run directory."""
+        return any("local-uri=" in word for word in (*self.setattrs, *self.broker_opts))
+
+    @property
     def has_counts(self) -> bool:
         """Whether the brokers get a generated topology."""
         return self.cores is not None or self.gpus is not None

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import shutil
 import signal
+import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -58,6 +60,18 @@ def test_stop_lets_an_exiting_rank_0_finish(engine: str, tmp_path: Path) -> None
     with pytest_flux.start(broker=engine, wrap=[str(wrapper)]) as flux:
         flux.run("flux shutdown", check=True)
         fifo.read_text()
+
+
+@pytest.mark.slow
+def test_a_socket_in_another_place_does_not_delay_the_signal(short_path: Path) -> None:
+    code = "import sys; from pytest_flux.launcher import flux_start, stopping; "
+    code += "stopping._EXIT_GRACE = 1000; sys.exit(flux_start.main())"
+    options = ["--broker=embedded", "-s1", "--wrap=env", f"-Slocal-uri=local://{short_path}/socket"]
+    argv = [sys.executable, "-c", code, *options, "echo ready; sleep 30; echo late"]
+    with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout.readline() == "ready\n"
+        process.terminate()
+        assert process.stdout.read() == ""
 
 
 @pytest.mark.slow
