@@ -67,7 +67,7 @@ _SILENCE, _INTERVAL = 5.0, 0.5
 # Seconds within which a worker must connect, after the start of its job or the crash of the previous worker.
 _DIAL_LIMIT = 60.0
 # Seconds to wait for the last output of a crashed worker, which arrives through the job's log.
-_ANSWER_TIMEOUT = 3.0
+_OUTPUT_TIMEOUT = 3.0
 _END_LIMIT, _CANCEL_LIMIT = 5.0, 20.0
 _MOST_LINES = 200
 
@@ -150,7 +150,7 @@ class Job:
             return any(line.startswith("pytest-flux: the worker") for line in self._lines.get(task, ()))
 
         with self._changed:
-            self._changed.wait_for(has_ended, 0 if self.is_ending else _ANSWER_TIMEOUT)
+            self._changed.wait_for(has_ended, 0 if self.is_ending else _OUTPUT_TIMEOUT)
             return "\n".join(self._lines.get(task, ()))
 
 
