@@ -27,7 +27,7 @@ jobs:
       - name: Tools that pip cannot install
         if: matrix.environment == 'tools'
         run: |
-          sudo apt-get -qq install -y --no-install-recommends fish graphviz groff man-db strace
+          sudo apt-get -qq install -y --no-install-recommends fish graphviz groff libopenmpi-dev man-db strace
           git clone --bare https://github.com/flux-framework/flux-core "$RUNNER_TEMP/flux-core"
           echo "UPSTREAM_CLONE=$RUNNER_TEMP/flux-core" >>"$GITHUB_ENV"
       - name: Tests

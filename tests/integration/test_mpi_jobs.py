@@ -65,6 +65,7 @@ def run_job(flux, *words):
 
 
 @pytest.mark.slow
+@pytest.mark.tools
 @pytest.mark.parametrize("wrapper", ["mpicc.mpich", "mpicc.openmpi", os.environ.get("MPICC", "mpicc")])
 def test_a_world_of_four(flux, tmp_path, monkeypatch, wrapper):
     if shutil.which(wrapper) is None:

@@ -108,6 +108,7 @@ def test_real_brokers_get_a_warning(start):
 
 
 @ENDINGS
+@pytest.mark.tools
 def test_the_real_library_writes_one_trace_for_each_broker(start, real_library, tmp_path, ending, status):
     assert start("-s2", PROFILE, f"{PING} && {ending}").returncode == status
     ranks = []
@@ -120,12 +121,14 @@ def test_the_real_library_writes_one_trace_for_each_broker(start, real_library, 
     assert sorted(ranks) == ["0", "1"]
 
 
+@pytest.mark.tools
 def test_the_real_library_reports_the_time_of_each_topic(start, real_library, monkeypatch):
     monkeypatch.setenv("CALI_CONFIG", "runtime-report")
     done = start("--caliper-profile=default", "flux ping -c1 0")
     assert re.search(r"^broker\.ping +\d", done.stderr, re.MULTILINE)
 
 
+@pytest.mark.tools
 def test_the_real_library_does_not_overwrite_the_output_of_a_job(start, real_library, tmp_path, monkeypatch):
     monkeypatch.setenv("CALI_RECORDER_FILENAME", "app.cali")
     assert start("-s2", PROFILE, "flux run sh -c 'echo mine >$CALI_RECORDER_FILENAME'").returncode == 0
