@@ -149,7 +149,7 @@ def _start(flux, correct, *command):
 
 @race("tasks start at once")
 def signal_after_start(flux, directory, correct):
-    job = _start(flux, correct, "sleep", "1000")
+    job = _start(flux, correct, "sleep", "inf")
     flux.jobs.kill(job, signal.SIGKILL)
     if not correct:
         # End the job in another way if the signal was lost.
@@ -160,14 +160,14 @@ def signal_after_start(flux, directory, correct):
 
 @race("tasks start at once")
 def cancel_after_start(flux, directory, correct):
-    job = _start(flux, correct, "sleep", "1000")
+    job = _start(flux, correct, "sleep", "inf")
     _end(flux, job)
     return "shell.task-exit" in flux.jobs.lookup(job, EXEC)[EXEC]
 
 
 @race("shells have their logs at once")
 def output_log_after_start(flux, directory, correct):
-    job = _start(flux, correct, "sleep", "1000")
+    job = _start(flux, correct, "sleep", "inf")
     exists = _succeeds(errno.ENOENT, lambda: next(flux.jobs.watch(job, OUTPUT)))
     flux.jobs.wait_event(job, "shell.start", EXEC)
     _end(flux, job)
@@ -186,7 +186,7 @@ def output_log_after_submit(flux, directory, correct):
 def output_after_side_effect(flux, directory, correct):
     fifo = directory / f"fifo{next(_serial)}"
     os.mkfifo(fifo)
-    job = _start(flux, True, "sh", "-c", f"read _ <{fifo}; echo hello; echo >{fifo}; exec sleep 1000")
+    job = _start(flux, True, "sh", "-c", f"read _ <{fifo}; echo hello; echo >{fifo}; exec sleep inf")
     fifo.write_text("\n")
     fifo.read_text()
     # Let the broker read the output first. It cannot report a race with output that it has not seen.
