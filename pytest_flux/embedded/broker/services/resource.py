@@ -92,6 +92,8 @@ class ResourceService(Service):
     def reload(self, request: Request) -> Answer:
         """``{path, xml, force}`` → empty: read R from a file, or topologies from a directory. Jobs keep their R."""
         path, force = request.field("path", str), request.field("force", bool)
+        if "\0" in path:
+            raise FluxError(errno.EPROTO, f"path {path!r} contains a NUL character")
         load = load_topologies if request.field("xml", bool) else load_resources
         try:
             resources = load(path)

@@ -280,6 +280,9 @@ def test_other_resources_while_it_runs(start: Starter, tmp_path: Path) -> None:
     assert _sets(instance)["all"].summary() == "rank0/core[0-7] rank1/core0"
     with pytest.raises(FluxError, match="No such file"):
         instance.rpc("resource.reload", {"path": "/no-such-path", "xml": False, "force": False})
+    with pytest.raises(FluxError) as error:
+        instance.rpc("resource.reload", {"path": "a\0", "xml": False, "force": False})
+    assert error.value.errnum == errno.EPROTO
 
 
 @pytest.mark.slow
