@@ -17,6 +17,6 @@ def pytest_configure_node(node: Any) -> None:  # noqa: ANN401 - of pytest-xdist
     node.workerinput[_INPUT] = launcher_variables.chosen_names()
 
 
-def pytest_configure(config: pytest.Config) -> None:
+def pytest_flux_configure(config: pytest.Config) -> None:
     """In a worker, let these variables reach jobs."""
     launcher_variables.forget(getattr(config, "workerinput", {}).get(_INPUT, ()))
