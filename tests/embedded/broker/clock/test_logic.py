@@ -131,6 +131,8 @@ class Broker:
 @pytest.fixture
 def broker(monkeypatch, tmp_path):
     monkeypatch.setattr("pytest_flux.reactor.virtual_clock._real_now", lambda: 0)
+    # The sleepers have invented process ids. In a container, these may belong to the children of a real shell.
+    monkeypatch.setattr("pytest_flux.embedded.broker.clock.table._is_script", lambda pid: False)
     monkeypatch.setenv(clock_socket.VARIABLE, "/outer/clock")
     return Broker(rundir=tmp_path)
 
