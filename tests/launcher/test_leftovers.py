@@ -264,6 +264,8 @@ def test_a_restarted_leader_keeps_the_kvs_and_the_next_instance_does_not(rundir,
         flux.brokers[1].stop()
         flux.brokers[0].kill()
         flux.brokers[0].start()
+        # start() does not wait, and a broker refuses requests until it has loaded its services.
+        wait_until(lambda: flux.run("flux kvs version").returncode == 0)
         assert flux.run("flux kvs get result").stdout == "42\n"
     assert os.listdir(rundir) == [".state"] * keeps
     assert bool(list(tmp_path.glob("dump/*.tgz"))) != keeps
