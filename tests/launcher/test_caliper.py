@@ -129,11 +129,32 @@ def test_the_real_library_reports_the_time_of_each_topic(start, real_library, mo
 
 
 @pytest.mark.tools
-def test_the_real_library_does_not_overwrite_the_output_of_a_job(start, real_library, tmp_path, monkeypatch):
-    monkeypatch.setenv("CALI_RECORDER_FILENAME", "app.cali")
-    assert start("-s2", PROFILE, "flux run sh -c 'echo mine >$CALI_RECORDER_FILENAME'").returncode == 0
-    assert (tmp_path / "app.cali").read_text() == "mine\n"
-    assert {path.name for path in tmp_path.glob("app.*.cali")} == {"app.broker-0.cali", "app.broker-1.cali"}
+@pytest.mark.parametrize(
+    ("variable", "value", "output"),
+    [
+        ("CALI_RECORDER_FILENAME", "app.cali", "app.cali"),
+        ("CALI_CONFIG_FILE", "app.config", "my app.cali"),
+        ("CALI_CONFIG", 'runtime-report(output="my app.txt")', "my app.txt"),
+        ("CALI_CONFIG", "event-trace,output=app.cali", "app.cali"),
+        ("CALI_CONFIG", "hatchet-region-profile(output.format=cali)", "region_profile.cali"),
+    ],
+)
+def test_the_real_library_does_not_overwrite_the_output_of_a_job(
+    start, real_library, tmp_path, monkeypatch, variable, value, output
+):
+    (tmp_path / "app.config").write_text('CALI_RECORDER_FILENAME="my app.cali"\n')
+    monkeypatch.setenv(variable, value)
+    assert start("-s2", PROFILE, f"{PING} && flux run printenv {variable} >'{output}'").returncode == 0
+    assert (tmp_path / output).read_text() == f"{value}\n"
+    assert sorted(path.suffixes[0] for path in tmp_path.glob("*.broker-*")) == [".broker-0", ".broker-1"]
+
+
+def test_only_the_broker_sees_its_own_recipes(start, build_library, monkeypatch):
+    show = 'int bits) { char *getenv(const char *); fputs(getenv("CALI_CONFIG"), stderr);'
+    build_library(RECORDER.replace("int bits) {", show))
+    monkeypatch.setenv("CALI_CONFIG", "spot(output=a)")
+    done = start(PROFILE, "printenv CALI_CONFIG")
+    assert (done.stdout, done.stderr) == ("spot(output=a)\n", "spot(output=a.broker-0)")
 
 
 @pytest.mark.parametrize(("name", "own"), [("app.txt", ["app.broker-0.txt"]), ("stdout", []), ("%flux.rank%", [])])

@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from contextlib import contextmanager
 
+from pytest_flux.embedded.broker.caliper_output import own_file_settings, own_recipes
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.core.router import Receiver, Router
 from pytest_flux.protocol.message import Message
 from pytest_flux.protocol.stdlog import LOG_ERR
 
 _LIBRARY = "libcaliper.so"
+_RECIPES = "CALI_CONFIG"
 _TOPIC = b"flux.message.topic"
 _CALI_TYPE_STRING = 4
 # Caliper's reports treat only attributes with this property as regions.
@@ -30,9 +33,10 @@ def profile_requests(router: Router, log: BrokerLog) -> None:
 
         library = ctypes.CDLL(_LIBRARY)
         begin, end = library.cali_begin_string_byname, library.cali_end_byname
-        for variable, path in _own_output_files(router.rank):
+        for variable, path in own_file_settings(os.environ, router.rank):
             library.cali_config_set(variable.encode(), os.fsencode(path))
-        library.cali_create_attribute(_TOPIC, _CALI_TYPE_STRING, _CALI_ATTR_NESTED)
+        with _own_recipes_exported(router.rank):
+            library.cali_create_attribute(_TOPIC, _CALI_TYPE_STRING, _CALI_ATTR_NESTED)
         library.cali_begin_int_byname(b"flux.rank", router.rank)
     except (ImportError, OSError, AttributeError) as error:
         # All ranks run on one host, so the others would only repeat the line.
@@ -52,11 +56,13 @@ def profile_requests(router: Router, log: BrokerLog) -> None:
     router.call_service = call_in_region
 
 
-def _own_output_files(rank: int) -> Iterator[tuple[str, str]]:
-    """Jobs and other ranks inherit the same file names, and the last process to exit would overwrite their output."""
-    for variable in ("CALI_RECORDER_FILENAME", "CALI_REPORT_FILENAME"):
-        path = os.environ.get(variable, "")
-        is_stream = path in ("stdout", "stderr", "none") or (os.path.exists(path) and not os.path.isfile(path))
-        if path and not is_stream and "%flux.rank%" not in path:
-            stem, suffix = os.path.splitext(path)
-            yield variable, f"{stem}.broker-{rank}{suffix}"
+@contextmanager
+def _own_recipes_exported(rank: int) -> Iterator[None]:
+    """Caliper reads this setting only from the environment, in its first call. Programs must get the user's value."""
+    if recipes := os.environ.get(_RECIPES):
+        os.environ[_RECIPES] = own_recipes(recipes, rank)
+    try:
+        yield
+    finally:
+        if recipes:
+            os.environ[_RECIPES] = recipes
