@@ -19,17 +19,17 @@ _INTEL_LIBRARY = "I_MPI_PMI_LIBRARY"
 _inherited: dict[str, str] = {}
 
 
-def _is_of_launcher(name: str) -> bool:
+def _has_launcher_prefix(name: str) -> bool:
     # PMIX_MCA_* are the user's settings, like PMIX_MCA_gds=hash in a container.
-    return name == _INTEL_LIBRARY or (name.startswith(_PREFIXES) and not name.startswith("PMIX_MCA_"))
+    return name.startswith(_PREFIXES) and not name.startswith("PMIX_MCA_")
 
 
 def remember() -> None:
     """Record the present values as the launcher's. The package calls this when it is imported."""
+    # Without a launcher, the variables with these prefixes are the user's settings for MPI.
     if any(name in os.environ for name in _OF_A_TASK):
-        _inherited.update({name: value for name, value in os.environ.items() if _is_of_launcher(name)})
-    elif _INTEL_LIBRARY in os.environ and not _was_set_here(_INTEL_LIBRARY):
-        # Without a launcher, the other variables are the user's settings for MPI.
+        _inherited.update({name: value for name, value in os.environ.items() if _has_launcher_prefix(name)})
+    if _INTEL_LIBRARY in os.environ and not _was_set_here(_INTEL_LIBRARY):
         _inherited[_INTEL_LIBRARY] = os.environ[_INTEL_LIBRARY]
 
 
@@ -43,7 +43,7 @@ def _was_set_here(name: str) -> bool:
 
 def chosen_names() -> list[str]:
     """The variables that could be a launcher's, but have the user's values."""
-    return list(filter(_is_of_launcher, without_inherited(os.environ)))
+    return [name for name in without_inherited(os.environ) if name == _INTEL_LIBRARY or _has_launcher_prefix(name)]
 
 
 def forget(names: Iterable[str]) -> None:

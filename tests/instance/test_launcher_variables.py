@@ -78,7 +78,10 @@ def test_xdist_workers_keep_only_the_values_of_a_conftest(pytester, monkeypatch)
 
 
 @pytest.mark.slow
-def test_an_intel_library_that_is_set_before_the_import_is_kept():
+@pytest.mark.parametrize("has_launcher", [False, True])
+def test_an_intel_library_that_is_set_before_the_import_is_kept(monkeypatch, has_launcher):
+    if has_launcher:
+        monkeypatch.setenv("PMI_ID", "7")
     code = f"import os; os.environ[{INTEL!r}] = 'mine'; import pytest_flux\n"
     code += f"with pytest_flux.start(broker='embedded') as flux: print(flux.env[{INTEL!r}])"
     assert subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60) == "mine\n"
