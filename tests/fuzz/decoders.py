@@ -44,6 +44,17 @@ def _jobspec(data: bytes) -> None:
 def _resources(data: bytes) -> None:
     resources = ResourceSet.decode(decode_json(data, bounded=True))
     ResourceSet.decode(resources.encode())
+    _reject_large(resources)
+
+
+def _resource_config(value: Any) -> None:
+    _reject_large(resources_from_config(value))
+
+
+def _reject_large(resources: ResourceSet) -> None:
+    """A large set is valid, but takes long to decode. As seeds for more inputs, such sets would fill the pool."""
+    if len(resources) > 1000:
+        raise ValueError("too large for a seed")
 
 
 def _constraint(data: bytes) -> None:
@@ -81,7 +92,7 @@ DECODERS: dict[str, tuple[Callable[[bytes], object], Sequence[bytes]]] = {
     "json": (lambda data: decode_json(data, bounded=True), [b'{"a": [1, 2.5, null]}']),
     "jobspec": (_jobspec, [_seed(_SPEC)]),
     "resources": (_resources, [_seed({"version": 1, "execution": {"R_lite": [_CORES], "nodelist": ["a[0-3]"]}})]),
-    "resource config": (_value(resources_from_config), [_seed([{"hosts": "a[0-3]", "cores": "0-3", "gpus": "0"}])]),
+    "resource config": (_value(_resource_config), [_seed([{"hosts": "a[0-3]", "cores": "0-3", "gpus": "0"}])]),
     "constraint": (_constraint, [_seed({"and": [{"hostlist": ["a[0-3]"]}, {"not": [{"ranks": ["0-3"]}]}]})]),
     "constraint syntax": (_text(parse_constraint), [b"host:a[0-3] and -(rank:0 | x)"]),
     "eventlog": (_text(decode_eventlog), [b'{"timestamp":1.5,"name":"a","context":{}}\n']),
