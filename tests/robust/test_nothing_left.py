@@ -168,6 +168,18 @@ class Round:
         kill(victims[how], signal.SIGKILL)
         return left
 
+    def leftovers_while_testing(self, limit: float) -> list[str]:
+        """What is left of the instance alone. The test's own program belongs to pytest, which still waits for it."""
+
+        def find() -> list[str]:
+            processes = [f"process {name}" for pid, name in self.processes().items() if is_in_instance(pid, name)]
+            return [
+                *processes,
+                *(name for name in os.listdir(self.tmpdir) if not name.startswith("pytest-flux-bin-")),
+            ]
+
+        return self._wait_for(find, limit)
+
     def leftovers(self, limit: float) -> list[str]:
         """Wait until nothing is left, and return what is left after the limit. It is removed."""
         left = self._wait_for(self._left, limit)
@@ -226,6 +238,15 @@ def is_fork_server(pid: int) -> bool:
     return Path(f"/proc/{pid}/comm").read_text() == "flux-forkserver\n" and parent.read_text() in TESTERS
 
 
+def is_in_instance(pid: int, name: str) -> bool:
+    with contextlib.suppress(OSError):
+        return (
+            name.startswith(("flux-broker", "flux-shell"))
+            or b"FLUX_JOB_ID=" in Path(f"/proc/{pid}/environ").read_bytes()
+        )
+    return False
+
+
 def ancestors(pid: int) -> list[int]:
     found = []
     while (pid := parent_of(pid)) > 1:
@@ -238,7 +259,11 @@ def play(cell: Cell, place: str, programs: str = BIN, limit: float = LIMIT) -> l
     with tempfile.TemporaryDirectory(dir=place, prefix="r") as directory:
         instance = Round(cell.what, Path(directory), programs)
         alive = instance.kill(cell.kill)
-        left = instance.leftovers(limit)
+        left = []
+        if cell.kill == "supervisor" and instance.is_pytest:
+            left = instance.leftovers_while_testing(limit)
+            instance.launcher.kill()
+        left += instance.leftovers(limit)
     return [f"{thing} (survivor: {alive})" if alive else thing for thing in left]
 
 
