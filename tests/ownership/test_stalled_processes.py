@@ -206,16 +206,6 @@ def test_a_pool_that_also_runs_the_task_of_another_test_survives(pool, other):
     assert pool.finish()
 
 
-@pytest.mark.parametrize("has_stalled_task", [False, True])
-def test_the_exit_spares_new_workers_that_only_run_later_tasks(pool, has_stalled_task):
-    phase, workers = Phase(), {worker.pid for worker in pool.workers}
-    if has_stalled_task:
-        pool.submit()
-    phase.stall(*map(identify, workers))
-    pool.submit()
-    assert phase.killed_at_exit() == (workers if has_stalled_task else set())
-
-
 def test_the_earlier_programs_of_workers_are_spared(pool, request):
     earlier, phase, ours = pool.start_program(), Phase(), pool.start_program()
     request.addfinalizer(lambda: end(earlier, ours))

@@ -117,10 +117,6 @@ class Leftovers:
             joined = {pid for thread in sys._current_frames() for pid in waits.in_subprocess(thread)}
         if multiprocessing := sys.modules.get("multiprocessing"):
             joined.update(child.pid for child in multiprocessing.active_children())
-        for pool in pools.find():
-            # A pool starts its workers on first use, so those of the stalled test may be working for a later one.
-            if pool.tasks and self._tasks.isdisjoint(pool.tasks):
-                joined.difference_update(pool.workers)
         programs = with_descendants(each.pid for each in self._programs if each.pid in joined and each.is_running())
         workers = [each for pool in pools.find() if pool.runs_only(self._tasks) for each in self._processes_of(pool)]
         return list({*programs, *workers})
