@@ -1,6 +1,7 @@
 """``--flux-uri`` as a guest who cannot become the owner.
 
 ``PYTEST_FLUX_SYSTEM_INSTANCE`` names a real system instance to test against as well, as an ordinary user.
+It needs three free cores: two for pytest's workers, and one for their jobs.
 """
 
 import os
