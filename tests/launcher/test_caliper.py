@@ -155,6 +155,10 @@ def test_only_the_broker_sees_its_own_recipes(start, build_library, monkeypatch)
     monkeypatch.setenv("CALI_CONFIG", "spot(output=a)")
     done = start(PROFILE, "printenv CALI_CONFIG")
     assert (done.stdout, done.stderr) == ("spot(output=a)\n", "spot(output=a.broker-0)")
+    monkeypatch.setenv("CALI_CONFIG", "load(my.json),mine")
+    done = start("-s2", PROFILE, "printenv CALI_CONFIG")
+    assert done.stdout == "load(my.json),mine\n"
+    assert (done.stderr.count("brokers ignore CALI_CONFIG"), done.stderr.count("my.json")) == (1, 1)
 
 
 @pytest.mark.parametrize(("name", "own"), [("app.txt", ["app.broker-0.txt"]), ("stdout", []), ("%flux.rank%", [])])

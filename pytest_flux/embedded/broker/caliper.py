@@ -35,7 +35,7 @@ def profile_requests(router: Router, log: BrokerLog) -> None:
         begin, end = library.cali_begin_string_byname, library.cali_end_byname
         for variable, path in own_file_settings(os.environ, router.rank):
             library.cali_config_set(variable.encode(), os.fsencode(path))
-        with _own_recipes_exported(router.rank):
+        with _own_recipes_exported(router.rank, log):
             library.cali_create_attribute(_TOPIC, _CALI_TYPE_STRING, _CALI_ATTR_NESTED)
         library.cali_begin_int_byname(b"flux.rank", router.rank)
     except (ImportError, OSError, AttributeError) as error:
@@ -57,10 +57,14 @@ def profile_requests(router: Router, log: BrokerLog) -> None:
 
 
 @contextmanager
-def _own_recipes_exported(rank: int) -> Iterator[None]:
+def _own_recipes_exported(rank: int, log: BrokerLog) -> Iterator[None]:
     """Caliper reads this setting only from the environment, in its first call. Programs must get the user's value."""
     if recipes := os.environ.get(_RECIPES):
-        os.environ[_RECIPES] = own_recipes(recipes, rank)
+        own = own_recipes(recipes, rank)
+        os.environ[_RECIPES] = own or ""
+        if own is None and rank == 0:
+            reason = "load() could make them overwrite the output of jobs; use a built-in recipe to profile them"
+            log.write(LOG_ERR, f"--caliper-profile: brokers ignore {_RECIPES}={recipes}, because {reason}")
     try:
         yield
     finally:

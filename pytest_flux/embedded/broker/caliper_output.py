@@ -13,8 +13,6 @@ from collections.abc import Iterator, Mapping
 _FILE_SETTINGS = ("CALI_RECORDER_FILENAME", "CALI_REPORT_FILENAME")
 _SETTING = re.compile(r'(\w+)=\s*((?:\\.|"[^"]*"|[^\s"])*)')
 _OUTPUT_OPTION = re.compile(r'\boutput\s*=\s*((?:\\.|"[^"]*"|[^\s",()])+)')
-# Recipes such as hatchet-region-profile write to a fixed name by default. The others use streams or unique names.
-_PROFILE_RECIPE = re.compile(r"(?<![^\s,])([\w-]+-profile)\s*(?:\(([^()]*)\))?(?=\s*(?:,|$))")
 
 
 def own_file_settings(environ: Mapping[str, str], rank: int) -> Iterator[tuple[str, str]]:
@@ -26,23 +24,31 @@ def own_file_settings(environ: Mapping[str, str], rank: int) -> Iterator[tuple[s
             yield name, _with_rank(path, rank)
 
 
-def own_recipes(recipes: str, rank: int) -> str:
-    """Return a value of ``CALI_CONFIG`` with the file names for this broker."""
-
-    def name_output(match: re.Match[str]) -> str:
-        recipe, options = match.groups("")
-        if _OUTPUT_OPTION.search(options):
-            return match[0]
-        return f"{recipe}(output={recipe},{options})" if options.strip() else f"{recipe}(output={recipe})"
+def own_recipes(recipes: str, rank: int) -> str | None:
+    """Return a value of ``CALI_CONFIG`` with the file names for this broker, or None if it loads unknown recipes."""
 
     def rename_output(match: re.Match[str]) -> str:
         path = _unquote(match[1])
         return f"output={_quote(_with_rank(path, rank))}" if _is_shared(path) else match[0]
 
+    items = _split(recipes)
+    if any(re.match(r"load\s*\(", item) for item in items):
+        return None
     # An option outside all parentheses applies to every recipe.
-    if not _OUTPUT_OPTION.search(re.sub(r"\(.*?\)", "", recipes)):
-        recipes = _PROFILE_RECIPE.sub(name_output, recipes)
-    return _OUTPUT_OPTION.sub(rename_output, recipes)
+    if not any(map(_OUTPUT_OPTION.match, items)):
+        items = [_with_output(item) for item in items]
+    return _OUTPUT_OPTION.sub(rename_output, ",".join(items))
+
+
+def _with_output(item: str) -> str:
+    """Name the output of a recipe that has a fixed name by default, or takes it from ``caliper.config``."""
+    match = re.fullmatch(r"([\w-]+-profile|event-trace)\s*(?:\((.*)\))?", item, re.DOTALL)
+    if not match or _OUTPUT_OPTION.search(item):
+        return item
+    recipe, options = match.groups("")
+    # The other recipes add the suffix of their format.
+    path = f"{recipe}.cali" if recipe == "event-trace" else recipe
+    return f"{recipe}(output={path},{options})" if options.strip() else f"{recipe}(output={path})"
 
 
 def _read_profiles(environ: Mapping[str, str]) -> dict[str, str]:
@@ -50,7 +56,7 @@ def _read_profiles(environ: Mapping[str, str]) -> dict[str, str]:
     profiles: dict[str, dict[str, str]] = {}
     for path in _split(environ.get("CALI_CONFIG_FILE", "caliper.config")):
         profile = "default"
-        for line in _lines_of(path):
+        for line in _lines_of(_unquote(path)):
             if header := re.match(r"#[^\[]*\[(.+?)\]", line):
                 profile = header[1]
             elif setting := _SETTING.match(line):
@@ -68,8 +74,9 @@ def _lines_of(path: str) -> list[str]:
 
 
 def _is_shared(path: str) -> bool:
-    is_stream = path in ("stdout", "stderr", "none") or (os.path.exists(path) and not os.path.isfile(path))
-    return bool(path) and not is_stream and "%flux.rank%" not in path
+    # The name of a directory is usable, because some recipes add a suffix.
+    is_device = os.path.exists(path) and not os.path.isfile(path) and not os.path.isdir(path)
+    return path not in ("", "stdout", "stderr", "none") and not is_device and "%flux.rank%" not in path
 
 
 def _with_rank(path: str, rank: int) -> str:
@@ -79,7 +86,15 @@ def _with_rank(path: str, rank: int) -> str:
 
 
 def _split(text: str) -> list[str]:
-    return [_unquote(word.strip()) for word in text.split(",")]
+    """Split at the commas outside quotes and parentheses."""
+    items, depth = [""], 0
+    for token in re.findall(r'\\.|"[^"]*"|.', text, re.DOTALL):
+        depth += (token == "(") - (token == ")")
+        if token == "," and not depth:
+            items.append("")
+        else:
+            items[-1] += token
+    return [item.strip() for item in items]
 
 
 def _unquote(word: str) -> str:

@@ -40,6 +40,10 @@ def test_the_file_name_in_effect_gets_the_rank(tmp_path, monkeypatch, environ, e
         ("runtime-report,profile.mpi", "runtime-report,profile.mpi"),
         ("runtime-profile(output=stdout)", "runtime-profile(output=stdout)"),
         ('spot(output = "a, b.cali")', r"spot(output=a\,\ b.broker-3.cali)"),
+        ('a-profile(x(y,z),w=")")', 'a-profile(output=a-profile.broker-3,x(y,z),w=")")'),
+        ("a-profile(output=/usr)", "a-profile(output=/usr.broker-3)"),
+        ("event-trace", "event-trace(output=event-trace.broker-3.cali)"),
+        ("load(my.json),mine", None),
         ("runtime-profile,output=a", "runtime-profile,output=a.broker-3"),
         (
             "spot(output=my-profile),a-profile",
