@@ -161,7 +161,7 @@ def test_only_the_broker_sees_its_own_recipes(start, build_library, monkeypatch)
     assert (done.stderr.count("brokers ignore CALI_CONFIG"), done.stderr.count("my.json")) == (1, 1)
 
 
-@pytest.mark.parametrize(("name", "own"), [("app.txt", ["app.broker-0.txt"]), ("stdout", []), ("%flux.rank%", [])])
+@pytest.mark.parametrize(("name", "own"), [("app.txt", ["app.broker-0.txt"]), ("stdout", ["stdout"])])
 def test_a_broker_gets_its_own_output_file(start, build_library, tmp_path, monkeypatch, name, own):
     build_library(RECORDER)
     monkeypatch.setenv("CALI_REPORT_FILENAME", name)

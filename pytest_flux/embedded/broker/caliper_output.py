@@ -8,52 +8,59 @@ from __future__ import annotations
 
 import os
 import re
+import stat
 from collections.abc import Iterator, Mapping
 
 _FILE_SETTINGS = ("CALI_RECORDER_FILENAME", "CALI_REPORT_FILENAME")
 _SETTING = re.compile(r'(\w+)=\s*((?:\\.|"[^"]*"|[^\s"])*)')
-_OUTPUT_OPTION = re.compile(r'\boutput\s*=\s*((?:\\.|"[^"]*"|[^\s",()])+)')
+_OUTPUT_OPTION = re.compile(r"output\s*(?:=(.*)|\((.*)\))", re.DOTALL)
+_RECIPE = re.compile(r"([\w-]+)\s*(?:\((.*)\))?", re.DOTALL)
 
 
 def own_file_settings(environ: Mapping[str, str], rank: int) -> Iterator[tuple[str, str]]:
-    """Yield the settings that name a shared file, each with the name for this broker."""
+    """Yield the settings that name an output, each with the value for this broker."""
     settings = {**_read_profiles(environ), **environ}
     for name in _FILE_SETTINGS:
-        path = settings.get(name, "")
-        if _is_shared(path):
-            yield name, _with_rank(path, rank)
+        if path := settings.get(name):
+            yield name, _own_path(path, rank)
 
 
 def own_recipes(recipes: str, rank: int) -> str | None:
     """Return a value of ``CALI_CONFIG`` with the file names for this broker, or None if it loads unknown recipes."""
+    items = [_own_option(item, rank) for item in _split(recipes)]
+    for index, item in enumerate(items):
+        if not (match := _RECIPE.fullmatch(item)):
+            continue
+        name, options = match[1], _split(match[2] or "")
+        if name == "load":
+            return None
+        # An option outside all parentheses applies to every recipe.
+        if not any(map(_OUTPUT_OPTION.fullmatch, [*items, *options])):
+            options = [*_default_output(name), *options]
+        if options:
+            items[index] = f"{name}({','.join(_own_option(option, rank) for option in options)})"
+    return ",".join(items)
 
-    def rename_output(match: re.Match[str]) -> str:
-        path = _unquote(match[1])
-        return f"output={_quote(_with_rank(path, rank))}" if _is_shared(path) else match[0]
 
-    items = _split(recipes)
-    if any(re.match(r"load\s*\(", item) for item in items):
-        return None
-    # An option outside all parentheses applies to every recipe.
-    if not any(map(_OUTPUT_OPTION.match, items)):
-        items = [_with_output(item) for item in items]
-    return _OUTPUT_OPTION.sub(rename_output, ",".join(items))
+def _default_output(recipe: str) -> list[str]:
+    """The option for a recipe that would otherwise use the name in ``caliper.config``, or a fixed one."""
+    if recipe == "event-trace":
+        return [f"output={recipe}.cali"]
+    # These recipes add the suffix of their format.
+    return [f"output={recipe}"] if recipe.endswith("-profile") else []
 
 
-def _with_output(item: str) -> str:
-    """Name the output of a recipe that has a fixed name by default, or takes it from ``caliper.config``."""
-    match = re.fullmatch(r"([\w-]+-profile|event-trace)\s*(?:\((.*)\))?", item, re.DOTALL)
-    if not match or _OUTPUT_OPTION.search(item):
-        return item
-    recipe, options = match.groups("")
-    # The other recipes add the suffix of their format.
-    path = f"{recipe}.cali" if recipe == "event-trace" else recipe
-    return f"{recipe}(output={path},{options})" if options.strip() else f"{recipe}(output={path})"
+def _own_option(option: str, rank: int) -> str:
+    if match := _OUTPUT_OPTION.fullmatch(option):
+        path = _unquote("".join(match.groups("")).strip())
+        return f"output={_quote(_own_path(path, rank))}"
+    return option
 
 
 def _read_profiles(environ: Mapping[str, str]) -> dict[str, str]:
     """The settings that the configuration files have for the selected profiles."""
-    profiles: dict[str, dict[str, str]] = {}
+    # No other built-in profile names a file.
+    profiles = {"mpi-msg-trace": {"CALI_RECORDER_FILENAME": "%mpi.rank%.cali"}}
     for path in _split(environ.get("CALI_CONFIG_FILE", "caliper.config")):
         profile = "default"
         for line in _lines_of(_unquote(path)):
@@ -73,13 +80,13 @@ def _lines_of(path: str) -> list[str]:
         return [os.fsdecode(line) for line in file]
 
 
-def _is_shared(path: str) -> bool:
-    # The name of a directory is usable, because some recipes add a suffix.
-    is_device = os.path.exists(path) and not os.path.isfile(path) and not os.path.isdir(path)
-    return path not in ("", "stdout", "stderr", "none") and not is_device and "%flux.rank%" not in path
-
-
-def _with_rank(path: str, rank: int) -> str:
+def _own_path(path: str, rank: int) -> str:
+    # These may lead to a log file, which opening would truncate.
+    if path.startswith(("/dev/std", "/dev/fd/", "/proc/self/fd/")):
+        return "stdout" if path == "/dev/stdout" else "stderr"
+    is_device = os.path.exists(path) and stat.S_ISCHR(os.stat(path).st_mode)
+    if is_device or path in ("", "stdout", "stderr", "none") or "%flux.rank%" in path:
+        return path
     stem, suffix = os.path.splitext(path)
     # The dot in a placeholder such as %mpi.rank% starts no suffix.
     return f"{path}.broker-{rank}" if "%" in suffix else f"{stem}.broker-{rank}{suffix}"
@@ -94,7 +101,7 @@ def _split(text: str) -> list[str]:
             items.append("")
         else:
             items[-1] += token
-    return [item.strip() for item in items]
+    return [item.strip() for item in items if item.strip()]
 
 
 def _unquote(word: str) -> str:
