@@ -88,6 +88,17 @@ def remove_scratch(rundir: str, token: str) -> None:
         raise problem
 
 
+def nested_directories(rundir: str, token: str) -> list[tuple[str, tuple[int, int]]]:
+    """The location and identity of each nested run directory that :func:`remove_scratch` would remove now."""
+    try:
+        found = {path: os.lstat(path) for path in _recorded(rundir)}
+        if token not in _tokens(rundir):
+            return []
+    except OSError:
+        return []
+    return [(path, (status.st_dev, status.st_ino)) for path, status in found.items() if stat.S_ISDIR(status.st_mode)]
+
+
 def remove_files_of_brokers(
     rundir: str, found: Collection[str] = (), sockets: str = f"{_SOCKET}|{_EMBEDDED_SOCKET}"
 ) -> None:

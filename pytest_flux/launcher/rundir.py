@@ -56,6 +56,11 @@ class Rundir(NamedTuple):
         trees = [self.link_parent] if self.link_parent else []
         return [*trees, (self.location, self.identity)] if self.cleanup else trees
 
+    def nested(self) -> list[Rundir]:
+        """The run directories of nested instances that are recorded for removal with this session."""
+        found = leftovers.nested_directories(self.location, self.token) if self.token else []
+        return [Rundir(path, True, path, identity) for path, identity in found]
+
     def remove(self) -> None:
         """Remove the session's files and the :meth:`trees`. LaunchError if something cannot be removed."""
         try:

@@ -205,6 +205,10 @@ class Supervisor:
             self._brokers.when_safe_to_kill(self._kill_and_finish)
 
     def _kill_and_finish(self) -> None:
+        # A nested broker starts to remove its directory when its peers die. If we kill it halfway, the link that
+        # proves that the directory is ours may be gone.
+        for directory in self._directories[:1]:
+            self._directories += directory.nested()
         clean = kill_descendants()
         self._kill_programs()
         self._finish(clean)

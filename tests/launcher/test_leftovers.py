@@ -120,8 +120,50 @@ def test_a_forged_record_removes_nothing(rundir, tmp_path, mark):
     if mark:
         (victim / scratch.MARK).symlink_to(tmp_path)
     (rundir / scratch.NAME / scratch.OUTSIDE / victim.name).symlink_to(victim)
-    remove_leftovers([prepared])
+    remove_leftovers([prepared, *prepared.nested()])
     assert (victim / "data").exists()
+
+
+def test_the_nested_directories_of_the_next_session_are_spared(rundir):
+    first, second, nested = claimed(rundir), claimed(rundir), rundir / "flux-abcdef"
+    nested.mkdir(0o700)
+    scratch.record(str(rundir), str(nested))
+    remove_leftovers(first.nested())
+    assert nested.exists()
+    remove_leftovers(second.nested())
+    assert not nested.exists()
+
+
+KILLS_DURING_REMOVAL = f"""
+import os, pathlib, sys
+from pytest_flux.launcher import descendants, flux_start, supervisor
+
+def kill():
+    is_clean = descendants.kill_descendants()
+    for mark in pathlib.Path(os.environ["TMPDIR"]).rglob("{scratch.MARK}"):
+        mark.unlink()
+        print("interrupted", flush=True)
+    return is_clean
+
+supervisor.kill_descendants = kill
+sys.exit(flux_start.main())
+"""
+
+
+@pytest.mark.slow
+def test_a_nested_directory_is_removed_if_the_kill_interrupts_its_own_removal(short_path):
+    rundir, nested = short_path / "run", short_path / "flux-abcdef"
+    for directory in (rundir, nested):
+        directory.mkdir(0o700)
+    options = ["--broker=embedded", "-s1", f"--rundir={rundir}", "sh", "-c", "echo ready; sleep 600"]
+    environ = {**os.environ, "TMPDIR": str(short_path)}
+    argv = [sys.executable, "-c", KILLS_DURING_REMOVAL, *options]
+    with subprocess.Popen(argv, env=environ, stdout=subprocess.PIPE, text=True) as front:
+        assert front.stdout.readline() == "ready\n"
+        scratch.record(str(rundir), str(nested))
+        front.kill()
+        assert front.stdout.read() == "interrupted\n"
+    assert content(short_path) == {"run": None}
 
 
 def test_the_next_session_finishes_the_cleanup_and_is_safe_from_a_late_one(rundir, monkeypatch):
