@@ -130,23 +130,29 @@ def test_the_real_library_reports_the_time_of_each_topic(start, real_library, mo
 
 @pytest.mark.tools
 @pytest.mark.parametrize(
-    ("variable", "value", "output"),
+    ("variable", "value", "output", "own"),
     [
-        ("CALI_RECORDER_FILENAME", "app.cali", "app.cali"),
-        ("CALI_CONFIG_FILE", "app.config", "my app.cali"),
-        ("CALI_CONFIG", 'runtime-report(output="my app.txt")', "my app.txt"),
-        ("CALI_CONFIG", "event-trace,output=app.cali", "app.cali"),
-        ("CALI_CONFIG", "hatchet-region-profile(output.format=cali)", "region_profile.cali"),
+        ("CALI_RECORDER_FILENAME", "app.cali", "app.cali", "app"),
+        ("CALI_CONFIG_FILE", "app.config", "my app.cali", "my app"),
+        ("CALI_CONFIG", 'runtime-report(output="my app.txt")', "my app.txt", "my app"),
+        ("CALI_CONFIG", "event-trace,output=app.cali", "app.cali", "app"),
+        (
+            "CALI_CONFIG",
+            "hatchet-region-profile(output.format=cali)",
+            "region_profile.cali",
+            "hatchet-region-profile",
+        ),
     ],
 )
 def test_the_real_library_does_not_overwrite_the_output_of_a_job(
-    start, real_library, tmp_path, monkeypatch, variable, value, output
+    start, real_library, tmp_path, monkeypatch, variable, value, output, own
 ):
     (tmp_path / "app.config").write_text('CALI_RECORDER_FILENAME="my app.cali"\n')
     monkeypatch.setenv(variable, value)
     assert start("-s2", PROFILE, f"{PING} && flux run printenv {variable} >'{output}'").returncode == 0
     assert (tmp_path / output).read_text() == f"{value}\n"
-    assert sorted(path.suffixes[0] for path in tmp_path.glob("*.broker-*")) == [".broker-0", ".broker-1"]
+    expected = {f"{own}.broker-{rank}{os.path.splitext(output)[1]}" for rank in (0, 1)}
+    assert {path.name for path in tmp_path.glob(f"{own}.*.*")} == expected
 
 
 def test_only_the_broker_sees_its_own_recipes(start, build_library, monkeypatch):
