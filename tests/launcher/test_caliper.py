@@ -135,6 +135,7 @@ def test_the_real_library_reports_the_time_of_each_topic(start, real_library, mo
         ("CALI_RECORDER_FILENAME", "app.cali", "app.cali", "app"),
         ("CALI_CONFIG_FILE", "app.config", "my app.cali", "my app"),
         ("CALI_CONFIG", 'runtime-report(output="my app.txt")', "my app.txt", "my app"),
+        ("CALI_CONFIG", "hatchet-region-profile(output=none,output.format=cali)", "none.cali", "none"),
         ("CALI_CONFIG", "event-trace,output=app.cali", "app.cali", "app"),
         (
             "CALI_CONFIG",

@@ -22,7 +22,8 @@ def own_file_settings(environ: Mapping[str, str], rank: int) -> Iterator[tuple[s
     settings = {**_read_profiles(environ), **environ}
     for name in _FILE_SETTINGS:
         if path := settings.get(name):
-            yield name, _own_path(path, rank)
+            # Only here does "none" always discard the output. A recipe may turn it into "none.cali".
+            yield name, path if path == "none" else _own_path(path, rank)
 
 
 def own_recipes(recipes: str, rank: int) -> str | None:
@@ -85,7 +86,7 @@ def _own_path(path: str, rank: int) -> str:
     if path.startswith(("/dev/std", "/dev/fd/", "/proc/self/fd/")):
         return "stdout" if path == "/dev/stdout" else "stderr"
     is_device = os.path.exists(path) and stat.S_ISCHR(os.stat(path).st_mode)
-    if is_device or path in ("", "stdout", "stderr", "none") or "%flux.rank%" in path:
+    if is_device or path in ("", "stdout", "stderr") or "%flux.rank%" in path:
         return path
     stem, suffix = os.path.splitext(path)
     # The dot in a placeholder such as %mpi.rank% starts no suffix.

@@ -29,6 +29,7 @@ CONFIG = f"""\
         ({REPORT: "out-%mpi.rank%"}, "out-%mpi.rank%.broker-3"),
         ({REPORT: "/dev/null"}, "/dev/null"),
         ({REPORT: "/dev/stdout"}, "stdout"),
+        ({REPORT: "none"}, "none"),
         ({REPORT: "fifo"}, "fifo.broker-3"),
         ({REPORT: "%flux.rank%"}, "%flux.rank%"),
     ],
@@ -51,6 +52,7 @@ def test_the_file_name_in_effect_gets_the_rank(tmp_path, monkeypatch, environ, e
         ("event-trace", "event-trace(output=event-trace.broker-3.cali)"),
         ("a-profile(metadata(output=b))", "a-profile(output=a-profile.broker-3,metadata(output=b))"),
         ("spot(output(a)),output(b)", "spot(output=a.broker-3),output=b.broker-3"),
+        ("a-profile(output=none)", "a-profile(output=none.broker-3)"),
         ("load(my.json),mine", None),
         ("runtime-profile,output=a", "runtime-profile,output=a.broker-3"),
         (
