@@ -194,6 +194,7 @@ class FluxInstance(Hinting):
             self.lifecycle.findings.withheld = ("job-limit",)
         self.lifecycle.start()
         _host.current().instance_started(self)
+        self.lifecycle.after_start()
 
     def stop(self) -> None:
         """Shut the instance down in an orderly way. Raises InstanceError if it exits with an error.
@@ -210,7 +211,11 @@ class FluxInstance(Hinting):
                 self.lifecycle.faults.check(caught_in=caller)
         finally:
             programs = list(self.lifecycle.programs)
-            self.lifecycle.stop()
+            try:
+                if was_running:
+                    self.lifecycle.before_orderly_stop()
+            finally:
+                self.lifecycle.stop()
             for program in programs:
                 program.check()
         unreported = self.lifecycle.findings.unreported

@@ -119,6 +119,9 @@ class Lifecycle:
         # The source of the mark for new programs, if a test or fixture owns them.
         self.started_by: Callable[[], started_by.Mark] | None = None
         self.before_stop: Callable[[], None] = lambda: None
+        # Called when the user starts the instance, and when the user stops it while it is running.
+        self.after_start: Callable[[], None] = lambda: None
+        self.before_orderly_stop: Callable[[], None] = lambda: None
 
     # -- start and stop
 
