@@ -20,10 +20,10 @@ from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.release_features import CONF, HOST_NAMES, MODPROBE
-from pytest_flux.system.directories import KEPT_STATE, make_socket_directory
+from pytest_flux.system.directories import KEPT_STATE, discard_tree, make_socket_directory
 from pytest_flux.system.file_locks import has_locks
 from pytest_flux.system.sockets import gethostname
-from pytest_flux.system.unpatched import open, os, shutil, subprocess
+from pytest_flux.system.unpatched import open, os, subprocess
 
 _COMMANDS = "PYTEST_FLUX_BIN"
 _SCRIPTS = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded", "libexec")
@@ -48,7 +48,7 @@ class Preparation(NamedTuple):
         if self.directory is None or self.pid != os.getpid():
             return None
         if not keep:
-            shutil.rmtree(self.directory, ignore_errors=True)
+            discard_tree(self.directory)
             return None
         # Ignore errors, such as a full disk: the end of an instance must not fail because of them.
         with (
@@ -138,7 +138,7 @@ def prepare(
             spec = _with_sandbox(settings, spec, environ)
     except BaseException:
         if directory is not None:
-            shutil.rmtree(directory, ignore_errors=True)
+            discard_tree(directory)
         raise
     return Preparation(spec, environ, directory, os.getpid())
 

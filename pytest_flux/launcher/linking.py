@@ -13,6 +13,7 @@ from importlib.util import find_spec
 from pytest_flux.environment import python_path
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, installed_flux
 from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.system.directories import discard_tree
 from pytest_flux.system.file_locks import has_locks
 from pytest_flux.system.unpatched import open, os, shutil, subprocess
 
@@ -149,13 +150,13 @@ def _new_directory(directory: str) -> Iterator[str]:
         yield draft
         if not python_path.has_package(directory):
             # Remove what `pip uninstall` has left.
-            shutil.rmtree(directory, ignore_errors=True)
+            discard_tree(directory)
         os.rename(draft, directory)
     except OSError:
         if not python_path.has_package(directory):
             raise
     finally:
-        shutil.rmtree(draft, ignore_errors=True)
+        discard_tree(draft)
 
 
 def _install_newest_wheel(directory: str) -> None:
@@ -199,4 +200,4 @@ def _keep_files_of_flux(directory: str) -> None:
         shutil.move(header, f"{directory}/_flux/{os.path.basename(header)}")
     for name in os.listdir(directory):
         if not name.startswith(("flux", "_flux")):
-            shutil.rmtree(os.path.join(directory, name), ignore_errors=True)
+            discard_tree(os.path.join(directory, name))

@@ -17,8 +17,8 @@ from pytest_flux.protocol.ioencode import StreamData, decode_io
 from pytest_flux.protocol.job_state import INACTIVE, result_name, state_name
 from pytest_flux.protocol.treeobj import DIR, DIRREF, SYMLINK, directory
 from pytest_flux.protocol.wait_status import exit_code
-from pytest_flux.system.directories import find_statedir
-from pytest_flux.system.unpatched import open, os, shutil, tempfile
+from pytest_flux.system.directories import discard_tree, find_statedir
+from pytest_flux.system.unpatched import open, os, tempfile
 from pytest_flux.traces.job import TraceJob
 
 if TYPE_CHECKING:
@@ -399,7 +399,7 @@ class Dump:
         """Close the dump and remove its temporary copy."""
         close, self._close = self._close, lambda: None
         close()
-        shutil.rmtree(self._directory, ignore_errors=True)
+        discard_tree(self._directory)
 
     def __enter__(self) -> Dump:
         return self

@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.sandbox import MARKER, MIRROR, STORAGE, SandboxError
 from pytest_flux.sandbox.policy import is_within
+from pytest_flux.system.directories import discard_tree
 from pytest_flux.system.unpatched import open, os, shutil, tempfile
 
 MIB = 2**20
@@ -88,7 +89,7 @@ def _replace_with_copy(path: str, storage: str) -> None:
                 os.unlink(place)
             os.rename(f"{staging}/copy", place)
     finally:
-        shutil.rmtree(staging)
+        discard_tree(staging)
     _restrict(entries, storage)
 
 

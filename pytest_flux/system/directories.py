@@ -106,16 +106,35 @@ def remove_tree(path: str, identity: tuple[int, int]) -> None:
     the directory does not exist. If something cannot be removed, everything else is removed, and then OSError is
     raised.
     """
+    _remove_repeatedly(path, identity, os.geteuid())
+
+
+def discard_tree(path: str) -> None:
+    """Remove a directory that we have created, as far as possible, and ignore errors.
+
+    Use this instead of ``shutil.rmtree``, which empties mounts. Unlike :func:`remove_tree`, it does not check owners:
+    a job of root may unpack files of any user, and some file systems show one owner for all files.
+    """
+    try:
+        status = os.lstat(path)
+        # The first attempt also detects a mount on the directory itself.
+        if stat.S_ISDIR(status.st_mode) and not _remove_if_empty(None, path):
+            _remove_repeatedly(path, (status.st_dev, status.st_ino), None)
+    except OSError:
+        pass
+
+
+def _remove_repeatedly(path: str, identity: tuple[int, int], owner: int | None) -> None:
     # Repeat: a dying process may still create files, and another process that removes the same tree moves directories
     # within it (see _Removal).
     passes = 0
-    while (problem := _remove(path, identity)) is not None:
+    while (problem := _remove(path, identity, owner)) is not None:
         passes += 1
         if passes == _ATTEMPTS or (passes > 1 and problem.errno != errno.ENOTEMPTY):
             raise problem
 
 
-def _remove(path: str, identity: tuple[int, int]) -> OSError | None:
+def _remove(path: str, identity: tuple[int, int], owner: int | None) -> OSError | None:
     """Make one pass over the tree. Return None if it is gone, else the first problem."""
     try:
         directory = os.open(path, _OPEN)
@@ -125,9 +144,9 @@ def _remove(path: str, identity: tuple[int, int]) -> OSError | None:
         raise
     try:
         status = os.fstat(directory)
-        if (status.st_dev, status.st_ino) != identity or status.st_uid != os.geteuid():
+        if (status.st_dev, status.st_ino) != identity or owner not in (None, status.st_uid):
             return None
-        problem = _Removal(directory).run()
+        problem = _Removal(directory, owner).run()
     finally:
         os.close(directory)
     try:
@@ -146,9 +165,10 @@ class _Removal:
     instead of descending into them: a tree may be deeper than the limits of descriptors and of the stack.
     """
 
-    __slots__ = ("_device", "_directory", "_moved", "_token")
+    __slots__ = ("_device", "_directory", "_moved", "_owner", "_token")
 
-    def __init__(self, directory: int) -> None:
+    def __init__(self, directory: int, owner: int | None) -> None:
+        self._owner = owner
         self._directory = directory
         self._device = os.fstat(directory).st_dev
         self._token = os.urandom(4).hex()
@@ -168,11 +188,12 @@ class _Removal:
         directory = _open_below(self._directory, name)
         try:
             status = os.fstat(directory)
-            if status.st_uid != os.geteuid() or status.st_dev != self._device:
+            if self._owner not in (None, status.st_uid) or status.st_dev != self._device:
                 raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
             if _remove_if_empty(self._directory, name):
                 return
-            os.fchmod(directory, 0o700)
+            if status.st_mode & stat.S_IRWXU != stat.S_IRWXU:
+                os.fchmod(directory, 0o700)
             problem = _clear(directory, lambda entry: self._move_up(directory, entry))
         finally:
             os.close(directory)
@@ -209,7 +230,7 @@ def _clear(directory: int, remove_directory: Callable[[str], None]) -> OSError |
     return problem
 
 
-def _remove_if_empty(parent: int, name: str) -> bool:
+def _remove_if_empty(parent: int | None, name: str) -> bool:
     """Raises EBUSY for a mount point. That also reveals a bind mount, whose device number may be that of the tree."""
     try:
         os.rmdir(name, dir_fd=parent)

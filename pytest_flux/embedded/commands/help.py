@@ -58,14 +58,18 @@ def _show_page(entry: Entry) -> bool:
     import tempfile
 
     from pytest_flux.embedded.commands.manual import command_page, topic_of
+    from pytest_flux.system.directories import discard_tree
 
     if shutil.which("man") is None:
         return False
-    with tempfile.TemporaryDirectory(prefix="flux-help-") as directory:
+    directory = tempfile.mkdtemp(prefix="flux-help-")
+    try:
         path = f"{directory}/flux-{entry.name}.1"
         with open(path, "w", encoding="utf-8") as file:
             file.write(command_page(topic_of(entry)))
         return subprocess.run(["man", path], check=False, stderr=subprocess.DEVNULL).returncode == 0
+    finally:
+        discard_tree(directory)
 
 
 def edit_distance(one: str, other: str) -> int:

@@ -36,9 +36,9 @@ from pytest_flux.instance.programs.waits import sharing_waits
 from pytest_flux.sandbox.access import install_stand_in
 from pytest_flux.simtime.inspection.job_pipes import is_shell
 from pytest_flux.simtime.thresholds import LONGEST_KILL
-from pytest_flux.system.directories import make_socket_directory
+from pytest_flux.system.directories import discard_tree, make_socket_directory
 from pytest_flux.system.process_table import parent_of
-from pytest_flux.system.unpatched import _thread, os, shutil, tempfile, time
+from pytest_flux.system.unpatched import _thread, os, tempfile, time
 
 if TYPE_CHECKING:
     from pytest_flux._host import Host
@@ -182,7 +182,7 @@ class Program(Hinting):
                 server.close()
             while self._inputs:
                 self._inputs.pop().abandon()
-            shutil.rmtree(self._location, ignore_errors=True)
+            discard_tree(self._location)
 
     def check(self) -> None:
         """Internal: raise the first exception of the test's functions, which ran in another thread."""

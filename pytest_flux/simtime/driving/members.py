@@ -17,8 +17,9 @@ from pytest_flux.simtime.holds import CHANGED, Hold
 from pytest_flux.simtime.inspection import activity
 from pytest_flux.simtime.inspection.outsiders import Outsiders
 from pytest_flux.system import process_table
+from pytest_flux.system.directories import discard_tree
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, is_served, socket
-from pytest_flux.system.unpatched import os, shutil, time
+from pytest_flux.system.unpatched import os, time
 
 
 class Members:
@@ -77,7 +78,7 @@ class Members:
         with suppress(FileNotFoundError):
             os.rename(self._directory, removed := f"{self._directory}-{os.urandom(4).hex()}")
             self.remaining = [int(name) for name in os.listdir(removed) if name.isdigit()]
-            shutil.rmtree(removed, ignore_errors=True)
+            discard_tree(removed)
 
     def pids(self) -> list[int]:
         """The process ids of the members."""

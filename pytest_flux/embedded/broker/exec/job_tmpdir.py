@@ -8,6 +8,7 @@ from pytest_flux.embedded.broker.exec.options import (
     ShellFailure,
 )
 from pytest_flux.environment import scratch
+from pytest_flux.system.directories import discard_tree
 
 _MAX_SPARE = 64
 
@@ -55,7 +56,7 @@ class Directories:
         state = self._untouched.pop(path, None)
         try:
             if state is None or state != _state(path):
-                _remove_tree(path)
+                discard_tree(path)
             elif path.startswith(self._rundir) and len(self._spare) < _MAX_SPARE:
                 self._made += 1
                 spare = f"{self._scratch}/.jobtmp-{self._rank}-{self._made}"
@@ -66,7 +67,7 @@ class Directories:
         except OSError:
             # `rmdir` fails if a process of the job has just created a file in the directory. `rename` fails if the
             # rundir is being removed.
-            _remove_tree(path)
+            discard_tree(path)
 
     def destroy(self) -> None:
         """Remove the directories that were kept for further jobs."""
@@ -74,17 +75,10 @@ class Directories:
             try:
                 os.rmdir(path)
             except OSError:
-                _remove_tree(path)
+                discard_tree(path)
         self._spare.clear()
 
 
 def _state(path: str) -> tuple[int, int]:
     status = os.stat(path)
     return status.st_mtime_ns, status.st_mode
-
-
-def _remove_tree(path: str) -> None:
-    # Import late: importing shutil takes a tenth of the time of an instance's first job, and few jobs leave files.
-    from shutil import rmtree
-
-    rmtree(path, ignore_errors=True)

@@ -17,7 +17,7 @@ from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.pedantic.reporter import is_pedantic
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
-from pytest_flux.system.directories import socket_parent
+from pytest_flux.system.directories import discard_tree, socket_parent
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -75,14 +75,14 @@ def proxy(options: Options, context: Context) -> int:
 
 def _run(flux: Flux, words: list[str], context: Context, *, stays: bool) -> int:
     import subprocess
-    from tempfile import TemporaryDirectory
+    import tempfile
     from threading import Thread
 
     command = [os.environ.get("SHELL") or "/bin/sh"]
     if words:
         command += ["-c", " ".join(words)]
-    temporary = TemporaryDirectory(prefix="flux-proxy-", dir=socket_parent())
-    with temporary as directory, _cleaning(temporary.cleanup):
+    directory = tempfile.mkdtemp(prefix="flux-proxy-", dir=socket_parent())
+    with _cleaning(lambda: discard_tree(directory)):
         path = os.path.join(directory, "local")
         _listen(path, flux.uri)
         environment = {**os.environ, "FLUX_URI": f"local://{path}"}
@@ -108,7 +108,7 @@ def _run(flux: Flux, words: list[str], context: Context, *, stays: bool) -> int:
 
 @contextmanager
 def _cleaning(clean: Callable[[], None]) -> Iterator[None]:
-    """Call ``clean`` before a signal ends this process, for example because the terminal was closed."""
+    """Call ``clean`` after the block, or before a signal ends this process, such as that of a closed terminal."""
 
     def end(signum: int, _: object) -> None:
         clean()
@@ -122,6 +122,7 @@ def _cleaning(clean: Callable[[], None]) -> Iterator[None]:
     try:
         yield
     finally:
+        clean()
         for number in caught:
             signal.signal(number, signal.SIG_DFL)
 

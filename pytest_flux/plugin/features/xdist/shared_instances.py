@@ -17,6 +17,7 @@ from pytest_flux.plugin.features.xdist import flux_workers
 from pytest_flux.plugin.instances import rundirs
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.settings import options
+from pytest_flux.system.directories import discard_tree
 from pytest_flux.system.unpatched import fcntl, os, tempfile
 
 if TYPE_CHECKING:
@@ -175,12 +176,11 @@ class _Node:
     def leave(self) -> None:
         """Stop the instances and remove the directory, unless another worker is still using them."""
         from pytest_flux.plugin.instances.sharing.registry import Store
-        from pytest_flux.system.unpatched import shutil
 
         try:
             with contextlib.suppress(BlockingIOError):
                 fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 Store(self.directory).stop_all()
-                shutil.rmtree(self.directory, ignore_errors=True)
+                discard_tree(self.directory)
         finally:
             os.close(self._lock)

@@ -31,9 +31,9 @@ from multiprocessing.connection import Connection, answer_challenge, deliver_cha
 from typing import Any, NamedTuple
 
 from pytest_flux import _host
-from pytest_flux.system.directories import make_socket_directory
+from pytest_flux.system.directories import discard_tree, make_socket_directory
 from pytest_flux.system.sockets import TCP_KEEPIDLE, bind, is_served
-from pytest_flux.system.unpatched import fcntl, os, select, shutil, tempfile, time
+from pytest_flux.system.unpatched import fcntl, os, select, tempfile, time
 
 ENVIRONMENT = "PYTEST_FLUX_RENDEZVOUS"
 """The environment variable with the address for tasks."""
@@ -126,7 +126,7 @@ class Rendezvous:
 
     def _remove_directory(self) -> None:
         if self._directory:
-            shutil.rmtree(self._directory, ignore_errors=True)
+            discard_tree(self._directory)
 
 
 def _listen_here(path: str) -> tuple[socket.socket, list[Any]]:
@@ -189,7 +189,7 @@ def clean_up(address: str) -> None:
     """Remove directories that killed processes of a run have left behind."""
     for place in json.loads(address)["places"]:
         if isinstance(place, str) and not is_served(place):
-            shutil.rmtree(os.path.dirname(place), ignore_errors=True)
+            discard_tree(os.path.dirname(place))
     directory = node_directory(address)
     deadline = time.monotonic() + _DYING
     while not _remove_unused(directory) and time.monotonic() < deadline:
@@ -204,7 +204,7 @@ def _remove_unused(directory: str) -> bool:
         return True
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        shutil.rmtree(directory, ignore_errors=True)
+        discard_tree(directory)
     except OSError:
         return False
     finally:
