@@ -7,7 +7,7 @@ from traceback import walk_tb
 import pytest
 
 import pytest_flux
-from pytest_flux.plugin.features.causes import errors, objects
+from pytest_flux.plugin.features.causes import errors, objects, stand_ins
 from pytest_flux.plugin.features.causes.search import Scene, find_all
 
 
@@ -83,3 +83,23 @@ def test_the_working_directory_in_a_sandbox_is_not_another_directory(monkeypatch
         assert names_the_directory_of_the_test(flux)
         patch.chdir(flux.path("/p/scratch"))
         assert not names_the_directory_of_the_test(flux)
+
+
+def test_a_stand_in_that_is_the_command_of_a_job_is_not_bypassed(tmp_path):
+    with pytest_flux.start(broker="embedded", cores=3) as flux:
+        solver = flux.program("solver")
+        flux.program("./mesher")
+        # Mock jobs run no task, like jobs that are canceled at their start.
+        mock = {"exec": {"test": {"run_duration": "0.001s"}}}
+        for command in (solver.path, f"{tmp_path}/mesher"):
+            flux.submit([command], cwd=tmp_path, attributes=mock).wait()
+        assert list(stand_ins.find_bypassed(flux)) == []
+        flux.submit(["/opt/solver"], attributes=mock).wait()
+        assert [each.code for each in stand_ins.find_bypassed(flux)] == ["stand-in-bypassed"]
+
+
+def test_an_unused_stand_in_for_an_absolute_path_names_the_sandbox():
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.program("/opt/vendor/tool")
+        flux.program("solver")
+        assert ["sandbox=" in each.fact for each in stand_ins.find_unused(flux)] == [True, False]

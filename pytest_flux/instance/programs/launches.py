@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from pytest_flux.feature_support.stand_in_links import starts_stand_in
 from pytest_flux.instance.programs.call import Call
 from pytest_flux.instance.programs.origin import Origin
 from pytest_flux.instance.programs.outcome import Outcome, Plan
@@ -111,8 +112,16 @@ def _count_tasks(call: Call, rank: int) -> int:
 
 def _is_command_of_job(call: Call) -> bool:
     """Whether every task of the call's job runs the program, as opposed to a script that may run it."""
+    if call.job is None:
+        return False
     with suppress(OSError):
-        command = [] if call.job is None else call.job.command
+        command, cwd = call.job.command, call.job.cwd or call.cwd
         name, *arguments = call.argv
-        return bool(command) and os.path.basename(command[0]) == os.path.basename(name) and command[1:] == arguments
+        if not command or os.path.basename(command[0]) != os.path.basename(name) or command[1:] != arguments:
+            return False
+        if starts_stand_in(command[0], name, cwd):
+            return True
+        # The command is either a wrapper of the same name, or a path to the stand-in that only a sandbox has.
+        is_file = "/" in command[0] and os.path.isfile(os.path.join(cwd, command[0]))
+        return not is_file and os.path.realpath(cwd) == os.path.realpath(call.cwd)
     return False

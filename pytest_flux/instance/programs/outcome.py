@@ -119,10 +119,15 @@ class _Keywords:
     def pick(self, call: Call, number: int) -> dict[str, Any]:
         """Return the values for a launch. The last value of a list repeats."""
         values = {key: series[min(number, len(series) - 1)] for key, series in self._series.items()}
-        return {
-            key: _convert_value(self._prefix, key, each(call)) if callable(each) else each
-            for key, each in values.items()
-        }
+        picked = {key: each for key, each in values.items() if not callable(each)}
+        of_exit: dict[str, object] = {}
+        for key, each in values.items():
+            if callable(each):
+                try:
+                    picked[key] = _convert_value(self._prefix, key, each(call))
+                except SystemExit as stop:
+                    of_exit = of_exit or _keywords_of_exit(stop.code)
+        return picked | {key: _convert_value(self._prefix, key, value) for key, value in of_exit.items()}
 
 
 def _is_rank_with_keywords(item: tuple[object, object]) -> bool:

@@ -34,6 +34,18 @@ def test_tasks_in_different_directories_are_different_launches(flux, tmp_path):
     assert len(solver.calls) == 3
 
 
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [("mkdir $FLUX_TASK_RANK; cd $FLUX_TASK_RANK", b"x\nx\n"), ("[ $FLUX_TASK_RANK = 1 ] || exit 0", b"x\n")],
+    ids=["directories", "one rank"],
+)
+def test_a_wrapper_of_the_same_name_is_a_script_like_any_other(flux, tmp_path, line, expected):
+    flux.program("solver", stdout="x\n")
+    (tmp_path / "solver").write_text(f"#!/bin/sh\n{line}\nexec solver\n")
+    (tmp_path / "solver").chmod(0o755)
+    assert flux.submit(["./solver"], num_tasks=2, cwd=tmp_path).output().stdout == expected
+
+
 @pytest.mark.slow
 def test_tasks_that_clear_their_environment_are_one_launch(engine):
     with pytest_flux.start(2, broker=engine, timeout=120) as flux:

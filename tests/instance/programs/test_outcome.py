@@ -50,6 +50,11 @@ def test_a_function_overrides_keywords(function, expected):
     assert (found.status, found.stderr) == expected
 
 
+def test_the_function_of_a_keyword_exits():
+    assert outcome(stdout=lambda _: sys.exit(2), status=lambda _: 9, takes=5) == Outcome(5, 2)
+    assert outcome(takes=lambda _: sys.exit("no input"), stderr="other") == Outcome(0, 1, b"", b"no input\n")
+
+
 def test_only_the_leader_prints_and_ranks_override():
     keywords = {"takes": 5, "status": 1, "stdout": "all", "ranks": {0: {"takes": 1}, 2: {"stdout": "two"}}}
     plan = Behaviour("solver", None, keywords).decide(CALL, 0, 3)

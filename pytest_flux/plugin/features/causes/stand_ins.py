@@ -16,7 +16,7 @@ from itertools import pairwise
 from string import Template
 from typing import TYPE_CHECKING
 
-from pytest_flux.feature_support.stand_in_links import find_executable
+from pytest_flux.feature_support.stand_in_links import find_executable, starts_stand_in
 from pytest_flux.findings import Finding
 from pytest_flux.instance.history.missing_programs import only_tasks
 from pytest_flux.plugin.features.causes.jobs import find_problems, some_jobs, started
@@ -37,7 +37,18 @@ def find_unused(instance: FluxInstance) -> Iterator[Finding]:
     """Name the stand-ins that were never called."""
     for name, callers in _callers(instance).items():
         if not callers:
-            yield Finding("stand-in-unused", f"{name} was never called", is_guess=True)
+            fact = f"{name} was never called"
+            if os.path.isabs(name) and not _is_in_sandbox(instance, name):
+                # This is part of the fact, because a guess shows no remedy.
+                fact += "; it replaces only the command of a task, unless sandbox= names a directory that contains it"
+            yield Finding("stand-in-unused", fact, is_guess=True)
+
+
+def _is_in_sandbox(instance: FluxInstance, path: str) -> bool:
+    sandbox = instance.lifecycle.sandbox
+    with suppress(OSError, ValueError):
+        return sandbox is not None and sandbox.is_private(os.path.dirname(path))
+    return False
 
 
 def find_blocked(instance: FluxInstance) -> Iterator[Finding]:
@@ -52,7 +63,7 @@ def find_bypassed(instance: FluxInstance) -> Iterator[Finding]:
     """For each stand-in, find the first job that was meant to call it, but has not."""
     callers = _callers(instance)
     for job in started(some_jobs(instance)) if callers else ():
-        silent = [name for name, jobs in callers.items() if job not in jobs and job.command[0] != name]
+        silent = [name for name, jobs in callers.items() if job not in jobs and not _starts(job, name)]
         words = _words_of(job) if silent else []
         for name in silent:
             if finding := _examine(job, name, words, is_called=bool(callers[name])):
@@ -74,13 +85,22 @@ def _callers(instance: FluxInstance) -> dict[str, set[Job | None]]:
     return dict(sorted(callers.items()))
 
 
+def _starts(job: Job, name: str) -> bool:
+    """Whether the stand-in is a job's command. Without a call, the job was ended before its task could make one."""
+    return starts_stand_in(job.command[0], name, job.cwd or "")
+
+
 def _examine(job: Job, name: str, words: list[str], *, is_called: bool) -> Finding | None:
     never = f"{name} was never called, although job {job} names it"
     for each in () if is_called else (job, *job.jobs):
         command = each.command[0]
         if command == name and each.status == "FAILED":
             return Finding("stand-in-bypassed", f"{never}; {find_problems(each)[0].fact}", job=job.id)
-        if command != name and os.path.basename(command) == os.path.basename(name) and each.runtime is not None:
+        if (
+            os.path.basename(command) == os.path.basename(name)
+            and each.runtime is not None
+            and not _starts(each, name)
+        ):
             cause = f"the command of job {each} is {command}: to replace it, call flux_instance.program({command!r})"
             return Finding("stand-in-bypassed", never, cause, job.id)
     paths = (os.path.join(job.cwd or "", path) for path in _candidates(name, words, is_called=is_called))
