@@ -279,8 +279,12 @@ def _mask_paths(text: str, base: str | None, *, is_numbered: bool = False) -> st
 
 def _ends_longer_path(match: re.Match[str]) -> bool:
     """Whether a path is the end of a longer one. A whole path may follow a short option, as in ``-o/tmp/out``."""
-    word = re.split(r"[\s=:,'\"]", match.string[max(match.start() - 200, 0) : match.start()])[-1]
-    return "/" in word.removeprefix("//") or re.search(r"<(tmp\d*|cwd)>$", word) is not None
+    before = match.string[max(match.start() - 200, 0) : match.start()]
+    if re.search(r"<(tmp\d*|cwd)>$", before):
+        return True
+    # A shell's operators end a word too, but the brackets of our placeholders are no operators.
+    word = re.split(r"[\s=:,'\"<>;|&(]", re.sub(r"<(tmp\d*|cwd|job)>", "_", before))[-1]
+    return "/" in word.removeprefix("//")
 
 
 def _current_directory() -> str | None:

@@ -55,6 +55,8 @@ def test_same_text_on_both_engines(engine, tmp_path):
         ("--in=TMP/tmpa1b2c3d4/x,TMP/other", "--in=<tmp>/x,<tmp>"),
         ("/base/test_a0/tmpa1b2c3d4.sh", "<tmp>/tmpXXXXXXXX.sh"),
         ("/dataTMP/keep /based/x", "/dataTMP/keep /based/x"),
+        ("a/b>TMP/c a/b<TMP/c a/b;TMP/c a/b|TMP/c a/b&&TMP/c", "a/b><tmp> a/b<<tmp> a/b;<tmp> a/b|<tmp> a/b&&<tmp>"),
+        ("/base/test_a0/in>/base/test_a0/out a/<job>TMP/keep", "<tmp>/in><tmp>/out a/<job>TMP/keep"),
         ("/usr/share/x /usr/shared", "<cwd>/x /usr/shared"),
     ],
 )
