@@ -51,6 +51,8 @@ def test_signals_by_name():
     assert kill(job=1, signal=64).signal == 64
     with pytest.raises(ValueError, match=r"a number from 1 to 64$"):
         kill(job=1, signal=65)
+    with pytest.raises(faults.ImpossibleFault, match="did you mean 'SIGTERM'"):
+        kill(job=1, signal="TREM")
 
 
 @pytest.mark.parametrize("make", [bad_day, bad_days])

@@ -33,7 +33,10 @@ class kill(OfJob):  # noqa: N801
         given: object = self.signal
         if isinstance(given, bool) or not isinstance(given, (int, str)):
             raise TypeError(text)
-        number = signal_number(given)
+        try:
+            number = signal_number(given)
+        except ValueError as error:
+            raise ImpossibleFault(f"kill(): {error}") from None
         if not 0 < number < signal.NSIG:
             raise ImpossibleFault(text)
         object.__setattr__(self, "signal", number)
