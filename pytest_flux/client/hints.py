@@ -18,15 +18,23 @@ def nearest(name: str, known: Collection[str], others: Mapping[str, str] | None 
 
     ``others`` maps our names to the names that other libraries use instead, separated by blanks.
     """
-    import difflib
-
     # Try the original spelling before the lower-case one, because flux submit has both -n and -N.
     for spelling in (name, name.lower()):
         for hint, names in (others or {}).items():
             if spelling in names.split():
                 return f"did you mean {hint}?"
-    near = difflib.get_close_matches(name, known, n=1)
-    return f"did you mean {near[0]!r}?" if near else f"valid values: {', '.join(known)}"
+    near = most_similar(name, known)
+    return f"did you mean {near!r}?" if near else f"valid values: {', '.join(known)}"
+
+
+def most_similar(name: str, known: Collection[str]) -> str | None:
+    """The known name of which ``name`` is a misspelling or a part, if there is one."""
+    import difflib
+
+    # With its default cutoff, difflib takes "scope" for "cores", and "alloc" for "clock".
+    near = difflib.get_close_matches(name, known, n=1, cutoff=0.75)
+    related = [each for each in known if name.lower() in each.lower()]
+    return next(iter(near or difflib.get_close_matches(name, related, n=1)), None)
 
 
 class Hinting:

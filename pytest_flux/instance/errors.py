@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import difflib
 import errno
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from pytest_flux.client.hints import most_similar
 from pytest_flux.client.kvs import PRIMARY, TREEOBJ, Kvs
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.findings import Finding
@@ -121,8 +121,8 @@ def naming_rank(topic: str, rank: int, size: int) -> AbstractContextManager[None
 
 def missing_attribute(name: str, known: Sequence[str]) -> FluxError:
     """The error for a broker attribute that does not exist."""
-    near = difflib.get_close_matches(name, known, n=1)
-    hint = f": did you mean {near[0]!r}?" if near else ""
+    near = most_similar(name, known)
+    hint = f": did you mean {near!r}?" if near else ""
     return FluxError(errno.ENOENT, f"attribute {name!r}: {os.strerror(errno.ENOENT)}{hint}")
 
 

@@ -60,9 +60,6 @@ def _describe(job: Job, origin: float) -> Iterator[str]:
     for each in job.dependencies[:_MAX_OPTIONS]:
         is_time = each.scheme == "begin-time"
         yield f"dependency {options.begin_time(each.partition(':')[2], current.t_submit) if is_time else each}"
-    if current.result is None and not current.submission["flags"]:
-        # `flux job wait --all` skips such a job.
-        yield "submitted without the waitable flag"
     settings = [line for line in summary.describe_options(job) if not line.startswith(_OMITTED)]
     for line in settings[:_MAX_OPTIONS]:
         # Reports end up in public logs, and variables may hold secrets.

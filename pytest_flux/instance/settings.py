@@ -17,7 +17,7 @@ from pytest_flux.protocol.schedulers import FLUXION_MODULES
 from pytest_flux.settings.conflicts import Conflict, find_conflicts
 from pytest_flux.settings.generated import FixtureKeywords, MarkerKeywords, Path, SettingsFields, SettingsKeywords
 from pytest_flux.settings.kinds import split_words
-from pytest_flux.settings.table import KEYWORDS, OF_INSTANCE, OF_TEST
+from pytest_flux.settings.table import KEYWORDS, OF_INSTANCE, OF_TEST, OPTIONS
 from pytest_flux.system.unpatched import os
 
 __all__ = ["FixtureKeywords", "MarkerKeywords", "Path", "Settings", "SettingsError", "SettingsKeywords"]
@@ -160,6 +160,14 @@ _OTHER_NAMES = {
     "'gpus'": "gpus_per_node",
     "pytest.mark.flux_faults(...), or flux_instance.faults": "faults fault",
     **{f"pytest.mark.flux({each.name}=...), which applies to a whole test": each.name for each in OF_TEST},
+    "the option --flux-scope, or a fixture from pytest_flux.flux_instance(scope=...)": "scope",
+    "the option --flux-shared, or a fixture from pytest_flux.flux_instance(shared=True)": "shared",
+    "a fixture from pytest_flux.flux_instance(autouse=True)": "autouse",
+    **{
+        f"the option {each.option}, which applies to the whole run": name
+        for name, each in OPTIONS.items()
+        if name not in KEYWORDS
+    },
 }
 """Other names that people try for the settings."""
 

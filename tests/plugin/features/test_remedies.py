@@ -78,10 +78,11 @@ def test_the_report_lists_what_was_submitted(run):
             "[[]job-running] *",
             "[[]clock-stopped] *",
             "*- flux: submitted (flux_instance) -*",
-            "job * RUN: *without the waitable flag*",
+            "job * RUN: *",
             "job *: `echo hi`; 1 task, 1 core, time limit 5m; dependency afterstart:*; env: TOKEN; *",
         ]
     )
+    result.stdout.no_fnmatch_line("*without the waitable flag*")
 
 
 @pytest.mark.slow
