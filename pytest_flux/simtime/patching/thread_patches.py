@@ -7,7 +7,7 @@ import threading
 from types import FunctionType
 
 from pytest_flux.feature_support import waiting
-from pytest_flux.simtime.following.current import caller, current, here
+from pytest_flux.simtime.following.current import active_follower, caller, current, here
 from pytest_flux.simtime.following.packages import DEBUGGERS, TOOLS
 from pytest_flux.simtime.following.stretch import EXECUTOR
 from pytest_flux.simtime.following.wait import FollowedThread, Wait
@@ -158,6 +158,8 @@ def _join_thread(self: threading.Thread, timeout: float | None, join: Callable[.
             join(self, timeout)
         return
     other = None if getattr(self, "_ident", None) == threading.get_ident() else getattr(self, "_flux_thread", None)
+    if other is not None and other.is_executor and _cannot_wait_for_dropped_executor():
+        return
     if other is not None and other.is_adopted:
         _join_adopted(self, other, timeout, join)
     elif other is not None and current() is not None:
@@ -168,6 +170,16 @@ def _join_thread(self: threading.Thread, timeout: float | None, join: Callable[.
             join(self)
     else:
         join(self, timeout)
+
+
+def _cannot_wait_for_dropped_executor() -> bool:
+    """Whether the caller of join() is the finalizer of a FluxExecutor, in a thread that keeps the clock from moving.
+
+    The garbage collector runs the finalizer at any moment, and nobody depends on its wait. The executor's thread has
+    been told to stop, and does so once time moves again.
+    """
+    is_finalizer = caller(3) == EXECUTOR and caller(4) == "weakref"
+    return is_finalizer and active_follower() is not None and current() is None
 
 
 def _join_adopted(

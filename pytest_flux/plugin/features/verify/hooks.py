@@ -26,6 +26,7 @@ from pytest_flux.plugin.settings import options, resolve_settings
 from pytest_flux.plugin.verdict.evidence import Evidence
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.protocol.job_request import counted
+from pytest_flux.simtime.following.collector import paused_collector
 from pytest_flux.system.unpatched import os
 from pytest_flux.verify.judge import Judge
 from pytest_flux.verify.plugins import find_submission_plugins
@@ -141,8 +142,9 @@ class Collection:
         self._result = None
         recording = {} if phase.when == "setup" else self._recorder.take()
         if recording and not state_of(phase.item.config).is_hidden:
-            # A fixture of the test may still be following a virtual clock.
-            with self._timeout.paused(), waiting.real_time:
+            # A fixture of the test may still be following a virtual clock, which stands still meanwhile. So no
+            # finalizer may run, because it could wait for a thread that sleeps.
+            with self._timeout.paused(), paused_collector, waiting.real_time:
                 self._result = self._service.verify(phase.item.nodeid, recording)
             if self._result.failure:
                 phase.failures.append(("flux: verification", self._result.failure))
