@@ -11,7 +11,7 @@ other blocks, until the abandoned one really ends.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 
@@ -40,6 +40,7 @@ class _Block:
         self.is_user_uri: Callable[[str | None], bool] | None = None
         self.has_fake_hosts = HOSTS_FILE in inside
         self.original = {name: before.get(name) for name, _ in before.items() ^ inside.items()}
+        self.assigned = {name: inside.get(name) for name in self.original}
         self._lifecycles = set() if lifecycle is None else {lifecycle}
         self._programs = {program for each in self._lifecycles for program in each.programs}
 
@@ -50,6 +51,7 @@ class _Block:
     def inherit(self, earlier: _Block) -> None:
         """Take over the restoration of a block that has ended first."""
         self.original |= earlier.original
+        self.assigned = earlier.assigned | self.assigned
         self._lifecycles |= earlier._lifecycles
         self._programs |= earlier._programs
 
@@ -108,6 +110,17 @@ class _Blocks:
             inside = {name: value for name, value in {**os.environ, **values}.items() if value is not None}
             self._enter(block := _Block(None, os.environ, inside), inside)
         return block.stack.close
+
+    def undo_in(self, environ: dict[str, str], names: Iterable[str]) -> None:
+        """Take back what the open blocks have done to these variables, in a copy of ``os.environ``."""
+        blocks = [block for block in self._open[::-1] if block.lifecycle is not None]
+        for name in names:
+            value = environ.pop(name, None)
+            for block in blocks:
+                if name in block.original and value == block.assigned[name]:
+                    value = block.original[name]
+            if value is not None:
+                environ[name] = value
 
     def _enter(self, block: _Block, inside: Mapping[str, str]) -> None:
         self._open.append(block)
@@ -189,3 +202,4 @@ make_finalizer = _blocks.make_finalizer
 end_abandoned = _blocks.end_abandoned
 abandoning_tests = _blocks.abandoning_tests
 override = _blocks.override
+undo_in = _blocks.undo_in

@@ -85,3 +85,14 @@ def test_threads_always_see_their_instance(instances):
     with ThreadPoolExecutor(4) as pool:
         assert set(pool.map(look, range(60))) == {expected}
     assert process_state() == before
+
+
+@pytest.mark.slow
+def test_an_instance_does_not_inherit_the_scheduler_of_a_block(monkeypatch):
+    monkeypatch.setenv("PYTEST_FLUX_SCHEDULER", "simple")
+    with (
+        pytest_flux.start(broker="embedded", scheduler="fluxion") as first,
+        first.environ(),
+        pytest_flux.start(broker="embedded") as second,
+    ):
+        assert second.lifecycle.variables()["PYTEST_FLUX_SCHEDULER"] == "simple"
