@@ -7,7 +7,7 @@ from traceback import walk_tb
 import pytest
 
 import pytest_flux
-from pytest_flux.plugin.features.causes import errors, objects, stand_ins
+from pytest_flux.plugin.features.causes import errors, jobs, objects, stand_ins
 from pytest_flux.plugin.features.causes.search import Scene, find_all
 
 
@@ -103,3 +103,18 @@ def test_an_unused_stand_in_for_an_absolute_path_names_the_sandbox():
         flux.program("/opt/vendor/tool")
         flux.program("solver")
         assert ["sandbox=" in each.fact for each in stand_ins.find_unused(flux)] == [True, False]
+
+
+@pytest.mark.slow
+def test_no_job_is_lost_among_many(monkeypatch):
+    monkeypatch.setattr(jobs, "_MOST_JOBS", 4)
+    monkeypatch.setattr(jobs, "_MOST_OF_A_STATE", 1)
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.program("solver")
+        for command in ("true", "true", "true", "no-such-program; true", "false", ["/opt/solver"], "true", "true"):
+            flux.submit(command).wait()
+        in_report = {each.code for each in find_all(Scene({flux: "flux"}, 0.0))}
+        assert {"job-failed", "stand-in-bypassed"} <= in_report
+        for_filters = [each.job for each in find_all(Scene({flux: "flux"}, 0.0, has_passed=True))]
+        assert flux.jobs[3].id in for_filters
+    assert "all-jobs-completed" not in in_report

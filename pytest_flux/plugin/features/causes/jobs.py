@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import shlex
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -16,6 +17,7 @@ from pytest_flux.instance.history.stderr import read_stderr
 from pytest_flux.plugin.features.causes import errors, processes
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
+from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
 
 _MOST_JOBS = 200
 _MOST_OF_A_STATE = 10
+_ENDING = ("state", "result", "exception_type", "waitstatus")
 _LONGEST_LINE = 200
 _TIMEOUT = 2.0
 _CANNOT_EXECUTE = (126, 127)
@@ -43,11 +46,23 @@ _CAN_BE_RETRIED = ("rejected-submission", "job-failed", "unsatisfiable", "time-l
 
 
 def some_jobs(instance: FluxInstance) -> list[Job]:
-    """The test's jobs; of very many, the first and the last ones."""
+    """The test's jobs. Of very many, the first and the last ones, and a few of each name and ending between them."""
     jobs = list(instance.jobs)
-    if len(jobs) > _MOST_JOBS:
-        del jobs[_MOST_JOBS // 2 : -_MOST_JOBS // 2]
-    return jobs
+    if len(jobs) <= _MOST_JOBS:
+        return jobs
+    listed = instance.lifecycle.client.jobs.list([*_ENDING, "name"], constraint={"userid": [os.getuid()]})
+    by_id = {each["id"]: each for each in listed}
+    half, counts = _MOST_JOBS // 2, Counter[object]()
+    middle: list[Job] = []
+    for job in jobs[half:-half]:
+        known = by_id.get(job.id, {})
+        ending = tuple(known.get(name) for name in _ENDING)
+        counts[ending, known.get("name")] += 1
+        # Each job may have a name of its own.
+        if counts[ending, known.get("name")] <= _MOST_OF_A_STATE and counts[ending] < half:
+            counts[ending] += 1
+            middle.append(job)
+    return [*jobs[:half], *middle, *jobs[-half:]]
 
 
 def started(jobs: Iterable[Job]) -> Iterator[Job]:
@@ -75,18 +90,18 @@ def last_error_line(job: Job) -> str:
     return stderr.rstrip().rpartition("\n")[2][:_LONGEST_LINE]
 
 
-def find(instance: FluxInstance, *, has_clock: bool) -> Iterator[Finding]:
-    """Examine the test's jobs."""
-    jobs = some_jobs(instance)
+def find(instance: FluxInstance, *, has_clock: bool, is_complete: bool) -> Iterator[Finding]:
+    """Examine the test's jobs: all if the search ``is_complete``, and otherwise enough of them for a report."""
+    jobs = list(instance.jobs) if is_complete else some_jobs(instance)
     rejections = list(_rejections(instance, jobs))
     yield from rejections
     for number, job in enumerate(jobs, 1):
         # The steps of a job are lost if its instance could not save them.
         with suppress(FluxError):
-            problems = _problems(instance, job, jobs[number:])
+            problems = _problems(instance, job, jobs[number : number + _MOST_JOBS])
             yield from (each for each in problems if not (rejections and each.code == "rejected-submission"))
     yield from _of_mpi(jobs)
-    yield from _of_active(instance, jobs, has_clock=has_clock)
+    yield from _of_active(instance, jobs, has_clock=has_clock, is_complete=is_complete)
 
 
 def mark_retry(finding: Finding) -> Finding:
@@ -193,15 +208,19 @@ def _of_mpi(jobs: list[Job]) -> Iterator[Finding]:
             yield mismatch._replace(job=job.id, when=current.t_submit)
 
 
-def _of_active(instance: FluxInstance, jobs: Iterable[Job], *, has_clock: bool) -> Iterator[Finding]:
-    states: list[str] = []
+def _of_active(
+    instance: FluxInstance, jobs: Iterable[Job], *, has_clock: bool, is_complete: bool
+) -> Iterator[Finding]:
+    states = Counter[str]()
     for job in jobs:
-        states.append(state := job.state)
-        if state == "INACTIVE" or states.count(state) > _MOST_OF_A_STATE:
+        state = job.state
+        states[state] += 1
+        if state == "INACTIVE" or (states[state] > _MOST_OF_A_STATE and not is_complete):
             continue
         # The job may finish, and its instance may exit, at any moment.
         with suppress(FluxError, ConnectionError):
-            yield from (each._replace(job=job.id) for each in _of_active(instance, job.jobs, has_clock=has_clock))
+            for each in _of_active(instance, job.jobs, has_clock=has_clock, is_complete=is_complete):
+                yield each._replace(job=job.id)
             for each in _reasons(instance, job, has_clock=has_clock):
                 kind = "job" if job._enclosing is None else "step"
                 yield each._replace(fact=f"{kind} {job} ({job.name}) is {each.fact}", job=job.id)

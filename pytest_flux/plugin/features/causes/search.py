@@ -57,6 +57,8 @@ class Scene(NamedTuple):
     """The stderr and the log that pytest has captured."""
     is_waiting: bool = True
     """Whether it is in a wait, or has given up on one."""
+    has_passed: bool = False
+    """If so, the findings decide its outcome, and no job may be left out to save time."""
 
     def is_in(self, *modules: str) -> bool:
         """Whether it is in a call of one of these modules."""
@@ -116,7 +118,7 @@ def find_all(scene: Scene) -> list[Finding]:
 
 
 def _of_instance(scene: Scene, instance: FluxInstance, clock_state: dict[str, Any]) -> Iterator[Finding]:
-    yield from jobs.find(instance, has_clock=bool(clock_state))
+    yield from jobs.find(instance, has_clock=bool(clock_state), is_complete=scene.has_passed)
     yield from clock.find(instance, clock_state, is_moving=instance in scene.moving)
     yield from stand_ins.find_blocked(instance)
     yield from stand_ins.find_bypassed(instance)

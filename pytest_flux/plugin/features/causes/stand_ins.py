@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from pytest_flux.feature_support.stand_in_links import find_executable, starts_stand_in
 from pytest_flux.findings import Finding
 from pytest_flux.instance.history.missing_programs import only_tasks
-from pytest_flux.plugin.features.causes.jobs import find_problems, some_jobs, started
+from pytest_flux.plugin.features.causes.jobs import find_problems, started
 from pytest_flux.plugin.features.causes.processes import END_THE_INPUT
 from pytest_flux.system.unpatched import open, os
 
@@ -62,7 +62,10 @@ def find_blocked(instance: FluxInstance) -> Iterator[Finding]:
 def find_bypassed(instance: FluxInstance) -> Iterator[Finding]:
     """For each stand-in, find the first job that was meant to call it, but has not."""
     callers = _callers(instance)
-    for job in started(some_jobs(instance)) if callers else ():
+    if not callers:
+        return
+    # A bypass can fail a test that has passed, so no job is left out.
+    for job in started(instance.jobs):
         silent = [name for name, jobs in callers.items() if job not in jobs and not _starts(job, name)]
         words = _words_of(job) if silent else []
         for name in silent:

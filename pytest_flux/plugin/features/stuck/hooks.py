@@ -113,6 +113,7 @@ class StuckTests:
             stderr=phase.stderr,
             records=pytest_private.log_records(self._config),
             is_waiting=error is not None and has_ended_wait(error),
+            has_passed=has_passed,
         )
         return find_all(scene) if has_passed else find_causes(scene, register_of(item).reported())
 
