@@ -47,23 +47,33 @@ def define(
     resolve_settings.check(keywords, "pytest_flux.flux_instance()", ("scope", "shared", "autouse", "name"))
     axes = resolve_settings.axes_of(keywords)
     variants = resolve_settings.variants(keywords)
-    params = variants if axes else None
+    # Parameters are read before the fixture is set up, so they cannot contain functions of its request.
+    params = [{key: value for key, value in variant.items() if not callable(value)} for variant in variants]
     ids = [resolve_settings.identify(variant, axes) for variant in variants] if axes else None
     if scope not in SCOPES:
         raise pytest.UsageError(f"flux: scope={scope!r}: valid values: {', '.join(SCOPES)}")
+
+    def keywords_beside(parameter: object) -> dict[str, Any]:
+        if not axes:
+            return dict(keywords)
+        for variant, own in zip(variants, params, strict=True):
+            if own is parameter:
+                return {key: value for key, value in variant.items() if key not in own}
+        # A test's indirect parameter replaces the whole variant.
+        return {}
 
     # In a test class, pytest warns about fixtures that are not static methods, and does not recognize a static method
     # as a generator. So this function is not a generator.
     def provide(*_: object, request: pytest.FixtureRequest) -> FluxInstance:
         from pytest_flux.plugin.instances import run
 
-        steps = run.provide_instance(request, {} if axes else dict(keywords), shared=shared)
+        steps = run.provide_instance(request, keywords_beside(getattr(request, "param", None)), shared=shared)
         instance = next(steps)
         request.addfinalizer(lambda: next(steps, None))
         return instance
 
     provide.__doc__ = "A Flux instance."
-    how: Any = {"scope": "session" if shared else scope, "params": params, "ids": ids}
+    how: Any = {"scope": "session" if shared else scope, "params": params if axes else None, "ids": ids}
     decorate: Any = pytest.fixture(**how, autouse=autouse, name=name)
     fixture: Callable[..., Generator[FluxInstance, None, None]] = decorate(staticmethod(provide))
     wrong_forms.note_definition(sys._getframe(1), size, fixture)

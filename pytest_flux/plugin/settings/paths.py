@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.settings.path_kinds import is_path
 from pytest_flux.settings.row import Setting
 from pytest_flux.system.unpatched import os
@@ -27,9 +28,15 @@ def of_keyword(setting: Setting, value: Any, node: pytest.Item | pytest.Collecto
     """Look next to the test's file, in the directories above it, and in the one where pytest was started."""
     if setting.relative_to == "cwd":
         return value
-    root = node.config.rootpath
-    above = [place for place in node.path.parents if place.is_relative_to(root)]
-    return _find(setting, value, [*above, root, node.config.invocation_params.dir])
+    places = [*_directories_above(node), node.config.rootpath, node.config.invocation_params.dir]
+    if isinstance(node, pytest.Collector) and (item := state_of(node.config).item) is not None:
+        # The node of a package or session fixture is no file. The test comes last, since it is only the first user.
+        places += _directories_above(item)
+    return _find(setting, value, places)
+
+
+def _directories_above(node: pytest.Item | pytest.Collector) -> list[os.PathLike[str]]:
+    return [place for place in node.path.parents if place.is_relative_to(node.config.rootpath)]
 
 
 def _find(setting: Setting, value: Any, places: Sequence[os.PathLike[str]]) -> Any:
