@@ -11,6 +11,7 @@ import pytest
 from pytest_flux import findings
 from pytest_flux.plugin.instances import run
 from pytest_flux.plugin.session.tracebacks import is_plain
+from pytest_flux.plugin.settings import marker_order
 
 if TYPE_CHECKING:
     from pytest_flux.fault_injection.base import Fault
@@ -30,10 +31,19 @@ class Marked(NamedTuple):
 
 
 def read_marker(item: pytest.Item) -> Marked | None:
-    """Parse the closest ``flux_faults`` marker; return None if there is none. Raises UsageError."""
-    marker = item.get_closest_marker("flux_faults")
-    if marker is None:
+    """Combine the ``flux_faults`` markers of the nearest place; return None if there is none. Raises UsageError."""
+    nearest = next(marker_order.groups(item, "flux_faults"), None)
+    if nearest is None:
         return None
+    faults: list[Fault] = []
+    kinds: list[type[Fault]] = []
+    for marked in (_parse(item, marker) for marker in nearest):
+        faults += [fault for fault in marked.faults if fault not in faults]
+        kinds += [kind for kind in marked.kinds if kind not in kinds]
+    return Marked(faults, kinds)
+
+
+def _parse(item: pytest.Item, marker: pytest.Mark) -> Marked:
     from pytest_flux.fault_injection.base import Fault
 
     text = ""

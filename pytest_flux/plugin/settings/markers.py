@@ -8,12 +8,16 @@ from typing import Any
 import pytest
 
 from pytest_flux.plugin.session.tracebacks import is_plain
-from pytest_flux.plugin.settings import options, paths
+from pytest_flux.plugin.settings import marker_order, options, paths
 from pytest_flux.settings.table import KEYWORDS
 
 __tracebackhide__ = is_plain
 
 FIXTURE = "flux_instance"
+
+
+class Variant(dict[str, Any]):
+    """A parameter of the fixture that we have generated from the lists in a test's markers."""
 
 
 def value_for(node: pytest.Item | pytest.Collector, name: str) -> Any:  # noqa: ANN401 - depends on the setting
@@ -23,7 +27,7 @@ def value_for(node: pytest.Item | pytest.Collector, name: str) -> Any:  # noqa: 
     """
     setting = KEYWORDS[name]
     of_run = options.value_of(node.config, name) if setting.group else setting.default
-    values = [marker.kwargs[name] for marker in node.iter_markers("flux") if name in marker.kwargs]
+    values = [marker.kwargs[name] for marker in marker_order.nearest_first(node, "flux") if name in marker.kwargs]
     if not values:
         return of_run
     try:
@@ -37,7 +41,18 @@ def value_for(node: pytest.Item | pytest.Collector, name: str) -> Any:  # noqa: 
 
 def parameter_of(node: pytest.Item | pytest.Collector, fixture: str) -> object:
     """The parameter that a test has for a fixture; None if it has none."""
-    return getattr(getattr(node, "callspec", None), "params", {}).get(fixture)
+    return without_overridden(getattr(getattr(node, "callspec", None), "params", {}).get(fixture), node)
+
+
+def without_overridden(parameter: object, node: pytest.Item | pytest.Collector) -> object:
+    """Remove the values from a Variant that the marker of a ``pytest.param()`` sets, because that one is nearer."""
+    if not isinstance(parameter, Variant):
+        return parameter
+    nearer = [marker for marker in marker_order.of_parameters(node) if marker.name == "flux"]
+    names = {name for marker in nearer for name in marker.kwargs}
+    if any(marker.args for marker in nearer):
+        names.add("size")
+    return {name: value for name, value in parameter.items() if name not in names}
 
 
 def variant_of(node: pytest.Item | pytest.Collector) -> Mapping[str, Any]:

@@ -1,0 +1,61 @@
+"""The nearest marker wins, also among those that pytest keeps on one node."""
+
+from __future__ import annotations
+
+import pytest
+
+from pytest_flux.faults import drain, kill
+from pytest_flux.plugin.features.planned_faults import read_marker
+from pytest_flux.plugin.settings import markers
+
+flux, faults = pytest.mark.flux, pytest.mark.flux_faults
+SOURCE = """
+    import pytest
+    from pytest_flux.faults import drain, kill
+
+    def marks(number):
+        return [pytest.mark.flux(stall_timeout=number), pytest.mark.flux_faults(kill(job=number))]
+
+    class TestBase:
+        pytestmark = marks(1)
+        def test(self): pass
+
+    class TestDerived(TestBase):
+        pytestmark = marks(2)
+
+    @pytest.mark.flux(stall_timeout=3)
+    @pytest.mark.flux_faults(kill(job=3))
+    @pytest.mark.parametrize("_", [0, pytest.param(1, marks=marks(4))])
+    def test_function(_): pass
+
+    @pytest.mark.flux_faults(kill(job=2), kill(job=1), kinds=[drain])
+    @pytest.mark.flux_faults(kill(job=1), kinds=[kill])
+    def test_two(): pass
+"""
+
+
+@pytest.fixture
+def items(pytester):
+    return pytester.getitems(SOURCE)
+
+
+def numbers_of(item):
+    return markers.value_for(item, "stall_timeout"), *(fault.job for fault in read_marker(item).faults)
+
+
+def test_subclass_and_parameter_are_nearer(items):
+    assert [numbers_of(item) for item in items[:4]] == [(1, 1), (2, 2), (3, 3), (4, 4)]
+
+
+def test_a_hook_adds_a_default_or_overrides(items):
+    for item in items[2:4]:
+        item.add_marker(flux(stall_timeout=8))
+        item.add_marker(faults(kill(job=8)))
+    assert [numbers_of(item) for item in items[2:4]] == [(3, 3), (4, 4)]
+    items[3].add_marker(flux(stall_timeout=9), append=False)
+    items[3].add_marker(faults(kill(job=9)), append=False)
+    assert numbers_of(items[3]) == (9, 9)
+
+
+def test_faults_of_one_function_are_combined(items):
+    assert read_marker(items[4]) == ([kill(job=1), kill(job=2)], [kill, drain])
