@@ -19,8 +19,8 @@ import sys
 from contextlib import aclosing, suppress
 from functools import partial
 
-from pytest_flux.client.connection import connect, default_uri, encode_payload
-from pytest_flux.client.core import NODEID_UPSTREAM, Call, ClientCore
+from pytest_flux.client.connection import connect, core_from_environ, default_uri, encode_payload
+from pytest_flux.client.core import NODEID_UPSTREAM, Call
 from pytest_flux.client.job_follow import (
     CANCEL_TOPIC,
     MAIN,
@@ -152,7 +152,7 @@ class AsyncFlux:
 
     def __init__(self, uri: str | None = None) -> None:
         self.uri = uri or default_uri()
-        self._core = ClientCore()
+        self._core = core_from_environ()
         # The rank of our broker. It is requested before the first request to the parent.
         self._own_rank = 0
         self._error: OSError | None = None

@@ -212,8 +212,18 @@ def _wait_for_any(rest: dict[tuple[int, int], bytes]) -> None:
 _LONGEST_POLL = 1e6
 
 _CHUNK = 1 << 16
+# The most reads after a deadline: more than a socket's buffer holds, but a flood of messages must not prolong a wait.
+_LAST_READS = 64
 _MAX_WRITE = 1 << 20
 _HUNG_UP = "the broker closed the connection"
+
+
+def core_from_environ() -> ClientCore:
+    """The state of a new connection, with the credentials in ``FLUX_HANDLE_USERID`` and ``FLUX_HANDLE_ROLEMASK``."""
+    return ClientCore(
+        userid=int(os.environ.get("FLUX_HANDLE_USERID", USERID_UNKNOWN)),
+        rolemask=int(os.environ.get("FLUX_HANDLE_ROLEMASK", str(ROLE_NONE)), 0),
+    )
 
 
 class Connection:
@@ -227,10 +237,7 @@ class Connection:
         # then unusable, because the position in the stream is lost.
         self.interrupted = False
         self._answered: deque[Rpc] = deque()
-        self._core = ClientCore(
-            userid=int(os.environ.get("FLUX_HANDLE_USERID", USERID_UNKNOWN)),
-            rolemask=int(os.environ.get("FLUX_HANDLE_ROLEMASK", str(ROLE_NONE)), 0),
-        )
+        self._core = core_from_environ()
         self._socket = connect(self.uri)
         self._poll = select.poll()
         self._poll.register(self._socket, select.POLLIN)
@@ -342,8 +349,22 @@ class Connection:
         while not is_done():
             left = None if deadline is None else deadline - time.monotonic()
             if left is not None and left <= 0:
+                if self._is_done_with_pending_input(is_done):
+                    return
                 raise TimeoutError(f"{complaint} within {timeout:g} s ({self.uri})")
             self._exchange(left)
+
+    def _is_done_with_pending_input(self, is_done: Callable[[], bool]) -> bool:
+        """Read what has already arrived, so that a wait with a timeout of 0 sees it."""
+        self._refuse_if_interrupted()
+        self._poll.modify(self._socket, select.POLLIN)
+        for _ in range(_LAST_READS):
+            if not self._poll.poll(0):
+                break
+            self._read()
+            if is_done():
+                return True
+        return False
 
     def _send(self) -> None:
         """Send without waiting. Do not receive: an event loop that waits on ``fileno`` would miss the responses."""
@@ -503,6 +524,12 @@ class Rpc(Call):
                 if error.errnum != errno.ENODATA:
                     raise
                 return
+
+    def __contains__(self, response: object) -> bool:
+        # Python would compare a key with whole responses, and read the only response of a plain request for ever.
+        if isinstance(response, (str, bytes)):
+            raise TypeError(f"{response!r} in an Rpc: read the response first, as in {response!r} in rpc.get()")
+        return response in (iter(self) if self.streaming else [self.get()])
 
     def cancel(self, topic: str | None = None) -> None:
         """Ask the service to end the stream, which then ends with ENODATA (RFC 6, "Cancellation").

@@ -261,52 +261,79 @@ _OTHER_OUTPUT = {
 }
 
 
-class JobOutput(Hinting):
-    """A job's ``stdout`` and ``stderr``.
+def streams_contain(stdout: str | bytes, stderr: str | bytes, item: object) -> bool:
+    """``item in output``: search both streams for a nonempty string or bytes, and compare anything else with each."""
+    if not isinstance(item, (str, bytes, bytearray)) or not item:
+        return item in (stdout, stderr)
+    if isinstance(stdout, str) and isinstance(stderr, str):
+        text = item if isinstance(item, str) else item.decode(errors="replace")
+        return text in stdout or text in stderr
+    data = item.encode(errors="surrogateescape") if isinstance(item, str) else item
+    return any(isinstance(stream, bytes) and data in stream for stream in (stdout, stderr))
 
-    ``redirects`` lists the files that streams were redirected to, and ``log`` contains the job shells' messages.
-    """
+
+class _Streams(Hinting):
+    """The operators of JobOutput and JobText."""
 
     __slots__ = ("log", "redirects", "stderr", "stdout")
     _others = _OTHER_OUTPUT
 
-    def __init__(self) -> None:
-        self.stdout = b""
-        self.stderr = b""
-        self.redirects: list[dict[str, Any]] = []
-        self.log: list[dict[str, Any]] = []
+    if TYPE_CHECKING:
+        stdout: Any
+        stderr: Any
+        redirects: list[dict[str, Any]]
 
     def __repr__(self) -> str:
-        return _describe(self)
+        files = "".join(f", {each.get('stream')} is in {each.get('path')}" for each in self.redirects)
+        return f"<{type(self).__name__} stdout={self.stdout!r}, stderr={self.stderr!r}{files}>"
+
+    def __contains__(self, item: object) -> bool:
+        return streams_contain(self.stdout, self.stderr, item)
+
+    def __eq__(self, other: object) -> bool:
+        if isinstance(other, _Streams):
+            other = (other.stdout, other.stderr)
+        return (self.stdout, self.stderr) == other if isinstance(other, tuple) else NotImplemented
+
+    def __hash__(self) -> int:
+        return hash((self.stdout, self.stderr))
+
+
+class JobOutput(_Streams):
+    """A job's ``stdout`` and ``stderr``.
+
+    ``"Error" in output`` searches both streams, for a string or bytes. Outputs are equal if their streams are.
+
+    ``redirects`` lists the files that streams were redirected to, and ``log`` contains the job shells' messages.
+    """
+
+    __slots__ = ()
+
+    def __init__(self) -> None:
+        self.stdout: bytes = b""
+        self.stderr: bytes = b""
+        self.redirects: list[dict[str, Any]] = []
+        self.log: list[dict[str, Any]] = []
 
     def __iter__(self) -> Iterator[bytes]:
         """Unpack like the result of ``Popen.communicate()``: ``stdout, stderr = job.output()``."""
         yield from (self.stdout, self.stderr)
 
 
-class JobText(Hinting):
+class JobText(_Streams):
     """As JobOutput, but ``stdout`` and ``stderr`` are text. Bytes that are not UTF-8 are replaced by U+FFFD."""
 
-    __slots__ = ("log", "redirects", "stderr", "stdout")
-    _others = _OTHER_OUTPUT
+    __slots__ = ()
 
     def __init__(self, output: JobOutput) -> None:
-        self.stdout = output.stdout.decode(errors="replace")
-        self.stderr = output.stderr.decode(errors="replace")
+        self.stdout: str = output.stdout.decode(errors="replace")
+        self.stderr: str = output.stderr.decode(errors="replace")
         self.redirects = output.redirects
         self.log = output.log
-
-    def __repr__(self) -> str:
-        return _describe(self)
 
     def __iter__(self) -> Iterator[str]:
         """Unpack like the result of ``Popen.communicate()``: ``stdout, stderr = job.output()``."""
         yield from (self.stdout, self.stderr)
-
-
-def _describe(output: JobOutput | JobText) -> str:
-    files = "".join(f", {each.get('stream')} is in {each.get('path')}" for each in output.redirects)
-    return f"<{type(output).__name__} stdout={output.stdout!r}, stderr={output.stderr!r}{files}>"
 
 
 class OutputLog:

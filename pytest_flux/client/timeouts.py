@@ -8,6 +8,9 @@ if TYPE_CHECKING:
 
     Timeout = float | str | timedelta
 
+ROUND_TRIP = 1.0
+"""Seconds that a broker gets to say whether the condition of a wait holds, even if the wait's timeout is shorter."""
+
 
 def to_seconds(timeout: Timeout) -> float:
     """Convert a timeout to seconds. Raises TypeError or ValueError if it is not a duration."""

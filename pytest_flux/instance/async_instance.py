@@ -15,7 +15,6 @@ from pytest_flux.client.aio import AsyncFlux, running_loop
 from pytest_flux.client.control_connection import SPARE, find_spared_uri
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.job_follow import JobText, check_event
-from pytest_flux.client.jobs import job_id
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import missing_attribute, naming, naming_rank
@@ -25,6 +24,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.errors import ClockError
+from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
     import re
@@ -41,6 +41,9 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
+_THREAD_WAIT = 1.0
+"""The longest wait in a thread, in seconds. A thread cannot be cancelled, and the end of the loop waits for it."""
+
 
 class AsyncJob(Hinting):
     """The async counterpart of :class:`Job`. Properties are awaitable too: ``await job.state``.
@@ -50,8 +53,10 @@ class AsyncJob(Hinting):
 
     _others = OTHER_NAMES
 
-    def __init__(self, jobid: int, instance: AsyncFluxInstance) -> None:
-        self.id = jobid
+    def __init__(self, job: Job, instance: AsyncFluxInstance) -> None:
+        self.id = job.id
+        # The twin defines the job's identity, and answers whatever the connection in the event loop cannot.
+        self._job = job
         self._instance = instance
 
     def __repr__(self) -> str:
@@ -60,10 +65,19 @@ class AsyncJob(Hinting):
     def __str__(self) -> str:
         return self.f58
 
+    def __int__(self) -> int:
+        return self.id
+
+    def __eq__(self, other: object) -> bool:
+        return self._job.__eq__(other._job if isinstance(other, AsyncJob) else other)
+
+    def __hash__(self) -> int:
+        return hash(self._job)
+
     @property
     def f58(self) -> str:
         """The job id in F58, as `flux jobs` shows it."""
-        return self._instance.instance.lifecycle.history.f58(self.id)
+        return self._job.f58
 
     @property
     async def state(self) -> JobState:
@@ -82,13 +96,37 @@ class AsyncJob(Hinting):
         return result.returncode if result.state == "INACTIVE" else None
 
     async def _partial_result(self) -> JobResult:
-        client = await self._instance.client()
-        with self._naming():
-            result = await client.so_far(self.id)
-            if result.state != "NEW":
-                return result
-            await client.wait_state(self.id, "ACTIVE")
-            return await client.so_far(self.id)
+        async def progress() -> JobResult:
+            client = await self._instance.client()
+            with self._naming():
+                result = await client.so_far(self.id)
+                if result.state != "NEW":
+                    return result
+                await client.wait_state(self.id, "ACTIVE")
+                return await client.so_far(self.id)
+
+        if self._job._final is not None:
+            return self._job._partial_result()
+        return await self._here_or_in_thread(progress, lambda job, _: job._partial_result())
+
+    async def _call(self, function: Callable[[Job], _T]) -> _T:
+        return await self._instance.call(lambda _: function(self._job))
+
+    async def _here_or_in_thread(self, wait: Callable[[], Awaitable[_T]], block: Callable[[Job, float], _T]) -> _T:
+        """Await ``wait``. If the job is purged, nested or another user's, call ``block`` with the twin instead."""
+        if self._job._enclosing is None:
+            try:
+                return await wait()
+            except FluxError as error:
+                if error.errnum not in (errno.ENOENT, errno.EPERM):
+                    raise
+        deadline = time.monotonic() + self._job._timeout
+        while True:
+            try:
+                return await self._call(lambda job: block(job, _THREAD_WAIT))
+            except JobTimeout as error:
+                if isinstance(error, StalledJobTimeout) and not job_sync.time_left(deadline):
+                    raise
 
     def _naming(self) -> AbstractContextManager[None]:
         return naming(f"job {self.f58}")
@@ -110,18 +148,25 @@ class AsyncJob(Hinting):
             await self._within(timeout, lambda: self.wait(state), lambda job: job.wait(state, 0))
             return None
         try:
-            await self._unless_stalled(lambda client: client.wait_state(self.id, state))
+            await self._here_or_in_thread(
+                lambda: self._unless_stalled(lambda client: client.wait_state(self.id, state)),
+                lambda job, seconds: job.wait(state, seconds),
+            )
+        except JobLookupError:
+            raise
         except LookupError as error:
             raise await self._unfulfilled(error) from None
         if job_sync.is_run(state):
-            await self._instance.call(lambda flux: flux.job(self.id).wait(state))
+            await self._call(lambda job: job.wait(state))
         return None
 
     async def result(self, timeout: Timeout | None = None) -> JobResult:
         """An alias of :meth:`wait` without a state."""
         if timeout is not None:
             return await self._within(timeout, self.result, lambda job: job.result(0))
-        result = await self._unless_stalled(lambda client: client.result(self.id))
+        result = await self._here_or_in_thread(
+            lambda: self._unless_stalled(lambda client: client.result(self.id)), Job.result
+        )
         result._f58 = self.f58
         return result
 
@@ -134,7 +179,7 @@ class AsyncJob(Hinting):
     ) -> None:
         """Wait for the job to finish, and raise JobFailed unless it and everything inside it have succeeded."""
         await self.result(timeout)
-        await self._instance.call(lambda flux: flux.job(self.id).check(strict=strict, ignore=ignore))
+        await self._call(lambda job: job.check(strict=strict, ignore=ignore))
 
     async def _unless_stalled(self, wait: Callable[[AsyncFlux], Awaitable[_T]]) -> _T:
         """Await ``wait``, which may be repeated. Raise ClockError if it waits for a stopped clock."""
@@ -161,7 +206,7 @@ class AsyncJob(Hinting):
         with suppress(TimeoutError):
             return await running_loop().within(seconds, despite_stalls())
         try:
-            return await self._instance.call(lambda flux: look(flux.job(self.id)))
+            return await self._call(look)
         except JobTimeout as error:
             raise type(error)(str(error).replace("within 0 s", f"within {seconds:g} s", 1)) from None
 
@@ -182,15 +227,20 @@ class AsyncJob(Hinting):
         if timeout is None:
             if self._instance.instance._stall_watch():
                 await self.result()
-            with self._naming():
-                output = await (await self._instance.client()).output(self.id)
+            output = await self._here_or_in_thread(
+                self._read_output, lambda job, seconds: job.output(seconds, files=False)
+            )
         else:
             output = await self._within(
                 timeout, lambda: self.output(files=False), lambda job: job.output(0, files=False)
             )
         if output.redirects:
-            await self._instance.call(lambda flux: flux.job(self.id)._handle_output_files(output, files))
+            await self._call(lambda job: job._handle_output_files(output, files))
         return JobText(output) if text else output
+
+    async def _read_output(self) -> JobOutput:
+        with self._naming():
+            return await (await self._instance.client()).output(self.id)
 
     async def wait_event(self, name: str, timeout: Timeout | None = None) -> Any:  # noqa: ANN401 - an RFC 18 event
         """Wait for an event in the job's main event log. Raises JobLookupError if the job finishes without it."""
@@ -200,7 +250,10 @@ class AsyncJob(Hinting):
             check_event(name)
         except LookupError as error:
             raise await self._unfulfilled(error) from None
-        return await self._unless_stalled(lambda client: self._find_event(client, name))
+        return await self._here_or_in_thread(
+            lambda: self._unless_stalled(lambda client: self._find_event(client, name)),
+            lambda job, seconds: job.wait_event(name, seconds),
+        )
 
     async def _find_event(self, client: AsyncFlux, name: str) -> Any:  # noqa: ANN401
         async with aclosing(client.watch(self.id)) as events:
@@ -214,19 +267,19 @@ class AsyncJob(Hinting):
 
     async def cancel(self, note: str | None = None) -> None:
         """Cancel the job, and wait until its status is CANCELED, as :meth:`Job.cancel` does."""
-        await self._instance.call(lambda flux: flux.job(self.id).cancel(note))
+        await self._call(lambda job: job.cancel(note))
 
     async def kill(self, signum: int | str = 15) -> None:
         """Send a signal to every task, once all of them have started."""
-        await self._instance.call(lambda flux: flux.job(self.id).kill(signum))
+        await self._call(lambda job: job.kill(signum))
 
     async def info(self) -> dict[str, Any]:
         """Return the job's `job-list` attributes, such as ``name``, ``nodelist`` and ``t_run``."""
-        return await self._instance.call(lambda flux: flux.job(self.id).info())
+        return await self._call(lambda job: job.info())
 
     async def story(self) -> str:
         """Return a readable summary of the job."""
-        return await self._instance.call(lambda flux: flux.job(self.id).story())
+        return await self._call(lambda job: job.story())
 
 
 _BLOCKING = {
@@ -263,7 +316,7 @@ class AsyncFluxInstance(Hinting):
     async def client(self) -> AsyncFlux:
         """The connection to rank 0: requests, streams, events and jobs."""
         if self._client is None:
-            client = AsyncFlux(find_spared_uri(self.uri))
+            client = AsyncFlux(find_spared_uri(self.instance._endpoint))
             await client.open()
             await client.post(SPARE)
             if self._client is not None:
@@ -308,11 +361,11 @@ class AsyncFluxInstance(Hinting):
         submission = self.instance._submission(command, more, how)
         client = await self.client()
         jobid = await client.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
-        return AsyncJob(self.instance.lifecycle.history.note_submitted(jobid), self)
+        return AsyncJob(self.instance._own_job(self.instance.lifecycle.history.note_submitted(jobid)), self)
 
     def job(self, jobid: JobId) -> AsyncJob:
         """Return the job with the given id, in any encoding (RFC 19)."""
-        return AsyncJob(job_id(jobid), self)
+        return AsyncJob(jobid._job if isinstance(jobid, AsyncJob) else self.instance.job(jobid), self)
 
     def close(self) -> None:
         """Close the connection. This does not need a running event loop."""

@@ -13,7 +13,7 @@ from pytest_flux._moved import MOVED_TO_LIFECYCLE
 from pytest_flux.client.control_connection import connect, find_spared_uri
 from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.client.kvs import PRIMARY
-from pytest_flux.client.timeouts import optional_seconds
+from pytest_flux.client.timeouts import ROUND_TRIP, optional_seconds
 from pytest_flux.environment.launcher_variables import without_copied, without_inherited
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.feature_support.embedded_need import needs_embedded
@@ -67,6 +67,8 @@ if TYPE_CHECKING:
 
 OVERLAY_STATUS = get_args(OverlayStatus)
 
+_LONGEST_RUN = 2e6
+"""The longest timeout that ``subprocess`` accepts, in seconds: poll(2) takes at most 31 bits of milliseconds."""
 
 RESTART_NAMES = {
     "to stop() an instance that has statedir=DIR, and start another with the same statedir": "restart reboot",
@@ -429,7 +431,10 @@ class FluxInstance(Hinting):
             defaults["capture_output"] = True
         if isinstance(argv, str):
             defaults["shell"] = True
-        if "input" in options:
+        elif isinstance(argv, (list, Iterator)):
+            # The result and the errors keep the command.
+            argv = list(argv)
+        if options.get("input") is not None:
             del defaults["stdin"]
         check = options.pop("check", False)
         options["timeout"] = optional_seconds(options.get("timeout"))
@@ -442,8 +447,8 @@ class FluxInstance(Hinting):
             options["env"] = self._entered(without_copied(options["env"]))
         else:
             options["env"] = without_copied(options["env"])
-        if options["text"] and "encoding" not in options:
-            options.setdefault("errors", "replace")
+        if options["text"] and options.get("encoding") is None and options.get("errors") is None:
+            options["errors"] = "replace"
         try:
             if (sandbox := self.lifecycle.sandbox) is None:
                 done = self._run_program(argv, options)
@@ -459,6 +464,11 @@ class FluxInstance(Hinting):
             late = ProgramTimeout(error.cmd, error.timeout, error.stdout, error.stderr)
             late.is_virtual = current() is not None
             raise late from None
+        except OSError as error:
+            if error.filename is None:
+                raise
+            # The program or its directory is missing or unusable. The frames of subprocess would only hide that.
+            raise error.with_traceback(None) from None
         if check and done.returncode:
             raise ProgramFailed(done.returncode, done.args, done.stdout, done.stderr)
         if done.returncode:
@@ -467,7 +477,10 @@ class FluxInstance(Hinting):
 
     def _run_program(self, argv: Sequence[str] | str, options: dict[str, Any]) -> subprocess.CompletedProcess[str]:
         from pytest_flux.instance.program_tree import ending_descendants, run_unless_stalled
+        from pytest_flux.simtime.following.current import current
 
+        if options["timeout"] is not None and current() is None:
+            options["timeout"] = min(options["timeout"], _LONGEST_RUN)
         with contextlib.ExitStack() as stack:
             if options["timeout"] is not None:
                 options["env"] = stack.enter_context(ending_descendants(options["env"]))
@@ -486,8 +499,12 @@ class FluxInstance(Hinting):
 
     def dump(self, path: str | os.PathLike[str]) -> None:
         """Write the KVS to an archive, like `flux dump`. Raises CalledProcessError on failure."""
+        target = os.fsdecode(path)
+        if target.startswith("-"):
+            # The command would take it for an option, or for stdout.
+            target = f"./{target}"
         # The archive is the test's own file, so this command does not run in the sandbox.
-        argv = ["flux", "dump", "--quiet", os.fspath(path)]
+        argv = ["flux", "dump", "--quiet", target]
         options = {"stdin": subprocess.DEVNULL, "capture_output": True, "errors": "replace", "timeout": None}
         done = self._run_program(argv, {**options, "env": self.owner.env})
         if done.returncode:
@@ -521,7 +538,7 @@ class FluxInstance(Hinting):
     def events(self, topic: str = "", timeout: Timeout | None = None) -> Events:
         """Subscribe to events whose topic starts with ``topic``, using a separate connection."""
         seconds = self.lifecycle.patience(timeout)
-        return Events(connect(self.uri, seconds, as_owner=self._is_owner), topic, seconds)
+        return Events(connect(self.uri, max(seconds, ROUND_TRIP), as_owner=self._is_owner), topic, seconds)
 
     @property
     def clock(self) -> InstanceClock:
@@ -568,6 +585,9 @@ class FluxInstance(Hinting):
 
         Two keywords differ from those of :meth:`run`: there, ``env=`` replaces the environment, and ``input=`` is the
         data instead of a path. ``stdin=`` is a clearer name for the path.
+
+        A relative ``cwd`` starts at the current directory, unless it exists only from the directory in which the
+        instance was started. Other relative paths start at ``cwd``.
         """
         submission = self._submission(command, more, how)
         jobid = self.client.jobs.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
@@ -589,7 +609,13 @@ class FluxInstance(Hinting):
             command,
             how,
             {} if isinstance(command, dict) else self.lifecycle.job_environ(without_inherited(os.environ)),
+            self._resolve_cwd,
         )
+
+    def _resolve_cwd(self, cwd: str) -> str:
+        from pytest_flux.instance.job_directory import resolve_cwd
+
+        return resolve_cwd(cwd, self.lifecycle)
 
     def submit_mock(
         self,
@@ -609,9 +635,9 @@ class FluxInstance(Hinting):
         from pytest_flux.instance.submission import Submission
         from pytest_flux.simtime.clock import seconds_of
 
-        submission = Submission(MOCK_COMMAND, how)
+        submission = Submission(MOCK_COMMAND, how, resolve_cwd=self._resolve_cwd)
         set_mock(submission.jobspec, seconds_of(runtime), status=status, exception=exception)
-        return self.submit(submission.jobspec, urgency=submission.urgency, flags=how.get("flags", ()))
+        return self.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flag_names)
 
     def job(self, jobid: JobId) -> Job:
         """Return the job with the given id, in any encoding (RFC 19). A guest cannot read another user's job."""
@@ -761,10 +787,12 @@ class FluxInstance(Hinting):
         deadline = time.monotonic() + seconds
         try:
             # Use a separate connection: Flux ends this stream only when the connection is closed.
-            with connect(self.uri, seconds) as client:
+            with connect(self.uri, max(seconds, ROUND_TRIP)) as client:
                 rpc = client.rpc("overlay.health", nodeid=rank, streaming=True)
-                while seen != status:
-                    with naming_rank(rpc.topic, rank, self.size):
+                with naming_rank(rpc.topic, rank, self.size):
+                    # The first response is the present status.
+                    seen = str(rpc.get(max(deadline - time.monotonic(), ROUND_TRIP))["status"])
+                    while seen != status:
                         seen = str(rpc.get(max(deadline - time.monotonic(), 0))["status"])
         except TimeoutError:
             text = f"overlay of rank {rank} not {status} within {seconds:g} s: it is {seen}"

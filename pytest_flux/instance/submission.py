@@ -8,11 +8,11 @@ the nearest one. If we ignored it, the job would run without the intended settin
 from __future__ import annotations
 
 import datetime
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypedDict
 
 from pytest_flux.client.hints import nearest
-from pytest_flux.client.jobspec import from_command, set_attribute, set_option
+from pytest_flux.client.jobspec import from_command, set_attribute
 from pytest_flux.client.timeouts import suggest_duration
 from pytest_flux.environment.launcher_variables import without_copied
 from pytest_flux.instance.settings import Path
@@ -22,6 +22,7 @@ from pytest_flux.protocol.job_state import (
     URGENCIES,
     URGENCY_DEFAULT,
 )
+from pytest_flux.settings.kinds import copy_containers
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -124,15 +125,22 @@ _KINDS: dict[str, tuple[type, str]] = {
 
 _PATHS = ("cwd", "stdin", "stdout", "stderr")
 
+_SHARED_TABLES = ("shell", "job")
+"""The system attributes that several keywords fill. Others, such as the environment, are replaced as a whole."""
+
 
 class Submission:
-    """A jobspec to submit, with its ``urgency`` and ``flags``. Raises TypeError and ValueError for wrong keywords."""
+    """A jobspec to submit, with its ``urgency`` and ``flags``. Raises TypeError and ValueError for wrong keywords.
+
+    The jobspec of a command shares no object with the arguments. ``resolve_cwd`` converts the value of ``cwd=``.
+    """
 
     def __init__(
         self,
         command: Command | Mapping[str, Any] | HasJobspec,
         how: Mapping[str, Any],
         environ: Mapping[str, str] = os.environ,
+        resolve_cwd: Callable[[str], str] = str,
     ) -> None:
         for name in how:
             if name not in _JOBSPEC_KEYWORDS and name not in _JOBSPEC_ALIASES and name not in _OTHER_KEYWORDS:
@@ -140,7 +148,8 @@ class Submission:
                 raise TypeError(f"submit(): unknown keyword {name!r}: {hint}")
         how = {name: value for name, value in how.items() if value is not None}
         self.urgency: int = _checked("urgency", "urgency", how.get("urgency", URGENCY_DEFAULT))
-        self.flags = _flags(_listed("flags", how))
+        self.flag_names = _listed("flags", how)
+        self.flags = _flags(self.flag_names)
         # A ``Jobspec`` of Flux's own bindings has the JSON object as an attribute.
         command = getattr(command, "jobspec", command)
         if isinstance(command, Mapping):
@@ -149,6 +158,8 @@ class Submission:
                 raise TypeError(f"submit(): {extra[0]}=: a complete jobspec only accepts urgency= and flags=")
             self.jobspec = dict(command)
         else:
+            if "cwd" in how:
+                how = {**how, "cwd": resolve_cwd(_checked("cwd", "cwd", how["cwd"]))}
             self.jobspec = _jobspec(_argv(command), how, environ)
 
 
@@ -188,19 +199,44 @@ def _jobspec(argv: list[str], how: Mapping[str, Any], environ: Mapping[str, str]
     values.setdefault("tasks", max(values.get("nodes", 1), 1))
     jobspec = from_command(argv, **values)
     for path, value in _mapping("attributes", how).items():
-        set_attribute(jobspec, path, value)
+        _add_attribute(jobspec, path, value)
     for path, value in _mapping("shell_options", how).items():
-        set_option(jobspec, path, value)
+        _add_attribute(jobspec, f"system.shell.options.{path}", value)
     dependencies = [_dependency(text) for text in _listed("dependency", how)]
     if "begin_time" in how:
         dependencies.append({"scheme": "begin-time", "value": str(_timestamp(how["begin_time"]))})
     if dependencies:
-        set_attribute(jobspec, "dependencies", dependencies)
+        earlier = jobspec["attributes"]["system"].get("dependencies") or []
+        set_attribute(
+            jobspec, "dependencies", [*(each for each in earlier if each not in dependencies), *dependencies]
+        )
     if "requires" in how:
         from pytest_flux.protocol.constraint import parse_constraint
 
         set_attribute(jobspec, "constraints", parse_constraint(_checked("requires", "requires", how["requires"])))
     return jobspec
+
+
+def _add_attribute(jobspec: dict[str, Any], path: str, value: object) -> None:
+    """Set an attribute to a copy of ``value``, but keep what keywords such as ``output=`` and ``name=`` have set."""
+    value = copy_containers(value)
+    system = jobspec["attributes"].get("system")
+    top, *below = path.removeprefix("attributes.").removeprefix("system.").split(".")
+    present = system.get(top) if top in _SHARED_TABLES and isinstance(system, dict) else None
+    for name in below:
+        present = present.get(name) if isinstance(present, dict) else None
+    if isinstance(present, dict) and isinstance(value, dict):
+        _merge(present, value)
+    else:
+        set_attribute(jobspec, path, value)
+
+
+def _merge(table: dict[str, Any], added: dict[str, Any]) -> None:
+    for name, value in added.items():
+        if isinstance(table.get(name), dict) and isinstance(value, dict):
+            _merge(table[name], value)
+        else:
+            table[name] = value
 
 
 def _working_directory() -> str:
@@ -280,9 +316,12 @@ def _listed(name: str, how: Mapping[str, Any]) -> Sequence[str]:
         return value.split(",")
     if name == "dependency" and (hasattr(value, "id") or isinstance(value, int)):
         raise TypeError(f"submit(): dependency={value!r}: add a scheme: dependency=f'afterok:{{job.id}}'")
-    if not isinstance(value, Iterable) or not all(isinstance(item, str) for item in value):
+    if isinstance(value, Iterable):
+        # A generator can be read only once.
+        value = list(value)
+    if not isinstance(value, list) or not all(isinstance(item, str) for item in value):
         raise TypeError(f"submit(): {name}={value!r}: expected a string or a list of strings")
-    return list(value)
+    return value
 
 
 def _mapping(name: str, how: Mapping[str, Any]) -> Mapping[str, object]:

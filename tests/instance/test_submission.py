@@ -161,3 +161,19 @@ def test_reprs(flux: pytest_flux.FluxInstance) -> None:
     assert repr(flux.kvs) == "<Kvs primary>"
     for name in pytest_flux.__all__:
         assert getattr(pytest_flux, name) is not None
+
+
+def test_tables_keep_what_other_keywords_have_set() -> None:
+    by_path = system(output="out", name="a", shell_options={"output.mode": "append"}, attributes={"job.note": 1})
+    options = {"output": {"mode": "append"}}
+    assert system(output="out", name="a", shell_options=options, attributes={"job": {"note": 1}}) == by_path
+    assert system(output="out", name="a", attributes={"shell": {"options": options}, "job.note": 1}) == by_path
+
+
+def test_attributes_replace_the_environment() -> None:
+    assert system(attributes={"environment": {"A": "1"}})["environment"] == {"A": "1"}
+
+
+def test_dependencies_of_both_keywords() -> None:
+    first, second = {"scheme": "afterok", "value": "1"}, {"scheme": "afterany", "value": "2"}
+    assert system(attributes={"dependencies": [first]}, dependency="afterany:2")["dependencies"] == [first, second]

@@ -22,7 +22,8 @@ def is_plain(info: pytest.ExceptionInfo[BaseException]) -> bool:
 
 def _is_about_a_call(info: pytest.ExceptionInfo[BaseException]) -> bool:
     """Whether our code raised the error itself, to refuse a wrong call. Errors from Python are our mistakes."""
-    if not isinstance(info.value, (AttributeError, LookupError, TypeError, ValueError)) or info.tb is None:
+    kinds = (AttributeError, LookupError, OSError, TypeError, ValueError)
+    if not isinstance(info.value, kinds) or info.tb is None:
         return False
     last = info.tb
     while last.tb_next is not None:
