@@ -137,6 +137,9 @@ MAX_FIELD_WIDTH = 1 << 16
 UNREAD_IN_MEMORY = 2 << 20
 """Bytes that a broker keeps in memory for a peer that does not read them. Further ones go to a file."""
 
+UNREAD_ON_FULL_DISK = 256 << 20
+"""Further bytes that a broker keeps in memory for such a peer while the file cannot grow."""
+
 UNREAD_OF_CLIENT = 1 << 30
 """Bytes that one client may leave unread. It is cut off when it leaves more."""
 
@@ -144,7 +147,7 @@ UNREAD_OF_CLIENTS = 2 << 30
 """Bytes that all clients of a broker together may leave unread. The one that leaves most is cut off."""
 
 UNREAD_OF_PEER = 1 << 40
-"""Bytes that a neighbour may leave unread. It is so large that links are cut for a full disk, never for slowness."""
+"""Bytes that a neighbour may leave unread. It is so large that slowness alone never cuts a link."""
 
 UNFINISHED_OF_CLIENTS = 320 << 20
 """Bytes of unfinished messages of all clients. The client with the longest is cut off when there are more.

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from pytest_flux.protocol.limits import UNREAD_IN_MEMORY
+from pytest_flux.protocol.limits import UNREAD_IN_MEMORY, UNREAD_ON_FULL_DISK
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.optional_features import open_nameless
 from pytest_flux.system.sockets import socket
@@ -19,30 +19,43 @@ from pytest_flux.system.unpatched import os
 
 
 class Spool:
-    """An unnamed file in ``directory``, created when it is first needed. Methods raise OSError."""
+    """An unnamed file in ``directory``, created when it is first needed. Methods raise OSError.
 
-    __slots__ = ("_begin", "_directory", "_end", "_fd")
+    While the file cannot grow, the end of the queue stays in memory.
+    """
+
+    __slots__ = ("_begin", "_directory", "_end", "_fd", "_unwritten")
 
     def __init__(self, directory: str) -> None:
         self._directory = directory
         self._fd = -1
         self._begin = self._end = 0
+        self._unwritten = bytearray()
 
     def __len__(self) -> int:
-        return self._end - self._begin
+        return self._end - self._begin + len(self._unwritten)
 
     def write(self, data: bytes | memoryview) -> None:
         """Append data to the queue."""
-        if self._fd < 0:
-            self._fd = open_nameless(self._directory)
-        while data:
-            written = os.pwrite(self._fd, data, self._end)
-            self._end += written
-            data = data[written:]
+        self._unwritten += data
+        try:
+            if self._fd < 0:
+                self._fd = open_nameless(self._directory)
+            while self._unwritten:
+                written = os.pwrite(self._fd, self._unwritten, self._end)
+                self._end += written
+                del self._unwritten[:written]
+        except OSError:
+            if len(self._unwritten) > UNREAD_ON_FULL_DISK:
+                raise
 
     def read(self, size: int) -> bytes:
         """Remove and return at most ``size`` bytes from the beginning of the queue."""
-        data = os.pread(self._fd, min(size, len(self)), self._begin)
+        if self._begin == self._end:
+            data = bytes(self._unwritten[:size])
+            del self._unwritten[:size]
+            return data
+        data = os.pread(self._fd, min(size, self._end - self._begin), self._begin)
         self._begin += len(data)
         if self._begin == self._end:
             # Everything was read: free the disk space.
@@ -56,6 +69,7 @@ class Spool:
             os.close(self._fd)
             self._fd = -1
         self._begin = self._end = 0
+        self._unwritten.clear()
 
 
 MAX_UNSENT = 64 * 1024 * 1024

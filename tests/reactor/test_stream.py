@@ -6,6 +6,7 @@ import os
 import socket
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from hypothesis import given
@@ -14,6 +15,7 @@ from hypothesis import strategies as st
 from pytest_flux.protocol.limits import UNREAD_IN_MEMORY
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.reactor.stream import Spool, Stream
+from pytest_flux.system import unpatched
 
 MEGABYTE = 1 << 20
 
@@ -227,7 +229,8 @@ def test_a_spool_has_no_visible_file(tmp_path: Path) -> None:
     assert len(spool) == 0
 
 
-def test_a_directory_that_is_gone(tmp_path: Path) -> None:
+def test_a_directory_that_is_gone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pytest_flux.reactor.stream.UNREAD_ON_FULL_DISK", 0)
     with pytest.raises(FileNotFoundError):
         Spool(f"{tmp_path}/missing").write(b"x")
 
@@ -271,8 +274,23 @@ def test_a_stream_keeps_the_order_between_memory_and_file(tmp_path: Path) -> Non
     reactor.close()
 
 
-def test_a_full_disk_cuts_the_peer_off(tmp_path: Path) -> None:
-    """A file that cannot grow is as good as none: the peer is lost, and nobody else."""
+def test_data_waits_in_memory_while_the_disk_is_full(tmp_path: Path) -> None:
+    spool = Spool(f"{tmp_path}/later")
+    spool.write(b"ab")
+    assert spool.read(1) == b"a"
+    (tmp_path / "later").mkdir()
+    spool.write(b"cd")
+    with mock.patch.object(unpatched.os, "pwrite", side_effect=OSError):
+        spool.write(b"ef")
+    assert len(spool) == 5
+    assert spool.read(9) + spool.read(9) == b"bcdef"
+    assert not spool
+    spool.close()
+
+
+def test_a_full_disk_cuts_the_peer_off_at_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The peer is lost, and nobody else."""
+    monkeypatch.setattr("pytest_flux.reactor.stream.UNREAD_ON_FULL_DISK", 200_000)
     reactor = Reactor()
     ours, peer = socket.socketpair()
     closed: list[None] = []
