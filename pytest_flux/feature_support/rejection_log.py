@@ -15,7 +15,8 @@ from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system.unpatched import open, os, time
+from pytest_flux.system import line_log
+from pytest_flux.system.unpatched import os, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -52,10 +53,9 @@ def job_of(environ: Mapping[str, object]) -> int | None:
 
 def record(directory: str, command: str, reason: str, jobid: int | None, when: float) -> None:
     """Append a rejection to the file in ``directory``, if a test has created that directory."""
-    line = json.dumps([command[:_MAX_TEXT], reason[:_MAX_TEXT], jobid, when]) + "\n"
-    # A single write keeps the lines of several processes apart.
-    with suppress(OSError), open(f"{directory}/{_FILE}", "ab", buffering=0) as file:
-        file.write(line.encode())
+    line = json.dumps([command[:_MAX_TEXT], reason[:_MAX_TEXT], jobid, when])
+    with suppress(OSError):
+        line_log.append(f"{directory}/{_FILE}", line.encode(), create=True)
 
 
 def record_command(name: str, arguments: Sequence[str], message: str) -> None:
@@ -78,9 +78,10 @@ def read_times(directory: str) -> dict[str, float]:
 
 
 def _read_lines(directory: str) -> list[Any]:
-    """An incomplete last line is ignored, because it may still be being written."""
-    try:
-        with open(f"{directory}/{_FILE}", "rb") as file:
-            return [json.loads(line) for line in file.read().split(b"\n")[:-1]]
-    except FileNotFoundError:
-        return []
+    found = []
+    with suppress(FileNotFoundError):
+        for line in line_log.LineReader(f"{directory}/{_FILE}").read():
+            # A full disk may have cut a line short.
+            with suppress(ValueError):
+                found.append(json.loads(line))
+    return found

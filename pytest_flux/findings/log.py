@@ -12,7 +12,8 @@ from contextlib import suppress
 from pytest_flux.environment import scratch
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.findings import Finding, report
-from pytest_flux.system.unpatched import _thread, open, os
+from pytest_flux.system import line_log
+from pytest_flux.system.unpatched import _thread, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -30,11 +31,9 @@ def path_of(environ: Mapping[str, str], uri: str) -> str:
 
 def append(path: str, finding: Finding, *, create: bool = False) -> bool:
     """Add a finding to the file. Return False if that fails, as it does in an instance that belongs to no test."""
-    line = json.dumps(finding.dated()._replace(fact=finding.fact[:_MAX_FACT])) + "\n"
+    line = json.dumps(finding.dated()._replace(fact=finding.fact[:_MAX_FACT]))
     try:
-        with open(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT * create, 0o600), "wb", buffering=0) as file:
-            # A single write keeps the lines of several processes apart.
-            file.write(line.encode())
+        line_log.append(path, line.encode(), create=create)
     except OSError:
         return False
     return True
@@ -51,21 +50,21 @@ def set_final(path: str, rank: int, final: Sequence[Finding]) -> None:
     """Replace the findings of a broker that apply only if its instance is stopped in its present state."""
     own = f"{path}{_FINAL}{rank}"
     with suppress(OSError):
-        os.unlink(own)
+        line_log.remove(own)
     for finding in final:
         append(own, finding, create=True)
 
 
 def read_file(path: str) -> list[Finding]:
     """Return the findings in a file, without reporting them."""
-    with suppress(OSError), open(path, "rb") as file:
-        return _decode(file.read())
+    with suppress(OSError):
+        return _decode(line_log.LineReader(path).read())
     return []
 
 
-def _decode(data: bytes) -> list[Finding]:
+def _decode(lines: list[bytes]) -> list[Finding]:
     found = []
-    for line in data.split(b"\n")[:-1]:
+    for line in lines:
         # A full disk may have cut a line short.
         with suppress(ValueError):
             found.append(Finding(*json.loads(line)))
@@ -83,7 +82,7 @@ class FindingLog:
         self.remedies: Mapping[str, str] = {}
         """The remedies, by code, that depend on how the instance was started."""
         self._path = ""
-        self._position = 0
+        self._reader = line_log.LineReader("")
         self._is_exclusive = False
         # The watch for stuck tests reads in a thread of its own.
         self._lock = _thread.RLock()
@@ -97,17 +96,17 @@ class FindingLog:
         directory = os.path.realpath(os.path.dirname(path_of({}, uri)))
         self._path, self._is_exclusive = f"{directory}/{_FILE}", exclusive
         # Tests that break the instance or fill its disk must still be able to run.
-        with suppress(OSError), open(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600), "ab") as file:
-            self._position = 0 if exclusive else file.tell()
+        with suppress(OSError):
+            os.close(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600))
+            self._reader = line_log.LineReader(self._path)
+            if not exclusive:
+                self._reader.read()
             _open_logs.append(self)
 
     def read(self) -> None:
         """Report the new findings. An incomplete last line is left for later."""
-        with self._lock, suppress(OSError), open(self._path, "rb") as file:
-            file.seek(self._position)
-            data = file.read()
-            self._position += data.rfind(b"\n") + 1
-            for finding in _decode(data):
+        with self._lock, suppress(OSError):
+            for finding in _decode(self._reader.read()):
                 self.add(finding)
 
     def add(self, finding: Finding) -> None:
@@ -123,7 +122,7 @@ class FindingLog:
             self.read()
             if self._is_exclusive:
                 with suppress(OSError):
-                    os.unlink(self._path)
+                    line_log.remove(self._path)
                 with suppress(OSError):
                     self._take_final()
 

@@ -1,0 +1,43 @@
+"""Logs that accept lines while the disk is full."""
+
+import subprocess
+import sys
+
+import pytest
+
+FULL_DISK = """
+import os
+from pytest_flux.feature_support import rejection_log
+from pytest_flux.findings import Finding, log
+
+def report(text):
+    rejection_log.record("disk/spools", text, "reason", None, 1.0)
+    assert log.append(log.path_of({}, "local://disk/local-0"), Finding("missed-fault", text))
+
+os.mkdir("disk/spools")
+reader = log.FindingLog()
+reader.open("local://disk/local-0", exclusive=True)
+# The long ones fill the rest of a page, so that one is cut short.
+texts = ["first", *(os.urandom(450).hex() for _ in range(6)), "last"]
+report(texts[0])
+os.system("cat /dev/zero >disk/filler")
+for text in texts[1:-1]:
+    report(text)
+os.unlink("disk/filler")
+report(texts[-1])
+assert [each.command for each in rejection_log.read("disk/spools")] == texts
+reader.read()
+reader.close()
+assert [each.fact for each in reader.unreported] == texts
+assert os.listdir("disk") == ["spools"]
+"""
+
+
+def run_on_small_disk(directory, source):
+    script = 'mkdir disk && mount -t tmpfs -o size=64k,nr_inodes=100 none disk && exec "$0" -c "$1"'
+    subprocess.run(["unshare", "-rm", "sh", "-c", script, sys.executable, source], cwd=directory, check=True)
+
+
+@pytest.mark.needs("user namespaces")
+def test_rejections_and_findings_survive_a_full_disk(tmp_path):
+    run_on_small_disk(tmp_path, FULL_DISK)
