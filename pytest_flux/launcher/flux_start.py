@@ -397,6 +397,10 @@ def _command(options: Options) -> tuple[str, ...]:
     if os.path.isdir(path) or not os.access(os.path.dirname(path), os.W_OK):
         what = "is a directory" if os.path.isdir(path) else f"cannot write into {os.path.dirname(path)}"
         raise LaunchError(f"--report={options.get('report')}: {what}: expected a file in an existing directory")
+    from pytest_flux.report import page
+
+    if page.is_program(path):
+        raise LaunchError(f"--report={options.get('report')}: {page.NOT_A_REPORT}")
     program = os.path.join(os.path.dirname(EMBEDDED_BROKER), "flux-report")
     return (sys.executable, program, path, *command)
 

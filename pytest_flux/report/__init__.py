@@ -2,6 +2,6 @@
 
 The module `collect` gets the data from an instance before it ends, and `page` writes the file. A page is a single
 file that needs no network: it contains the style, the script and the data. The plugin writes a page for a run of
-tests, and `flux-start --report` for a run of any program. `Replay.write_html()` writes the page of a replay, with the
-module `schedule`.
+tests, and `flux-start --report` for a run of any program. `Replay.write_html()` writes the page of a replay, with
+``traces/page.py``.
 """

@@ -9,12 +9,20 @@ as text, and the page's Content-Security-Policy forbids it to load or send anyth
 
 from __future__ import annotations
 
+import errno
 import json
+from contextlib import suppress
 from typing import Any
 
-from pytest_flux.system.optional_features import read_umask
-from pytest_flux.system.unpatched import open, os, tempfile
+from pytest_flux.system.replacing import replacing
+from pytest_flux.system.unpatched import open, os
 
+NOT_A_REPORT = "refusing to overwrite a Python file or script; expected a file name such as report.html"
+
+_START_OF_PAGE = b"<!DOCTYPE html>"
+_SCRIPT_SUFFIXES = frozenset(
+    ".py .pyi .ipynb .sh .bash .zsh .ksh .csh .tcsh .sbatch .slurm .lua .pl .rb .r .jl".split()
+)
 _ESCAPES = {ord("<"): "\\u003c", ord(">"): "\\u003e", ord("&"): "\\u0026"}
 _RUN_PAGE = os.path.join(os.path.dirname(__file__), "page")
 
@@ -24,22 +32,26 @@ def write(path: str, data: dict[str, Any], template: str = _RUN_PAGE) -> None:
 
     ``template`` is the path of an HTML file and its script, without ``.html`` and ``.js``.
     """
-    if os.path.exists(path) and not os.path.isfile(path):
-        # A pipe or a device, such as /dev/null, must not be replaced by a file. Nor must a link, below.
-        with open(path, "w", encoding="utf-8") as file:
-            file.write(render(data, template))
-        return
-    path = os.path.realpath(path)
-    directory = os.path.dirname(path)
-    descriptor, temporary = tempfile.mkstemp(dir=directory, prefix=".flux-report-")
-    try:
-        with open(descriptor, "w", encoding="utf-8") as file:
-            file.write(render(data, template))
-        os.chmod(temporary, 0o666 & ~read_umask())
-        os.replace(temporary, path)
-    except BaseException:
-        os.unlink(temporary)
-        raise
+    if is_program(path):
+        raise FileExistsError(errno.EEXIST, NOT_A_REPORT, path)
+    with replacing(path) as file:
+        file.write(render(data, template).encode())
+
+
+def is_program(path: str) -> bool:
+    """Whether a file is a test, a script or an executable. ``--report`` takes it if it is mistaken for a flag."""
+    if not os.path.isfile(path):
+        return False
+    start = b""
+    with suppress(OSError), open(path, "rb") as file:
+        start = file.read(len(_START_OF_PAGE))
+    if start == _START_OF_PAGE:
+        return False
+    suffixes = {os.path.splitext(name)[1].lower() for name in (path, os.path.realpath(path))}
+    if start.startswith(b"#!") or suffixes & _SCRIPT_SUFFIXES:
+        return True
+    # On some file systems, every file is executable.
+    return bool(start) and not suffixes & {".html", ".htm"} and os.access(path, os.X_OK)
 
 
 def render(data: dict[str, Any], template: str = _RUN_PAGE) -> str:

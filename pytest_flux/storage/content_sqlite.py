@@ -20,6 +20,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.json_value import compact_ascii
 from pytest_flux.storage.lz4 import decompress_block
 from pytest_flux.system.file_locks import has_locks, locking_database
+from pytest_flux.system.replacing import copy_permissions
 from pytest_flux.system.unpatched import os
 
 try:
@@ -446,6 +447,7 @@ def replace_database(path: str, temporary: str, max_checkpoints: int = MAX_CHECK
             backing.add_old_table()
         yield backing
         backing.close()
+        copy_permissions(path, temporary)
         remove_database(path)
     except BaseException:
         backing.close()

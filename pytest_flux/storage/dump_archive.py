@@ -6,7 +6,8 @@ Archives may be compressed. Values are processed one by one. Only names are kept
 from __future__ import annotations
 
 import errno
-from contextlib import contextmanager
+import itertools
+from contextlib import contextmanager, suppress
 from typing import IO, TYPE_CHECKING, Any, cast
 
 from pytest_flux.protocol.blobref import encode_blobref, hasher
@@ -16,6 +17,7 @@ from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.treeobj import SYMLINK as LINK
 from pytest_flux.protocol.treeobj import VAL, VALREF
 from pytest_flux.storage.tar import END, FILE, SYMLINK, Member, TarDecoder, encode_member, padding
+from pytest_flux.system.replacing import replacing
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
@@ -34,6 +36,8 @@ SIZE_LIMIT = 100 << 20
 
 _SKIPPED_MAX = 100
 _BATCH = 8 << 20
+_ZEROS_MAX = 256 << 20
+"""How far, in bytes, we look for more members after a block of zeros."""
 
 
 class Item(NamedTuple):
@@ -43,14 +47,23 @@ class Item(NamedTuple):
     data: bytes | None
 
 
-def read_archive(file: IO[bytes], size_limit: int = SIZE_MAX) -> Iterator[Item]:
-    """The files and symlinks of an archive. Raises ProtocolError if it is damaged or truncated."""
+class _NoProperEnd(ProtocolError):
+    """Members seem to be missing, although flux-core would accept the archive."""
+
+
+def read_archive(file: IO[bytes], size_limit: int = SIZE_MAX, *, check_end: bool = False) -> Iterator[Item]:
+    """The files and symlinks of an archive. Raises ProtocolError if it is damaged or truncated.
+
+    Like flux-core, this takes the end of the file, or zeros, between two members for the end of the archive. With
+    ``check_end``, it raises ProtocolError unless that is the real end.
+    """
     decoder = TarDecoder()
     current: Member | None = None
     pieces: list[bytes] = []
     missing = 0
     source = Pieces(file)
-    for received in source:
+    remaining = iter(source)
+    for received in remaining:
         for event in decoder.receive(received):
             if isinstance(event, Member):
                 current, pieces, missing = event, [], event.size
@@ -63,6 +76,8 @@ def read_archive(file: IO[bytes], size_limit: int = SIZE_MAX) -> Iterator[Item]:
                     yield Item(current, b"".join(pieces) if current.size <= size_limit else None)
                 current, pieces = None, []
         if decoder.ended:
+            if check_end and _continues(itertools.chain([decoder.rest], remaining)):
+                raise _NoProperEnd(f"the archive is damaged: it has zeros after {decoder.members} members")
             return
         if missing > PIECE and current is not None and current.size > size_limit and source.skip(missing):
             decoder.skip()
@@ -70,6 +85,21 @@ def read_archive(file: IO[bytes], size_limit: int = SIZE_MAX) -> Iterator[Item]:
             yield Item(current, None)
             current = None
     decoder.close()
+    if check_end:
+        raise _NoProperEnd(f"the archive is truncated: it has no end marker after {decoder.members} members")
+
+
+def _continues(rest: Iterator[bytes]) -> bool:
+    """Whether more of an archive follows a block of zeros. Padding and appended text, such as a checksum, do not."""
+    found, size = b"", 0
+    # Text after a compressed archive cannot be decompressed.
+    with suppress(ProtocolError):
+        for piece in rest:
+            found = (found + piece).lstrip(b"\0")
+            size += len(piece)
+            if b"\0" in found or size > _ZEROS_MAX or len(found) > PIECE:
+                break
+    return b"\0" in found or len(found) > PIECE
 
 
 def may_be_archive(path: str) -> bool:
@@ -90,7 +120,7 @@ class Restored(NamedTuple):
     """The result of restoring an archive. ``timestamp`` is that of the archive's newest member.
 
     ``problem`` says why only a part of the archive was read. ``skipped`` has a line for each skipped member, with the
-    reason.
+    reason. ``is_accepted`` says whether flux-core accepts the archive, even if it has a ``problem``.
     """
 
     rootref: str
@@ -99,6 +129,7 @@ class Restored(NamedTuple):
     blobs: int
     problem: str
     skipped: tuple[str, ...]
+    is_accepted: bool = True
 
 
 def restore_archive(
@@ -117,8 +148,8 @@ def restore_archive(
     builder = TreeBuilder(store)
     timestamp = 0.0
     skipped: list[str] = []
-    problem = ""
-    items = read_archive(file, size_limit)
+    problem, is_accepted = "", True
+    items = read_archive(file, size_limit, check_end=partial)
     try:
         for item in items:
             member = item.member
@@ -134,8 +165,8 @@ def restore_archive(
     except ProtocolError as error:
         if not partial:
             raise
-        problem = str(error)
-    return Restored(builder.finish(), timestamp, builder.keys, builder.blobs, problem, tuple(skipped))
+        problem, is_accepted = str(error), isinstance(error, _NoProperEnd)
+    return Restored(builder.finish(), timestamp, builder.keys, builder.blobs, problem, tuple(skipped), is_accepted)
 
 
 def _add(builder: TreeBuilder, item: Item) -> None:
@@ -207,7 +238,7 @@ def unpack(
                 report_error(error_message)
 
         restored = restore_archive(file, sink.store, size_limit=size_limit, partial=partial, progress=look)
-        if restored.problem and not restored.keys:
+        if not restored.is_accepted and not restored.keys:
             raise ProtocolError(restored.problem)
         sink.flush()
         backing.put_checkpoint(
@@ -460,24 +491,8 @@ def create(path: str, stdout: IO[bytes] | None = None) -> Iterator[IO[bytes]]:
         yield stdout
         stdout.flush()
         return
-    if os.path.exists(path) and not os.path.isfile(path):
-        # The path is a pipe or a device: write into it instead of replacing it by a file.
-        with open(path, "wb") as file, _compressor(path, file) as archive:
-            yield archive
-        return
-    path = os.path.realpath(path)
-    temporary = f"{path}.{os.getpid()}-{os.urandom(3).hex()}"
-    try:
-        with open(temporary, "xb") as file:
-            with _compressor(path, file) as archive:
-                yield archive
-            file.flush()
-            os.fsync(file.fileno())
-        os.rename(temporary, path)
-    except BaseException:
-        if os.path.exists(temporary):
-            os.unlink(temporary)
-        raise
+    with replacing(path) as file, _compressor(path, file) as archive:
+        yield archive
 
 
 @contextmanager

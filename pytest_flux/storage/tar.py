@@ -55,6 +55,8 @@ class TarDecoder:
         self._extension = b""
         self._said: dict[str, bytes] = {}
         self.ended = False
+        self.rest = b""
+        """The part of the last piece that follows the first block of zeros, which ends the archive."""
         self.members = 0
 
     def receive(self, data: bytes) -> Iterator[Member | bytes]:
@@ -85,6 +87,7 @@ class TarDecoder:
                     if member is not None:
                         self.members += 1
                         yield member
+        self.rest = bytes(view)
 
     def skip(self) -> None:
         """Do not expect the rest of the current member's data, because the caller has skipped it in the file."""

@@ -94,3 +94,21 @@ def test_file_is_written_whole_or_not_at_all(tmp_path: Path) -> None:
     assert [entry.name for entry in tmp_path.iterdir()] == ["page.html"]
     with pytest.raises(FileNotFoundError):
         page.write(str(tmp_path / "no" / "page.html"), {})
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "mode"),
+    [("test_it.py", "", 0o644), ("job.sh", "true", 0o644), ("job", "#!/bin/sh", 0o644), ("a.out", "\x7fELF", 0o755)],
+)
+def test_programs_are_not_overwritten(tmp_path, name, text, mode):
+    (path := tmp_path / name).write_text(text)
+    path.chmod(mode)
+    with pytest.raises(FileExistsError, match="refusing to overwrite"):
+        page.write(str(path), {})
+    assert path.read_text() == text
+
+
+def test_an_executable_report_is_replaced(tmp_path):
+    page.write(path := str(tmp_path / "report"), {})
+    os.chmod(path, 0o755)
+    page.write(path, {})

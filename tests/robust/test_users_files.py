@@ -36,3 +36,24 @@ def test_a_passing_run_keeps_the_dump_of_an_earlier_failure(pytester, run_pytest
     before = dump.read_bytes()
     run_pytest(*options).assert_outcomes(passed=1)
     assert [path.read_bytes() for path in dump.parent.iterdir()] == [before]
+
+
+@pytest.mark.slow
+def test_a_slow_dump_replaces_a_private_one(pytester, run_pytest):
+    """The timeout is for each request, and the mode of the earlier dump stays."""
+    pytester.makepyfile("""
+        import itertools, types
+        from pytest_flux.plugin.reports import dumping
+
+        def test(flux_instance):
+            dumping.time = types.SimpleNamespace(monotonic=itertools.count(0, 60).__next__, time=dumping.time.time)
+            assert False
+    """)
+    options = "--flux-broker=embedded", "--flux-dump=failed", "--flux-dump-dir=dumps"
+    run_pytest(*options).assert_outcomes(failed=1)
+    (dump,) = (pytester.path / "dumps").iterdir()
+    dump.write_bytes(b"")
+    dump.chmod(0o600)
+    run_pytest(*options).assert_outcomes(failed=1)
+    assert dump.stat().st_size
+    assert dump.stat().st_mode & 0o777 == 0o600

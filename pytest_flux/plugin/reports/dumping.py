@@ -18,6 +18,7 @@ from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.protocol.blobref import decode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.system.replacing import create_like
 from pytest_flux.system.unpatched import os, tempfile, time
 
 if TYPE_CHECKING:
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.instances.sharing.held import Held
 
+# The timeouts of single requests. A dump may take any time, as long as rank 0 keeps answering.
 _FIRST_TIMEOUT, _TIMEOUT = 5.0, 20.0
 # The time, in seconds, within which a killed broker must exit.
 _DYING = 2.0
@@ -123,6 +125,8 @@ def _dump_once(item: pytest.Item, used: Iterable[Held]) -> None:
             try:
                 made.path = os.path.join(_directory(item.config), _file_name(item, name, len(all_made)))
                 made.draft = os.path.join(os.path.dirname(made.path), f".draft-{os.urandom(8).hex()}.tar.gz")
+                if os.path.isfile(made.path):
+                    create_like(made.draft, made.path).close()
                 made.notes = _write(instance, made.draft)
             except (OSError, ProtocolError, FluxError) as error:
                 made.problem = getattr(error, "text", None) or str(error)
@@ -164,11 +168,10 @@ def dump(instance: FluxInstance, path: str) -> list[str]:
     from pytest_flux.client.handle import own_time
     from pytest_flux.storage.dump_archive import write_archive
 
-    flux, deadline = instance.lifecycle.client, time.monotonic() + _TIMEOUT
+    flux = instance.lifecycle.client
 
     def load(ref: str) -> bytes:
-        left = max(deadline - time.monotonic(), 0.0)
-        return flux.rpc("content.load", decode_blobref(ref)).get_bytes(left)
+        return flux.rpc("content.load", decode_blobref(ref)).get_bytes(_TIMEOUT)
 
     root = flux.rpc("kvs.getroot", {"namespace": "primary", "flags": 0}).get(_FIRST_TIMEOUT)["rootref"]
     now = own_time(flux, _FIRST_TIMEOUT)

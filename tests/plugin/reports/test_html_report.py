@@ -247,6 +247,8 @@ def test_path_is_checked(run: Run, pytester: pytest.Pytester) -> None:
     result.stderr.fnmatch_lines(["*--flux-report=*is a directory*"])
     result = run("def test(): pass", "--flux-report=test_it.py/page.html")
     result.stderr.fnmatch_lines(["*--flux-report=test_it.py/page.html: *test_it.py is not a directory"])
+    result = run("def test(): pass", "--flux-report", "test_it.py")
+    result.stderr.fnmatch_lines(["*--flux-report=test_it.py: refusing to overwrite*"])
 
 
 @pytest.mark.slow

@@ -1,0 +1,59 @@
+"""Replace a file atomically, and keep its permissions: dumps and reports contain the environments of jobs."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager, suppress
+
+from pytest_flux.system.unpatched import open, os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from typing import IO
+
+
+@contextmanager
+def replacing(path: str) -> Iterator[IO[bytes]]:
+    """Yield a new file, which replaces ``path`` if the block succeeds. Raises OSError.
+
+    A link is followed. A pipe or a device, such as /dev/null, is written to directly.
+    """
+    if os.path.exists(path) and not os.path.isfile(path):
+        with open(path, "wb") as file:
+            yield file
+        return
+    path = os.path.realpath(path)
+    temporary = os.path.join(os.path.dirname(path), f".flux-{os.urandom(8).hex()}")
+    try:
+        with create_like(temporary, path) as file:
+            yield file
+            file.flush()
+            os.fsync(file.fileno())
+        os.replace(temporary, path)
+    except BaseException:
+        with suppress(OSError):
+            os.unlink(temporary)
+        raise
+
+
+def create_like(path: str, model: str) -> IO[bytes]:
+    """Create a file for writing, with the permissions of ``model`` if that exists. Raises OSError."""
+    # Start private: whoever opens the file before its mode is set could read it later.
+    mode = 0o600 if os.path.exists(model) else 0o666
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    copy_permissions(model, descriptor)
+    return open(descriptor, "wb")
+
+
+def copy_permissions(model: str, target: str | int) -> None:
+    """Give ``target`` the mode, group and owner of ``model``, as far as we and the file system can."""
+    try:
+        status = os.stat(model)
+    except OSError:
+        return
+    with suppress(OSError):
+        os.chown(target, -1, status.st_gid)
+    with suppress(OSError):
+        os.chmod(target, status.st_mode & 0o777)
+    with suppress(OSError):
+        os.chown(target, status.st_uid, -1)

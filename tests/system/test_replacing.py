@@ -1,0 +1,29 @@
+"""Files that we replace keep their permissions."""
+
+import os
+
+import pytest
+
+from pytest_flux.report import page
+from pytest_flux.storage.dump_archive import create, unpack
+from tests.postmortem.damage import archive_of
+
+
+def write_dump(path):
+    with create(path) as file:
+        file.write(b"new")
+
+
+@pytest.mark.parametrize("mode", [0o600, 0o664])
+@pytest.mark.parametrize(
+    "write",
+    [write_dump, lambda path: page.write(path, {}), lambda path: unpack(archive_of(("a", b"1", "")), path)],
+    ids=["dump", "page", "database"],
+)
+def test_the_mode_is_kept(tmp_path, write, mode):
+    (path := tmp_path / "file.tar").touch()
+    path.chmod(mode)
+    write(str(path))
+    assert path.stat().st_size
+    assert path.stat().st_mode & 0o777 == mode
+    assert os.listdir(tmp_path) == ["file.tar"]
