@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import json
+import weakref
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.jobs.restart import JobWalk, replay_job
@@ -19,7 +20,7 @@ from pytest_flux.protocol.treeobj import DIR, DIRREF, SYMLINK, directory
 from pytest_flux.protocol.wait_status import exit_code
 from pytest_flux.system.directories import discard_tree, find_statedir
 from pytest_flux.system.unpatched import open, os, tempfile
-from pytest_flux.traces.job import TraceJob
+from pytest_flux.traces.job import SHORTEST, TraceJob, has_run
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -340,6 +341,8 @@ class Dump:
         self._close = backing.close
         checkpoints = backing.checkpoints()
         self.kvs = DumpKvs(backing)
+        # Nobody closes the dump in ``open_dump(path).trace()``. Watch the store, which jobs may still use.
+        weakref.finalize(self.kvs, _discard_copy, self._directory, os.getpid())
         chosen = choose_checkpoint(checkpoints, self.kvs.tree, self.problems.append)
         if chosen is None:
             # There is no checkpoint if the instance was killed while it was starting. Show an empty store, because a
@@ -369,7 +372,7 @@ class Dump:
             TraceJob(
                 job.f58,
                 job.t_submit,
-                job.t_cleanup - job.t_run,
+                max(job.t_cleanup - job.t_run, SHORTEST),
                 job.ncores or job.ntasks or 1,
                 job.duration or 0.0,
                 str(job.userid),
@@ -377,7 +380,9 @@ class Dump:
                 queue=job.queue or "",
             )
             for job in reversed(self.jobs())
-            if 0 < job.t_run < job.t_cleanup
+            if has_run(
+                job.t_run, job.t_cleanup, has_exited=job.succeeded or (bool(job.waitstatus) and not job.exception)
+            )
         ]
 
     def job(self, job_id: int | str) -> DumpJob:
@@ -409,6 +414,12 @@ class Dump:
 
     def __repr__(self) -> str:
         return f"<Dump {self.path}>"
+
+
+def _discard_copy(directory: str, owner: int) -> None:
+    """Remove the copy of a dump, unless this process is a fork of its ``owner``."""
+    if os.getpid() == owner:
+        discard_tree(directory)
 
 
 def open_dump(path: str | os.PathLike[str]) -> Dump:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from datetime import tzinfo
 from functools import partial
 from typing import TYPE_CHECKING, Literal, TypedDict, overload
@@ -15,10 +15,11 @@ from pytest_flux.protocol.config_tables import QUEUE_POLICIES
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.unpatched import os, time
 from pytest_flux.traces.cluster import Cluster, Priority
+from pytest_flux.traces.destination import Path, check_destination
 from pytest_flux.traces.files import iterate_trace
 from pytest_flux.traces.job import ReplayedJob, TraceJob
 from pytest_flux.traces.options import ReplayOptions
-from pytest_flux.traces.result import JobFile, Path, Replay
+from pytest_flux.traces.result import JobFile, Replay
 from pytest_flux.traces.sacct.local_time import find_timezone
 
 if TYPE_CHECKING:
@@ -111,7 +112,7 @@ def replay(
     :param dependencies: Submit a job that follows another (SWF fields 17 and 18) only when that job has finished.
     :param timeout: Raise ``TimeoutError`` after this much real time.
     :param csv: Write each job to this file when it finishes instead of keeping it in memory. The trace must be sorted
-        by submit time.
+        by submit time. An earlier result in the file is replaced only if the replay succeeds.
     :param timezone: The time zone of the dates in ``sacct`` output, such as ``"America/New_York"``. Defaults to the
         local time zone.
 
@@ -122,18 +123,20 @@ def replay(
     cluster = Cluster(nodes, cores, depth, priority, limits, tuple(failures), requeue)
     cluster.check()
     options = ReplayOptions(first, count, spacing, scaling, whole_nodes, banks)
-    name = ""
+    is_shown = policies is None and sys.stderr.isatty()
+    study = _Study(cluster, options, dependencies, to_seconds(timeout), time.monotonic(), is_shown, "")
     jobs: Iterable[TraceJob]
     if isinstance(trace, (str, os.PathLike)):
-        jobs, name = iterate_trace(trace, format, find_timezone(timezone)), os.path.basename(trace)
+        if csv is not None:
+            check_destination("csv", csv, trace)
+        study = study._replace(trace=os.path.abspath(trace))
+        jobs = iterate_trace(trace, format, find_timezone(timezone), study.check_timeout)
     elif timezone is not None:
         raise ValueError(f"timezone={timezone!r} applies only to a file of sacct output, not to a list of jobs")
     else:
         jobs = trace
-    is_shown = policies is None and sys.stderr.isatty()
     if csv is not None and dependencies:
         raise ValueError("csv= and dependencies=True are mutually exclusive; call write_csv() on the result instead")
-    study = _Study(cluster, options, dependencies, to_seconds(timeout), time.monotonic(), is_shown, name)
     jobs = study.in_time(jobs)
     if policies is None:
         return study.run(jobs, policy, csv)
@@ -148,7 +151,8 @@ def replay(
 class _Study(NamedTuple):
     """Everything that a replay needs, except the jobs and the policy.
 
-    The replay began at ``begin``, in monotonic time. ``is_shown`` says whether to show its progress.
+    The replay began at ``begin``, in monotonic time. ``is_shown`` says whether to show its progress. ``trace`` is
+    the absolute path of the trace, if that is a file.
     """
 
     cluster: Cluster
@@ -172,11 +176,11 @@ class _Study(NamedTuple):
                 chosen = iter(simulation.set_aside(chosen))
             ended: Sequence[ReplayedJob] = [job for _, job in sorted(self._watch(simulation.run(chosen)))]
         else:
-            with contextlib.closing(JobFile(csv)) as ended:
-                for _, job in self._watch(simulation.run(self.options.choose_sorted(jobs))):
-                    ended.append(job)
+            finished = self._watch(simulation.run(self.options.choose_sorted(jobs)))
+            with contextlib.closing(finished):
+                ended = JobFile(csv, (job for _, job in finished))
         result = Replay(ended, simulation.refused(), simulation.processors, simulation.interrupted)
-        result.trace, result.policy = self.trace, policy
+        result.trace, result._trace_path, result.policy = os.path.basename(self.trace), self.trace, policy
         return result
 
     def _check_queues(self, jobs: list[TraceJob]) -> None:
@@ -198,7 +202,7 @@ class _Study(NamedTuple):
             self.check_timeout()
             yield job
 
-    def _watch(self, ended: Iterator[tuple[int, ReplayedJob]]) -> Iterator[tuple[int, ReplayedJob]]:
+    def _watch(self, ended: Iterator[tuple[int, ReplayedJob]]) -> Generator[tuple[int, ReplayedJob]]:
         """Yield the jobs that have finished, and show their number if ``is_shown``."""
         shown = time.monotonic() + _QUIET if self.is_shown else math.inf
         text = ""

@@ -7,7 +7,7 @@ import gzip
 import io
 import itertools
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import tzinfo
 
 from pytest_flux.protocol.errors import ProtocolError
@@ -31,15 +31,18 @@ def read_trace(
 
 
 def iterate_trace(
-    path: str | os.PathLike[str], kind: str | None = None, timezone: tzinfo | None = None
+    path: str | os.PathLike[str],
+    kind: str | None = None,
+    timezone: tzinfo | None = None,
+    check_timeout: Callable[[], None] = lambda: None,
 ) -> Iterator[TraceJob]:
-    """Read a trace job by job. Raises OSError, ProtocolError."""
+    """Read a trace job by job, and call ``check_timeout`` for each line. Raises OSError, ProtocolError."""
     with open(path, "rb") as start:
         is_compressed = start.peek(2)[:2] == b"\x1f\x8b"
         plain = gzip.GzipFile(fileobj=start) if is_compressed else start
         try:
             text = io.TextIOWrapper(plain, encoding=encoding_of(plain.peek(4)), errors=_NAMES)
-            lines = _bounded_lines(text)
+            lines = _bounded_lines(text, check_timeout)
             begin = list(itertools.islice(lines, _BEGIN))
             if any("\0" in line for line in begin):
                 how = "pass open_dump(path).trace(), or use `flux replay --format=dump`"
@@ -59,9 +62,10 @@ def iterate_trace(
             raise ProtocolError(f"{os.fspath(path)}: not enough memory for this trace: export fewer jobs") from None
 
 
-def _bounded_lines(file: io.TextIOBase) -> Iterator[str]:
+def _bounded_lines(file: io.TextIOBase, check_timeout: Callable[[], None]) -> Iterator[str]:
     """Yield the lines of a trace. Raises ProtocolError for an overlong line, without reading all of it."""
     for number, line in enumerate(iter(lambda: file.readline(MAX_TRACE_LINE + 1), ""), 1):
+        check_timeout()
         limit = MAX_TRACE_LINE
         if len(line) > limit and '"t_submit"' in line:
             # `flux jobs --json` prints all jobs on one line.

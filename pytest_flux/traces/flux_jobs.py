@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.traces.job import TraceJob, checked
+from pytest_flux.traces.job import SHORTEST, TraceJob, checked, has_run
 
 
 def parse_flux(lines: Iterable[str]) -> Iterator[TraceJob]:
@@ -49,12 +49,14 @@ def _load(line: str, remaining: Iterator[tuple[int, str]]) -> Any:  # noqa: ANN4
 
 def _from_list(values: dict[str, Any]) -> TraceJob | None:
     begin, end = float(values.get("t_run") or 0), float(values.get("t_cleanup") or 0)
-    if not 0 < begin < end:
+    has_exception = values.get("exception_occurred") or (values.get("exception") or {}).get("occurred")
+    has_completed = values.get("success") or values.get("result") == "COMPLETED"
+    if not has_run(begin, end, has_exited=bool(has_completed or (values.get("waitstatus") and not has_exception))):
         return None
     return TraceJob(
         str(values["id"]),
         float(values["t_submit"]),
-        end - begin,
+        max(end - begin, SHORTEST),
         int(values.get("ncores") or values.get("ntasks") or 1),
         float(values.get("duration") or 0.0),
         str(values.get("username") or values.get("userid", "")),

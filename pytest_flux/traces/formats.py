@@ -9,6 +9,7 @@ Flux job lists are sorted by submit time; the other formats keep their order.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from datetime import tzinfo
 
@@ -20,6 +21,9 @@ from pytest_flux.traces.sacct.jobs import parse_sacct
 from pytest_flux.traces.swf import is_owf, parse_owf, parse_swf
 
 FORMATS = ("swf", "owf", "sacct", "flux")
+
+# A semicolon after anything but a job's numbers may be the delimiter of a CSV file.
+_has_swf_comment = re.compile(r"\s*(?:(?:[-.\d]+\s+){4}[-.\d][-.\d\s]*)?;").match
 
 
 def parse_trace(lines: Iterable[str], kind: str, timezone: tzinfo | None = None) -> Iterator[TraceJob]:
@@ -35,7 +39,7 @@ def parse_trace(lines: Iterable[str], kind: str, timezone: tzinfo | None = None)
 
 def guess_format(begin: str) -> str:
     """Guess the format of a trace from its first lines."""
-    lines = [line for line in begin.splitlines() if not line.startswith(";")]
+    lines = [line for line in begin.splitlines() if not _has_swf_comment(line)]
     # A pasted shell prompt may start with a bracket, too.
     if begin.lstrip().startswith(("{", "[{")) or begin.split(maxsplit=1)[:1] in (["["], ["[]"]):
         return "flux"

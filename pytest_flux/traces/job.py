@@ -62,6 +62,11 @@ class UnfitJob(TraceJob):
         raise ProtocolError(self.problem)
 
 
+def has_run(t_run: float, t_cleanup: float, *, has_exited: bool) -> bool:
+    """Whether a Flux job ran to an end. If it took no virtual time, its tasks must have exited by themselves."""
+    return 0 < t_run < t_cleanup or (0 < t_run == t_cleanup and has_exited)
+
+
 def checked(job: TraceJob, number: int) -> TraceJob:
     """Check the job found in this line. If it cannot be replayed, return an UnfitJob that names the line."""
     try:

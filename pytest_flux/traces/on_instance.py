@@ -5,7 +5,7 @@ Each mock job has the size, the length and the submit time of a job in the trace
 of these times. While the instance works through that time, the client prepares the next window, so neither side waits
 for the other. After each window, the client reads and purges the jobs that have ended. So a trace of years fits into
 memory on both sides, and the broker does not have to write most of the jobs into its KVS. At the end, the client lets
-time jump until no job is left.
+time jump until no job of the trace is left.
 
 Other jobs in the instance are not changed, and the replay does not wait for them.
 """
@@ -19,7 +19,8 @@ from collections.abc import Iterable
 from pytest_flux.client.jobs import signed_request
 from pytest_flux.protocol.config_tables import queue_policies
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.job_state import INACTIVE, URGENCY_DEFAULT
+from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, URGENCY_DEFAULT
+from pytest_flux.system.unpatched import time
 from pytest_flux.traces.job import ReplayedJob, TraceJob
 from pytest_flux.traces.options import ReplayOptions
 from pytest_flux.traces.result import Replay
@@ -33,6 +34,8 @@ _WINDOW = 500
 """Number of submissions that are sent at a time."""
 _CHECK_INTERVAL = 1.0
 """Seconds to wait for jobs before asking whether anything can still happen in the instance."""
+_BUSY_INTERVAL = 0.02
+"""Seconds to wait for a process of another job that is working, before asking again."""
 _REFUSALS = (errno.EINVAL, errno.EPERM, errno.EOVERFLOW)
 """Error numbers with which an instance refuses jobs that its policies or its size forbid."""
 
@@ -59,8 +62,11 @@ class _Replaying:
         try:
             self._zero = float(self._flux.rpc("clock.now", nodeid=0).get()["now"])
             self._submit_all(self._options.choose_placed(jobs))
-            self._flux.rpc("clock.mode", {"mode": "auto"}, nodeid=0).get()
-            self._wait()
+            if self._has_other_jobs():
+                self._step_to_end()
+            else:
+                self._flux.rpc("clock.mode", {"mode": "auto"}, nodeid=0).get()
+                self._wait()
         finally:
             borrowed.cancel()
             for _ in borrowed:
@@ -86,15 +92,36 @@ class _Replaying:
                 if self._is_moving():
                     continue
                 self._collect()
-                for jobid in self._submitted:
-                    self._cancel(jobid)
-                    if self._is_moving():
-                        # Without the cancelled job, another one can start: wait again.
-                        break
-                else:
+                if not self._cancel_stuck():
                     return
             else:
                 return
+
+    def _has_other_jobs(self) -> bool:
+        request = {"max_entries": 0, "attrs": [], "constraint": {"states": [ACTIVE]}}
+        return any(job["id"] not in self._submitted for job in self._flux.rpc("job-list.list", request).get()["jobs"])
+
+    def _step_to_end(self) -> None:
+        """As ``_wait``, but move time event by event: the mode ``auto`` would also run other jobs to their end."""
+        while True:
+            state = self._flux.rpc("clock.next", nodeid=0).get()
+            self._collect()
+            if not self._submitted:
+                return
+            if state["busy"]:
+                time.sleep(_BUSY_INTERVAL)
+            elif state["next"] is not None:
+                self._flux.rpc("clock.advance", {"to": state["next"]}, nodeid=0).get()
+            elif not self._cancel_stuck():
+                return
+
+    def _cancel_stuck(self) -> bool:
+        """Cancel jobs of the trace until another one can start. Return whether one can."""
+        for jobid in self._submitted:
+            self._cancel(jobid)
+            if self._is_moving():
+                return True
+        return False
 
     def _is_moving(self) -> bool:
         """Whether something is happening in the instance, or will happen when time moves."""

@@ -7,18 +7,16 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 
 from pytest_flux.system.unpatched import open, os
+from pytest_flux.traces.destination import Path, check_destination, open_table
 from pytest_flux.traces.job import ReplayedJob
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, TextIO
+    from typing import IO, Any
 
 
 _DERIVED = ("wait", "turnaround", "bounded_slowdown")
 """Computed columns of the table, in addition to the fields of ReplayedJob."""
-
-Path = str | os.PathLike[str]
-
 
 _TABLE = (*ReplayedJob._fields, *_DERIVED)
 # Spreadsheets evaluate a cell that starts like this, unless an apostrophe precedes it. Text that already has
@@ -36,30 +34,30 @@ def _text(cell: str) -> str:
     return cell[1:] if _is_formula(cell) else cell
 
 
+def _write_table(file: IO[str], jobs: Iterable[ReplayedJob]) -> int:
+    """Write jobs as CSV, and return their number."""
+    writer = csv.writer(file, lineterminator="\n")
+    writer.writerow(_TABLE)
+    count = 0
+    for job in jobs:
+        writer.writerow(_row(job))
+        count += 1
+    return count
+
+
 class JobFile(Sequence[ReplayedJob]):
     """Jobs in a table of comma-separated values, which is written job by job and read again whenever it is needed."""
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._count = 0
-        self._file = open(path, "w", newline="", encoding="utf-8")
-        self._writer = csv.writer(self._file, lineterminator="\n")
-        self._writer.writerow(_TABLE)
-
-    def append(self, job: ReplayedJob) -> None:
-        """Write a job."""
-        self._count += 1
-        self._writer.writerow(_row(job))
-
-    def close(self) -> None:
-        """Close the file. It can be read from now on."""
-        self._file.close()
+    def __init__(self, path: Path, jobs: Iterable[ReplayedJob]) -> None:
+        self.path = os.path.abspath(path)
+        with open_table(path) as file:
+            self._count = _write_table(file, jobs)
 
     def __len__(self) -> int:
         return self._count
 
     def __iter__(self) -> Iterator[ReplayedJob]:
-        with open(self._path, newline="", encoding="utf-8") as file:
+        with open(self.path, newline="", encoding="utf-8") as file:
             rows = csv.reader(file)
             next(rows)
             for name, user, processors, *times in rows:
@@ -92,6 +90,7 @@ class Replay:
         self.processors = processors
         self.interrupted = list(interrupted)
         self.trace = self.policy = ""
+        self._trace_path = ""
 
     def __repr__(self) -> str:
         return f"<Replay of {len(self.jobs)} jobs>"
@@ -136,20 +135,22 @@ class Replay:
         """Return one dict per job, with the fields of ReplayedJob plus wait, turnaround and bounded_slowdown."""
         return [{**job._asdict(), **{name: getattr(job, name) for name in _DERIVED}} for job in self.jobs]
 
-    def write_csv(self, file: TextIO | Path) -> None:
+    def write_csv(self, file: IO[str] | Path) -> None:
         """Write the table as CSV to a path or an open file. Names that look like formulas are escaped."""
         if isinstance(file, (str, os.PathLike)):
-            with open(file, "w", newline="", encoding="utf-8") as opened:
-                self.write_csv(opened)
-            return
-        writer = csv.writer(file, lineterminator="\n")
-        writer.writerow(_TABLE)
-        writer.writerows(map(_row, self.jobs))
+            check_destination("file", file, self._trace_path)
+            with open_table(file) as opened:
+                _write_table(opened, self.jobs)
+        else:
+            _write_table(file, self.jobs)
 
     def write_html(self, path: Path) -> None:
         """Write a self-contained HTML page that plots the utilisation, the queue length and the schedule."""
         from pytest_flux.traces.page import write_page
 
+        check_destination("path", path, self._trace_path)
+        if isinstance(self.jobs, JobFile):
+            check_destination("path", path, self.jobs.path)
         write_page(path, self)
 
     def to_frame(self) -> Any:  # noqa: ANN401 - pandas is optional

@@ -97,7 +97,7 @@ class Simulation:
                 self._plan(round(up * MICROSECONDS), -order, partial(self._pool.mark_up, [rank]))
 
     def set_aside(self, jobs: Iterable[tuple[int, TraceJob]]) -> list[tuple[int, TraceJob]]:
-        """Set aside the jobs that follow an earlier job of the list, and return all others.
+        """Set aside the jobs that follow an earlier job of the list that fits the cluster, and return all others.
 
         When the earlier job has ended, ``run`` submits the jobs that follow it.
         """
@@ -107,7 +107,9 @@ class Simulation:
                 self._followers.setdefault(traced.after, []).append((place, traced))
             else:
                 others.append((place, traced))
-            earlier.add(traced.name)
+            # The scheduler may reject a job only when it is first in the queue, which is too late for its followers.
+            if traced.processors <= self.processors:
+                earlier.add(traced.name)
         return others
 
     def run(self, jobs: Iterable[tuple[int, TraceJob]]) -> Iterator[tuple[int, ReplayedJob]]:

@@ -290,3 +290,34 @@ def test_an_instance_says_what_is_wrong(damage: Damage, tmp_path: Path) -> None:
         assert path.read_bytes() == before
         path.unlink()
     assert os.listdir(tmp_path) == []
+
+
+@pytest.mark.parametrize("compress", [bytes, gzip.compress])
+@pytest.mark.parametrize(
+    ("damage", "names", "problem"),
+    [
+        (lambda data: data[:2048], "ab", "truncated"),
+        (lambda data: data[:1024] + bytes(1024) + data[2048:], "a", "zeros"),
+        (lambda data: data[:2048] + bytes(512) + data[2560:], "ab", "zeros"),
+        (lambda data: bytes(1 << 19) + data, "", "zeros"),
+        (lambda data: data + b"sha256 0123\n", "abc", ""),
+    ],
+)
+def test_damage_between_members_is_reported(tmp_path, compress, damage, names, problem):
+    data = compress(damage(archive_of(*((name, b"1", "") for name in "abc")).getvalue()))
+    (tmp_path / "dump.tar").write_bytes(data)
+    with pytest_flux.open_dump(tmp_path / "dump.tar") as dump:
+        assert dump.kvs.ls() == list(names)
+        assert [problem in line for line in dump.problems] == ([True] if problem else [])
+    # `flux restore` accepts it, as in flux-core.
+    assert restore_archive(io.BytesIO(data), lambda _: "sha1-" + "0" * 40).keys == len(names)
+
+
+def test_a_dump_that_is_never_closed_leaves_nothing(tmp_path, monkeypatch):
+    (tmp_path / "dump.tar").write_bytes(archive_of(("a", b"1", "")).getvalue())
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    kvs = pytest_flux.open_dump(tmp_path / "dump.tar").kvs
+    assert kvs.get("a") == b"1"
+    kvs._backing.close()
+    del kvs
+    assert os.listdir(tmp_path) == ["dump.tar"]

@@ -281,3 +281,36 @@ def test_the_command(tmp_path: Path) -> None:
 
 def choose(options, jobs):
     return (job for _, job in options.choose_placed(jobs))
+
+
+@pytest.mark.parametrize("text", ["  ; JobID Submit Wait Run\n1 0 -1 100 1\n", "1 0 -1 100 1 ; JobID 7 | debug\n"])
+def test_comments_do_not_make_swf_look_like_sacct(tmp_path, text):
+    (tmp_path / "trace").write_text(text)
+    assert len(read_trace(tmp_path / "trace")) == 1
+
+
+def test_follower_of_a_job_that_is_too_large():
+    jobs = [TraceJob("1", 0, 1000, 8), TraceJob("2", 1, 1000, 8), TraceJob("3", 2, 10, 99)]
+    result = pytest_flux.replay([*jobs, TraceJob("4", 50, 10, 1, after="3")], 8, policy="fcfs", dependencies=True)
+    assert (result.refused, result.jobs[-1].submit) == (["3"], 50)
+
+
+@pytest.mark.slow
+def test_jobs_that_took_no_virtual_time(tmp_path):
+    with pytest_flux.start(broker="embedded", clock="manual") as instance:
+        instance.submit(["true"])
+        instance.submit(["false"])
+        instance.submit_mock("1h", exception="init")
+        instance.wait_all()
+        (tmp_path / "trace").write_text(instance.run("flux jobs -a --json").stdout)
+        instance.dump(tmp_path / "dump.tar")
+    with pytest_flux.open_dump(tmp_path / "dump.tar") as dump:
+        assert len(dump.trace()) == len(read_trace(tmp_path / "trace")) == 2
+
+
+@pytest.mark.slow
+def test_other_jobs_are_not_run_to_their_end():
+    with pytest_flux.start(broker="embedded", clock="manual", cores=9) as instance:
+        other = instance.submit_mock("100h")
+        assert replay_on(instance.client, JOBS).jobs == pytest_flux.replay(JOBS, 8, policy="fcfs").jobs
+        assert other.state == "RUN"

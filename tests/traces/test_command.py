@@ -72,3 +72,31 @@ def test_the_short_command(trace, installed, request):
     ]
     done = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=60)
     assert "\nwait 30\n" in done.stdout, done.stderr
+
+
+@pytest.mark.parametrize("option", ["csv", "report"])
+def test_the_trace_is_not_overwritten(trace, capsys, option):
+    assert main(["replay", "--nodes=8", f"--{option}={trace}", trace]) == 1
+    assert "would overwrite" in capsys.readouterr().err
+    with pytest.raises(ValueError, match="would overwrite"):
+        pytest_flux.replay(trace, 8, csv=trace)
+    result = pytest_flux.replay(trace, 8)
+    for write in (result.write_csv, result.write_html):
+        with pytest.raises(ValueError, match="would overwrite"):
+            write(trace)
+    assert len(pytest_flux.replay(trace, 8).jobs) == 3
+
+
+def test_earlier_results_survive(trace, tmp_path):
+    result = pytest_flux.replay(trace, 8, csv=(table := tmp_path / "jobs.csv"))
+    before = table.read_text()
+    with pytest.raises(ValueError, match="sort the trace"):
+        pytest_flux.replay([TraceJob("1", 9, 1, 1), TraceJob("2", 0, 1, 1)], 8, csv=table)
+    assert main(["replay", "--nodes=2", f"--csv={table}", trace]) == 1
+    result.write_csv(table)
+    with pytest.raises(ValueError, match="would overwrite"):
+        result.write_html(table)
+    assert table.read_text() == before
+    with table.open() as held:
+        pytest_flux.replay(trace, 8, count=1, csv=table)
+        assert len(held.readlines()) == 2

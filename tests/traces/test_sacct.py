@@ -158,3 +158,19 @@ def test_rows_are_read_correctly_or_rejected(count):
     print(f"{rejected} of {count} rejected")
     # Rejecting everything would never misread, either.
     assert rejected < count / 4
+
+
+@pytest.mark.parametrize("header", ["JobID|Submit|Elapsed|NCPUS|State\n", ""])
+@pytest.mark.parametrize("is_reversed", [False, True])
+def test_overlapping_exports(header, is_reversed):
+    second = f"2|{DATE}|1:00|1|COMPLETED\n"
+    exports = [f"1|{DATE}|4:00|1|RUNNING\n{second}", f"1|{DATE}|10:00|1|COMPLETED\n{second}"]
+    if is_reversed and header:
+        exports.reverse()
+    jobs = read("JobID|Submit|Elapsed|NCPUS|State\n" + header.join(exports))
+    assert [(job.name, job.runtime, job.limit) for job in jobs] == [("1", 600, 600), ("2", 60, 60)]
+
+
+def test_overlapping_exports_without_states():
+    text = "".join(f"JobID|Submit|Elapsed|NCPUS\n1|{DATE}|{minutes}:00|1\n" for minutes in (1, 3, 2))
+    assert [job.runtime for job in read(text)] == [180]

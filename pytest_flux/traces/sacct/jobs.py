@@ -5,13 +5,15 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from datetime import tzinfo
 from typing import TypeVar
 
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.traces.job import SHORTEST, TraceJob, checked
+from pytest_flux.traces.job import SHORTEST, TraceJob
 from pytest_flux.traces.sacct.columns import NODES, PROCESSORS, TRES, parse_header
 from pytest_flux.traces.sacct.local_time import LocalTime
+from pytest_flux.traces.sacct.overlap import Overlap
 from pytest_flux.traces.sacct.rows import Aligner, Row
 
 _T = TypeVar("_T")
@@ -30,29 +32,35 @@ _DATE = "a date such as 2024-01-31T10:00:00 (unset SLURM_TIME_FORMAT)"
 
 def parse_sacct(lines: Iterable[str], timezone: tzinfo | None = None) -> Iterator[TraceJob]:
     """The jobs in the output of ``sacct --parsable2``. Dates are in ``timezone``, by default the local one."""
-    dates = LocalTime(timezone)
-    # Dumps of consecutive periods both list the jobs that span the boundary. Hashes keep the record of them small.
-    earlier: set[int] = set()
-    current: list[int] = []
+    dates, repeated_dates = LocalTime(timezone), LocalTime(timezone)
+    overlap = Overlap()
     jobs = steps = 0
-    for row in _rows(lines):
-        if row is None:
-            earlier.update(current)
-            current.clear()
-            continue
-        name = row.values.get("JobID", row.values.get("JobIDRaw", ""))
-        is_step = "." in name
-        jobs, steps = jobs + (not is_step), steps + is_step
-        key = hash((name, row.values["Submit"]))
-        if is_step or row.values["Submit"] in _NO_DATE or key in earlier:
-            continue
-        try:
-            job = _job(name, row.values, dates)
-        except ProtocolError as error:
-            raise ProtocolError(f"line {row.line} of sacct is malformed: {error}") from None
-        if job.runtime > 0 and job.processors > 0:
-            current.append(key)
-            yield checked(job, row.line)
+    try:
+        for row in _rows(lines):
+            if row is None:
+                overlap.begin_export()
+                continue
+            name = row.values.get("JobID", row.values.get("JobIDRaw", ""))
+            is_step = "." in name
+            jobs, steps = jobs + (not is_step), steps + is_step
+            if is_step or row.values["Submit"] in _NO_DATE:
+                continue
+            if overlap.is_repeated(name, row):
+                # The order of rows decides between ambiguous local times, so a repeated row must not count for it.
+                with suppress(ProtocolError):
+                    overlap.update(row, _job(name, row.values, repeated_dates))
+                continue
+            try:
+                job = _job(name, row.values, dates)
+            except ProtocolError as error:
+                raise ProtocolError(f"line {row.line} of sacct is malformed: {error}") from None
+            if job.runtime > 0 and job.processors > 0:
+                yield from overlap.add(row, job)
+    except ProtocolError:
+        # A caller that wants only the first jobs never gets to the error.
+        yield from overlap.release()
+        raise
+    yield from overlap.release()
     if steps and not jobs:
         raise ProtocolError("sacct: every JobID contains a dot, like that of a job step; were they saved as floats?")
 

@@ -10,6 +10,8 @@ import sys
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.options import Option
+from pytest_flux.report.page import NOT_A_REPORT, is_program
+from pytest_flux.traces.destination import check_destination, open_table
 from pytest_flux.traces.files import read_trace
 from pytest_flux.traces.formats import FORMATS
 from pytest_flux.traces.job import TraceJob
@@ -19,7 +21,7 @@ from pytest_flux.traces.sacct.local_time import find_timezone
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, TextIO
+    from typing import IO, Any
 
     from pytest_flux.protocol.options import Options
     from pytest_flux.traces.result import Replay
@@ -44,6 +46,8 @@ def replay(options: Options, context: Context) -> int:
     try:
         how.check()
         timezone = find_timezone(options.get("timezone"))
+        for name in ("csv", "report"):
+            check_destination(name, options.get(name) or "", path)
     except ValueError as error:
         raise CommandError(f"--{error}") from None
     for name in () if options.has("nodes") else _OF_SIMULATION:
@@ -57,6 +61,8 @@ def replay(options: Options, context: Context) -> int:
     page = options.get("report")
     if page is not None and (os.path.isdir(page) or not os.access(os.path.dirname(os.path.abspath(page)), os.W_OK)):
         raise CommandError(f"--report={page}: cannot write to that path")
+    if page is not None and is_program(page):
+        raise CommandError(f"--report={page}: {NOT_A_REPORT}")
     try:
         jobs = _read_dump(path, context) if is_dump else read_trace(path, kind, timezone)
         with contextlib.ExitStack() as stack:
@@ -67,6 +73,7 @@ def replay(options: Options, context: Context) -> int:
             else:
                 result = replay_on(stack.enter_context(context.open()), jobs, how)
             result.trace = os.path.basename(os.path.abspath(path))
+            _report_rejections(result, options, context)
             if file is not None:
                 result.write_csv(file)
             if page is not None:
@@ -80,15 +87,19 @@ def replay(options: Options, context: Context) -> int:
         raise CommandError(f"{reason(error)}{hint}") from None
     except OSError as error:
         raise CommandError(f"{error.filename}: {error.strerror}") from None
+    means = sys.stderr if file is sys.stdout else sys.stdout
+    for name, value in result.summary().items():
+        means.write(f"{name} {value:.6g}\n")
+    return 0
+
+
+def _report_rejections(result: Replay, options: Options, context: Context) -> None:
+    """Log the rejected jobs. Raises CommandError if there are no others."""
     for name, why in zip(result.refused, result.reasons, strict=True):
         context.log(f"job {name} was rejected: {why}")
     if not result.jobs:
         fix = "pass a larger --nodes or --cores" if options.has("nodes") else "pass --nodes to simulate a larger one"
         raise CommandError(f"every job was rejected by this cluster of {result.processors} processors; {fix}")
-    means = sys.stderr if file is sys.stdout else sys.stdout
-    for name, value in result.summary().items():
-        means.write(f"{name} {value:.6g}\n")
-    return 0
 
 
 def _simulate(jobs: list[TraceJob], how: ReplayOptions, options: Options) -> Replay:
@@ -112,10 +123,10 @@ def _simulate(jobs: list[TraceJob], how: ReplayOptions, options: Options) -> Rep
         raise CommandError(f"--{error}") from None
 
 
-def _open_table(path: str | None, stack: contextlib.ExitStack) -> TextIO | None:
+def _open_table(path: str | None, stack: contextlib.ExitStack) -> IO[str] | None:
     if path is None or path == "-":
         return sys.stdout if path else None
-    return stack.enter_context(open(path, "w", newline="", encoding="utf-8"))
+    return stack.enter_context(open_table(path))
 
 
 def _is_dump(path: str) -> bool:
