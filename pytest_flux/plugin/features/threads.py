@@ -12,12 +12,13 @@ def check_threads(config: pytest.Config) -> None:
 
     Threads cannot start in old container runtimes, which forbid clone3(2), and at the limit of processes.
     """
-    if hasattr(config, "workerinput") or not config.pluginmanager.hasplugin("xdist"):
+    if hasattr(config, "workerinput"):
         return
     users = {}
     if config.getoption("numprocesses", None) or config.getoption("tx", None):
         users["pytest-xdist"] = "-n0"
-    if config.pluginmanager.hasplugin("rerunfailures"):
+    has_plugin = config.pluginmanager.hasplugin
+    if has_plugin("xdist") and (has_plugin("rerunfailures") or has_plugin("pytest_rerunfailures")):
         # pytest-rerunfailures starts a thread whenever pytest-xdist is installed.
         users["pytest-rerunfailures"] = "-p no:rerunfailures"
     try:

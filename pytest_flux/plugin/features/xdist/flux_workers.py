@@ -28,7 +28,8 @@ def pytest_flux_configure(config: pytest.Config) -> None:
         if options.value_of(config, "workers_args") and not options.value_of(config, "workers"):
             raise pytest.UsageError("--flux-workers-args requires --flux-workers")
         return
-    if not config.pluginmanager.hasplugin("xdist"):
+    # The plugin's name depends on how it was loaded, so look for its option.
+    if not hasattr(config.option, "numprocesses"):
         raise pytest.UsageError("--flux-workers: pytest-xdist is not installed")
     # `-n0` is valid: it turns workers off.
     if config.getoption("numprocesses", None) is None and not config.getoption("tx", None):

@@ -125,6 +125,11 @@ def test_invalid_options_are_usage_errors(
 
 
 @pytest.mark.slow
+def test_xdist_may_be_loaded_by_the_name_of_its_module(run: Run) -> None:
+    result = run("def test(): pass\n", "-p", "no:xdist", "-p", "xdist.plugin", "--flux-workers", *PLAIN)
+    result.stderr.fnmatch_lines(["ERROR: --flux-workers: missing number of workers*"])
+
+
 def test_outside_of_an_instance(run: Run) -> None:
     result = run("def test(): pass\n", "-n1", "--flux-workers", *PLAIN)
     assert result.ret == pytest.ExitCode.USAGE_ERROR
