@@ -248,6 +248,7 @@ def test_fsck(damaged: Path, tmp_path: Path) -> None:
 def test_fsck_repair(damaged: Path, tmp_path: Path, in_recovery: bool) -> None:
     options = [f"--recovery={damaged}", "--recovery-in-place"] if in_recovery else [f"-Sstatedir={damaged}"]
     done = shell("-s1", *options, script="flux fsck --repair", cwd=tmp_path)
+    assert ("not portable" in done.stderr) != in_recovery
     lines = [line for line in done.stderr.splitlines() if line.startswith("flux-fsck")]
     assert lines == [
         "flux-fsck: big.one: missing blobref(s)",

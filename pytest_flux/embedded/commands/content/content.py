@@ -374,7 +374,10 @@ def fsck(options: Options, context: Context) -> int:
     with context.open() as flux:
         client = BlobClient(flux, bypass=True)
         if options.has("repair") and any(each["name"] == "kvs" for each in flux.rpc("module.list").get()["mods"]):
-            pedantic.check("fsck beside the KVS")
+            # A recovery in place is how our broker repairs a statedir, and flux-core has no such mode to port it to.
+            is_in_place = "broker.recovery-in-place" in flux.lsattr()
+            if pedantic.is_enabled() or not is_in_place:
+                pedantic.check("fsck beside the KVS")
         check = Check(client, options, context)
         ref = options.get("rootref")
         if ref is None:

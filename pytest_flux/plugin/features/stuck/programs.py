@@ -60,7 +60,8 @@ class Programs:
         mark = None if pool is None else pool.marks.current()
         left = [] if mark is None else [each for each in mark.find() if each in trees and each not in awaited]
         report_programs(awaited, kill_reason("by stall_timeout, because the test was waiting for it"))
-        report_programs(left, left_running("by stall_timeout"))
+        # Give no advice on keeping these programs: a test that polls has one running by chance.
+        report_programs(left, left_running("by stall_timeout")._replace(remedy=""))
         if self._leftovers is not None:
             self._leftovers.watch([each for each in trees if each not in awaited and each not in left])
         yield
