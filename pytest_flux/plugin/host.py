@@ -71,6 +71,10 @@ class SessionHost(_host.Host):
         from pytest_flux.plugin.instances import run
 
         instance = run.make_factory(self._config)(size, **given)
+        for held in run.pool_of(self._config).held:
+            if held.instance is instance:
+                # Reports must not name the factory, which the test has never seen.
+                held.name = "flux_instance()"
         self._config.hook.pytest_flux_started_another(config=self._config, instance=instance)
         return instance
 

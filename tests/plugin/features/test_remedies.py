@@ -101,3 +101,10 @@ def test_only_a_test_that_does_not_move_the_clock_is_told_to(run, block, is_advi
 )
 def test_durations_of_other_schedulers(text, forms):
     assert suggest_duration(text) == f"; did you mean {forms}?"
+
+
+@pytest.mark.slow
+def test_the_report_names_an_instance_as_the_test_has_started_it(run):
+    result = run("def test(flux_instance): flux_instance(cores=1).submit('exit 3').check()")
+    result.stdout.fnmatch_lines(["*- flux: submitted (flux_instance()) -*"])
+    result.stdout.no_fnmatch_line("*flux_instance_factory*")
