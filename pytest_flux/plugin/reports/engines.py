@@ -111,4 +111,4 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
 
 
 def _tests(count: int) -> str:
-    return f"{count} test{'s' * (count != 1)}"
+    return "1 test" if count == 1 else f"{count} tests"

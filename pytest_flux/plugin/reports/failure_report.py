@@ -68,8 +68,9 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
             jobs = _jobs_if_any(item, held, phase, failed=True) if last_jobs is None else last_jobs
             for title, text in (*_faults(held), *jobs):
                 evidence.add_section(Position.JOBS, title, shorten(text, is_verbose=verbose))
-            for title, text in () if held.is_log_shown else _logs(held, _start_of(item, held)):
-                evidence.add_section(Position.LOGS, title, shorten(text, is_verbose=verbose))
+            if not held.is_log_shown:
+                for title, text in _logs(held, _start_of(item, held)):
+                    evidence.add_section(Position.LOGS, title, shorten(text, is_verbose=verbose))
 
 
 _VERSIONS: dict[str, str] = {}
@@ -142,7 +143,8 @@ def _logs(held: Held, since: float) -> Iterator[tuple[str, str]]:
     writers = by_writer(_quietly(lambda: instance.lifecycle.log_since(held.mark, since), ""))
     trace = [line for line in writers.get(LAUNCHER, []) if _PMI in line]
     for writer, lines in without_boots(writers).items():
-        lines = [line for line in lines if _PMI not in line] if writer == LAUNCHER else lines
+        if writer == LAUNCHER:
+            lines = [line for line in lines if _PMI not in line]
         if lines not in ([], [NORMAL_BOOT]):
             title = f"log of {writer}" if writer != LAUNCHER else f"output of {writer}"
             yield f"flux: {title} ({name})", _end_of(lines)

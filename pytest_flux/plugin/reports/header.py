@@ -8,6 +8,7 @@ import pytest
 
 from pytest_flux.plugin.session.state import state_of
 
+_UNKNOWN_VERSION = "of unknown version"
 _PC_FILES = ("lib/pkgconfig", "lib64/pkgconfig", "share/pkgconfig")
 
 
@@ -58,11 +59,13 @@ def _version(prefix: str) -> str:
     """Read the version of an installed Flux from its pkg-config file, without running Flux."""
     from pytest_flux.system.unpatched import open
 
-    for directory in _PC_FILES if prefix else ():
+    if not prefix:
+        return _UNKNOWN_VERSION
+    for directory in _PC_FILES:
         try:
             with open(f"{prefix}/{directory}/flux-core.pc", encoding="utf-8") as file:
                 lines = dict(line.split(":", 1) for line in file if line.startswith("Version:"))
         except OSError:
             continue
         return lines.get("Version", "?").strip()
-    return "of unknown version"
+    return _UNKNOWN_VERSION

@@ -23,7 +23,8 @@ def kinds_of(config: pytest.Config, item: pytest.Item | None = None) -> dict[str
     kinds = {name: code.kind for name, code in CODES.items()}
     for text in filters:
         action, _, name = text.partition(":")
-        for each in [name] if name else _covered_by(action):
+        codes = [name] if name else _covered_by(action)
+        for each in codes:
             kinds[each] = CODES[each].kind if action == "default" else action
     return kinds
 

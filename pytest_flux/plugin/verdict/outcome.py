@@ -128,10 +128,12 @@ def _match_error(report: pytest.TestReport, call: pytest.CallInfo[None]) -> None
 def _show_missing_evidence(phase: Phase, crashes: dict[str, str], register: Register, evidence: Evidence) -> None:
     """Show the crashes in the report of a failure. pytest prints no other reports, so use the summary for those."""
     new = register.first_seen(crashes)
-    for text in crashes.values() if phase.failed else ():
-        evidence.add_section(Position.FINDINGS, _CRASH, text)
-    for text in () if phase.failed else new:
-        evidence.add_to_summary(_CRASH, f"{phase.item.nodeid}: {text}")
+    if phase.failed:
+        for text in crashes.values():
+            evidence.add_section(Position.FINDINGS, _CRASH, text)
+    else:
+        for text in new:
+            evidence.add_to_summary(_CRASH, f"{phase.item.nodeid}: {text}")
 
 
 def _skip(item: pytest.Item, report: pytest.TestReport, reason: str) -> None:
