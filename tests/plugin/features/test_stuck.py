@@ -98,7 +98,6 @@ def test_stall_timeout_ends_the_programs_of_the_test_only(run_stuck, pytester):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not hasattr(os, "sched_setaffinity"), reason="needs CPU affinity")
 def test_a_stall_gives_no_advice_on_keeping_a_program(run_stuck):
     source = """
         @pytest.mark.flux(stall_timeout=0.5)
@@ -112,6 +111,7 @@ def test_a_stall_gives_no_advice_on_keeping_a_program(run_stuck):
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(not hasattr(os, "sched_setaffinity"), reason="needs CPU affinity")
 def test_a_killed_program_keeps_its_status_if_the_test_wakes_late(run_stuck):
     source = """
         os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
