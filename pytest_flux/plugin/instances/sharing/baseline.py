@@ -15,7 +15,7 @@ What must stay true:
 * Changes by fixtures of wide scope are not leaks. So the set-up of such a fixture creates a new baseline
   (`Baseline.adopt`), and its teardown removes the changes from it. Fixtures with parameters may end in any order: the
   baseline keeps the changes of those that are still set up.
-* If a test has changed nothing, the check is cheap: all requests are sent before the first answer is read, and of
+* If a test has changed nothing, the check is cheap: its requests take only two round trips, and of
   each KVS namespace only the root reference is compared. Its content is read only if the reference differs.
 * KVS entries are content-addressed (RFC 10), so putting back an entry of the root directory restores all below it.
 * Inactive jobs are not leaks, because many tests leave some. They are purged: otherwise the next test would find them
@@ -37,25 +37,27 @@ from pytest_flux.client.kvs import PRIMARY, Kvs
 from pytest_flux.client.releases import OTHER_NAMES, ask
 from pytest_flux.plugin.instances.sharing.lost_jobs import find_lost_jobs
 from pytest_flux.plugin.instances.sharing.reloads import read_loads, reloaded, request_log
+from pytest_flux.plugin.instances.sharing.service_keys import is_service_directory, is_service_key
 from pytest_flux.plugin.instances.sharing.state import Entries, Facts, State
 from pytest_flux.plugin.instances.sharing.written_keys import WrittenKeys
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.idset import decode_idset
-from pytest_flux.protocol.job_state import CANCELED, INACTIVE
+from pytest_flux.protocol.job_state import CANCELED, INACTIVE, PENDING
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.protocol.site_model import is_idle
 from pytest_flux.protocol.treeobj import decode_treeobj
 from pytest_flux.system.unpatched import open, os, signal, time
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping
 
     import pytest
 
     from pytest_flux.client import Flux
     from pytest_flux.client.connection import Rpc
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.protocol.treeobj import TreeObject
 
 _TIMEOUT = 10.0
 _KILL_TIMEOUT = 2.0
@@ -77,17 +79,16 @@ _CHANGEABLE = frozenset(
     }
 )
 _NOT_ASKED = "?"
-# Root keys that belong to services. The state of these is requested from the services instead.
-_SERVICE_KEYS = frozenset({"admin", "checkpoint", "job", "modprobe", "resource"})
 
 
 class FactsQuery:
-    """Requests the facts of an instance: all requests are sent before any answer is read."""
+    """Requests the facts of an instance in two rounds. Each sends all its requests before it reads an answer."""
 
     def __init__(self, instance: FluxInstance) -> None:
         self._instance = instance
-        self._changeable: list[str] | None = None
-        self._queues: list[str] | None = None
+        self._fixed: set[str] | None = None
+        # For each directory of services: its entry in the root when it was last listed, and the keys of tests in it.
+        self._directories: dict[str, tuple[object, Entries]] = {}
         self._absent: set[str] = set()
 
     @property
@@ -97,23 +98,19 @@ class FactsQuery:
 
     def ask(self) -> Facts:
         """Request the facts. Raises FluxError or OSError if rank 0 is not responding."""
-        if self._changeable is None:
-            self._changeable = self._discover()
         simple = {topic: self._send(topic, payload) for topic, payload in _QUESTIONS.items()}
-        values = {name: self._client.rpc("attr.get", {"name": name}, nodeid=0) for name in self._changeable}
         lists = {rank: self._client.rpc("rexec.list", {}, nodeid=rank) for rank in range(self._instance.size)}
-        queues = {name: self._send("job-manager.queue-status", _queue(name)) for name in self._queues or []}
         log = request_log(self._client)
         answers = {topic: self._receive(rpc) for topic, rpc in simple.items()}
         facts = _read(answers)
         facts.loads = read_loads(log, _TIMEOUT)
+        # The first answers tell which namespaces, attributes and queues there are now.
         roots = {name: self._send("kvs.getroot", _root(name)) for name in facts.namespaces}
+        values = {name: self._send("attr.get", {"name": name}) for name in self._changeable(facts.attributes)}
+        queues = {name: self._send("job-manager.queue-status", _queue(name)) for name in facts.queues}
         facts.inactive = self.inactive(answers["job-manager.stats-get"].get("inactive_jobs", 0))
-        facts.attributes = dict.fromkeys(answers["attr.list"].get("names", ()), _NOT_ASKED)
         for name, rpc in values.items():
-            answer = self._receive(rpc)
-            if name in facts.attributes:
-                facts.attributes[name] = str(answer.get("value"))
+            facts.attributes[name] = str(self._receive(rpc).get("value"))
         for rank, rpc in lists.items():
             procs = self._receive(rpc).get("procs", ())
             facts.processes[rank] = {
@@ -123,13 +120,11 @@ class FactsQuery:
         facts.roots = {name: answer["rootref"] for name, rpc in roots.items() if (answer := self._receive(rpc))}
         return facts
 
-    def _discover(self) -> list[str]:
-        """Find out which queues there are, and return the attributes that can change."""
-        attributes, queues = self._send("attr.list", {}), self._send("job-manager.queue-list", {})
-        answer = self._receive(queues)
-        self._queues = [*answer["queues"]] or [""] if "queues" in answer else []
-        names = self._receive(attributes).get("names", ())
-        return [name for name in names if name in _CHANGEABLE or name.startswith("test")]
+    def _changeable(self, names: Collection[str]) -> list[str]:
+        """The attributes whose values are compared. They include all that the instance did not have at first."""
+        if self._fixed is None:
+            self._fixed = {name for name in names if name not in _CHANGEABLE and not name.startswith("test")}
+        return [name for name in names if name not in self._fixed]
 
     def kvs(self, namespace: str) -> Kvs:
         """Access to a namespace by name, independent of the environment of the tests."""
@@ -146,8 +141,21 @@ class FactsQuery:
 
     def entries(self, namespace: str) -> Entries:
         """The entries of a namespace's root directory as tree objects, without the keys of services."""
-        found = self.kvs(namespace).ls()
-        return {name: entry.json() for name, entry in found.items() if name not in _SERVICE_KEYS}
+        found: Entries = {}
+        for name, entry in self.kvs(namespace).ls().items():
+            if is_service_directory(namespace, name, entry):
+                found |= self._entries_beside_services(name, entry)
+            else:
+                found[name] = entry.json()
+        return found
+
+    def _entries_beside_services(self, directory: str, entry: TreeObject) -> Entries:
+        known, found = self._directories.get(directory, (None, {}))
+        if known != entry.json():
+            listed = {f"{directory}.{name}": inner for name, inner in self.kvs(PRIMARY).ls(directory).items()}
+            found = {key: inner.json() for key, inner in listed.items() if not is_service_key(key, inner)}
+            self._directories[directory] = (entry.json(), found)
+        return found
 
     def _send(self, topic: str, payload: Mapping[str, Any]) -> Rpc | None:
         """Send a request, under the method's name in this release of Flux. Return None if there is no such method."""
@@ -179,6 +187,7 @@ _QUESTIONS: dict[str, dict[str, Any]] = {
     "module.list": {},
     "kvs.namespace-list": {},
     "job-manager.list": {"max_entries": 0},
+    "job-manager.queue-list": {},
     "job-manager.stats-get": {},
     "resource.status": {},
     "cron.list": {},
@@ -209,6 +218,10 @@ def _root(namespace: str) -> dict[str, Any]:
 
 def _read(answers: Mapping[str, dict[str, Any]]) -> Facts:
     facts = Facts()
+    facts.attributes = dict.fromkeys(answers["attr.list"].get("names", ()), _NOT_ASKED)
+    if "queues" in answers["job-manager.queue-list"]:
+        # Without named queues, there is an anonymous one.
+        facts.queues = {name: {} for name in answers["job-manager.queue-list"]["queues"] or [""]}
     facts.config = answers["config.get"]
     facts.modules = frozenset(module["name"] for module in answers["module.list"].get("mods", ()))
     spaces = answers["kvs.namespace-list"].get("namespaces", ())
@@ -324,8 +337,10 @@ class Baseline:
         # ended, the baseline's root references may not fit its keys, because the fixture's changes were removed.
         may_skip_keys, self.is_due = not self.is_due, False
         verdict = Verdict()
+        # Ignore errors: if the instance is not responding, the checks below find that.
         with suppress(FluxError, OSError):
-            # Ignore errors: if the instance is not responding, the checks below find that.
+            self._cancel_before_repair(verdict.leaks)
+        with suppress(FluxError, OSError):
             self._instance.lifecycle.forget_faults(repair=True)
         self._instance.lifecycle.await_killed(_KILL_TIMEOUT)
         dead = {
@@ -342,6 +357,19 @@ class Baseline:
             verdict.broken = f"the instance is not responding: {error}"
             verdict.leaks.append(verdict.broken)
         return verdict
+
+    def _cancel_before_repair(self, leaks: list[str]) -> None:
+        """Cancel the test's pending jobs, which would start when a fault such as a drain ends."""
+        lifecycle = self._instance.lifecycle
+        if not lifecycle.fault_history or lifecycle.suspended or lifecycle.dead_brokers():
+            return
+        client, known = lifecycle.client, self.state.facts.jobs
+        active = client.rpc("job-manager.list", {"max_entries": 0}, nodeid=0).get(_KILL_TIMEOUT)["jobs"]
+        pending = [job for job in active if job["id"] not in known and job["state"] & PENDING]
+        for job in _in_order_of_cancellation(pending):
+            client.rpc("job-manager.raise", _cancellation(job), nodeid=0).get(_KILL_TIMEOUT)
+            client.jobs.result(job["id"], _KILL_TIMEOUT)
+            leaks += _describe_active([job])
 
     def _resume(self, leaks: list[str]) -> None:
         for rank in sorted(self._instance.lifecycle.suspended):
@@ -385,7 +413,8 @@ class Baseline:
             return root
         where = "" if namespace == PRIMARY else f" of namespace {namespace}"
         transaction = self._inquiry.kvs(namespace).transaction()
-        for name in sorted(before.keys() | now.keys()):
+        # Remove keys first, because a new key may be in the way of an old one, or below it.
+        for name in sorted(before.keys() | now.keys(), key=lambda name: (name in before, name)):
             if before.get(name) == now.get(name):
                 continue
             if name not in before:
@@ -422,6 +451,21 @@ def _difference(before: Facts, now: Facts, leaks: list[str]) -> str:
     return "jobs are still active" if now.jobs.keys() - before.jobs.keys() else ""
 
 
+def _describe_active(jobs: Iterable[dict[str, Any]]) -> list[str]:
+    # Other users' jobs are meant to outlast the test.
+    own = [job for job in jobs if job.get("userid") not in SIMULATED_USERIDS]
+    return [f"job {f58(job['id'])}, which is still active" for job in own]
+
+
+def _in_order_of_cancellation(jobs: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Put each job before those that it may be waiting for, so that no cancellation starts a job."""
+    return sorted(jobs, key=lambda job: (job["state"], job.get("priority", 0), -job["id"]))
+
+
+def _cancellation(job: dict[str, Any]) -> dict[str, object]:
+    return {"id": job["id"], "type": "cancel", "severity": 0}
+
+
 class _Restoration:
     """Undoes the differences between two states. Each method first adds a line to the leaks for each difference."""
 
@@ -450,14 +494,13 @@ class _Restoration:
 
     def _end_jobs(self) -> None:
         jobs = [jobid for jobid in self._now.jobs if jobid not in self._before.jobs]
-        if jobs:
-            # Restart queues first: jobs cannot end in a stopped queue.
-            self._restore_queues()
-        for jobid in jobs:
-            # Other users' jobs are meant to outlast the test.
-            if self._now.jobs[jobid].get("userid") not in SIMULATED_USERIDS:
-                self._leaks.append(f"job {f58(jobid)}, which is still active")
-            self._rpc("job-manager.raise", {"id": jobid, "type": "cancel", "severity": 0})
+        # A cancellation frees resources, which must not go to the jobs that a fixture has held back.
+        self._restore_queues(only_stop=True)
+        self._leaks += _describe_active(self._now.jobs[jobid] for jobid in jobs)
+        for job in _in_order_of_cancellation(self._now.jobs[jobid] for jobid in jobs):
+            self._rpc("job-manager.raise", _cancellation(job))
+        # Only now start the queues, in which the test may have held jobs back.
+        self._restore_queues()
         self._skip_scripts(jobs)
         deadline = time.monotonic() + _TIMEOUT
         for jobid in jobs:
@@ -542,13 +585,7 @@ class _Restoration:
             self._rpc(
                 "kvs.namespace-create", {**_root(name), "rootref": before.roots.get(name), "owner": os.geteuid()}
             )
-        self._restore_queues()
-        for rank in sorted(now.drains.keys() - before.drains.keys(), key=int):
-            self._leaks.append(f"drain of rank {rank} ({now.drains[rank]})")
-            self._rpc("resource.undrain", {"targets": rank})
-        for rank in sorted(before.drains.keys() - now.drains.keys(), key=int):
-            self._leaks.append(f"rank {rank} no longer drained")
-            self._rpc("resource.drain", {"targets": rank, "reason": before.drains[rank]})
+        self._restore_drains()
         for task in sorted(now.cron.keys() - before.cron.keys(), key=int):
             self._leaks.append(f"cron task {task} ({now.cron[task]})")
             self._rpc("cron.delete", {"id": int(task), "kill": True})
@@ -563,15 +600,40 @@ class _Restoration:
             self._rpc("module.remove", {"name": name})
         self._leaks += [f"module {name} removed" for name in sorted(before.modules - now.modules)]
 
-    def _restore_queues(self) -> None:
+    def _restore_drains(self) -> None:
+        before, now = self._before.drains, self._now.drains
+        for rank in sorted(before.keys() | now.keys(), key=int):
+            if rank not in before:
+                self._leaks.append(f"drain of rank {rank} ({now[rank]})")
+                self._rpc("resource.undrain", {"targets": rank})
+            elif rank not in now:
+                self._leaks.append(f"rank {rank} no longer drained")
+                self._rpc("resource.drain", {"targets": rank, "reason": before[rank]})
+            elif now[rank] != before[rank]:
+                self._leaks.append(f"drain of rank {rank} ({now[rank]}, was {before[rank]})")
+                self._rpc("resource.drain", {"targets": rank, "reason": before[rank], "mode": "overwrite"})
+
+    def _restore_queues(self, *, only_stop: bool = False) -> None:
         for name, before in self._before.queues.items():
-            now = self._now.queues.get(name, before)
-            where = {"name": name, "all": False} if name else {"all": True}
-            for key, topic, word in (
-                ("enable", "job-manager.queue-enable", "disabled"),
-                ("start", "job-manager.queue-start", "stopped"),
-            ):
-                if now.get(key) != before.get(key):
-                    self._leaks.append(f"queue {name or 'default'} {word if before.get(key) else 'in use'}")
-                    self._rpc(topic, {**where, key: bool(before.get(key))})
-            self._now.queues[name] = before
+            if name not in self._now.queues:
+                # The test has replaced the configuration.
+                continue
+            if not only_stop:
+                self._restore_switch(name, "enable", "disable_reason", "disabled")
+            if not only_stop or not before.get("start"):
+                self._restore_switch(name, "start", "stop_reason", "stopped")
+
+    def _restore_switch(self, name: str, switch: str, reason: str, word: str) -> None:
+        """Restore whether a queue is enabled, or whether it is started, and the reason why not."""
+        before, now = self._before.queues[name], self._now.queues[name]
+        if now.get(switch) != before.get(switch):
+            self._leaks.append(f"queue {name or 'default'} {word if before.get(switch) else 'in use'}")
+        elif now.get(reason) != before.get(reason):
+            self._leaks.append(f"queue {name or 'default'} {word} ({now.get(reason)}, was {before.get(reason)})")
+        else:
+            return
+        request: dict[str, object] = {**_queue(name), "all": not name, switch: bool(before.get(switch))}
+        if before.get(reason):
+            request["reason"] = before[reason]
+        self._rpc(f"job-manager.queue-{switch}", request)
+        now.update({switch: before.get(switch), reason: before.get(reason)})

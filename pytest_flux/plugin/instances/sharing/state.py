@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.kvs import Kvs
+from pytest_flux.plugin.instances.sharing.service_keys import split_key
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import encode_blobref
 
@@ -96,7 +97,7 @@ def _as_tree(keys: Iterable[tuple[str, str]]) -> _Written:
     tree: dict[str, Any] = {}
     for namespace, key in keys:
         branch = tree
-        for name in (namespace, *key.split(".")):
+        for name in (namespace, *split_key(namespace, key)):
             branch = branch.setdefault(name, {})
     return tree
 

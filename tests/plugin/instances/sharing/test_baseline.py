@@ -2,6 +2,13 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
+import pytest
+
+import pytest_flux
+from pytest_flux.faults import drain
+from pytest_flux.plugin.instances.sharing.baseline import Baseline
 from pytest_flux.plugin.instances.sharing.state import Facts, State
 
 
@@ -18,3 +25,87 @@ def test_jobs_of_an_ended_fixture_are_forgotten_although_they_go_on() -> None:
     now.undo_facts(before, after, now.facts)
     assert list(now.facts.jobs) == [1, 4]
     assert now.facts.inactive == [5]
+
+
+@pytest.fixture
+def flux(engine):
+    with pytest_flux.start(broker=engine, cores=1) as instance:
+        yield instance
+
+
+def restore(baseline):
+    verdict = baseline.check()
+    assert not verdict.broken
+    assert baseline.check().leaks == []
+    return verdict.leaks
+
+
+def stop_queue(flux):
+    flux.rpc("job-manager.queue-start", {"start": False, "all": True})
+    return {}
+
+
+def fill_node(flux):
+    flux.submit(["sleep", "600"]).wait_event("start")
+    return {}
+
+
+def add_dependency(flux):
+    return {"dependency": f"afterany:{flux.submit(['true'], urgency=0).id}"}
+
+
+def cause_drain(flux):
+    flux.faults.add(drain(rank=0))
+    assert flux.resources["drain"]
+    return {}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hold_back", [stop_queue, fill_node, add_dependency, cause_drain])
+def test_restoring_starts_no_job(flux, hold_back):
+    baseline = Baseline(flux)
+    keywords = hold_back(flux)
+    jobs = [flux.submit(["true"], **keywords) for _ in range(10)]
+    flux.client.subscribe("kvs.namespace-job-")
+    assert sum("still active" in leak for leak in restore(baseline)) >= 10
+    # Each job that starts gets a namespace.
+    assert [event.topic for event in flux.client.events if any(str(job.id) in str(event.topic) for job in jobs)] == []
+
+
+@pytest.mark.slow
+def test_queues_attributes_and_drains_of_a_fixture_are_restored(flux):
+    baseline = Baseline(flux)
+    flux.rpc("config.load", {"queues": {"debug": {}, "batch": {}}})
+    flux.rpc("job-manager.queue-enable", {"name": "batch", "all": False, "enable": False, "reason": "old"})
+    flux.client.setattr("test.value", "old")
+    flux.drain(0, "old")
+    roll_back = baseline.adopt(mock.sentinel.request)
+
+    for name in ("debug", "batch"):
+        flux.rpc("job-manager.queue-enable", {"name": name, "all": False, "enable": False, "reason": "new"})
+    flux.client.setattr("test.value", "new")
+    flux.rpc("resource.drain", {"targets": "0", "reason": "new", "mode": "overwrite"})
+    assert sorted(restore(baseline)) == [
+        "attribute test.value=new (was old)",
+        "drain of rank 0 (new, was old)",
+        "queue batch disabled (new, was old)",
+        "queue debug disabled",
+    ]
+    assert flux.getattr("test.value") == flux.resources["drain"]["0"]["reason"] == "old"
+
+    roll_back()
+    restore(baseline)
+    assert flux.submit(["true"]).wait().status == "COMPLETED"
+
+
+@pytest.mark.slow
+def test_keys_beside_those_of_services_are_restored(flux):
+    flux.kvs.put("checkpoint.old", "1")
+    baseline = Baseline(flux)
+    keys = ["admin.note", "checkpoint.step", "job.1234", "job.name", "resource.mine"]
+    for key in (*keys, "checkpoint.old"):
+        flux.kvs.put(key, "2")
+    flux.submit(["true"]).wait()
+    assert restore(baseline) == [*(f"KVS key {key}" for key in keys), "KVS key checkpoint.old changed"]
+    assert [key for key in keys if key in flux.kvs] == []
+    assert flux.kvs.get_text("checkpoint.old") == "1"
