@@ -58,7 +58,9 @@ def flux_instance(request: pytest.FixtureRequest) -> Generator[FluxInstance, Non
     from pytest_flux.plugin.instances import run
     from pytest_flux.plugin.settings import options
 
-    yield from run.provide_instance(request, {}, shared=options.value_of(request.config, "shared"))
+    shared = options.value_of(request.config, "shared")
+    # For pytest, the package of a plugin's fixture is the whole session.
+    yield from run.provide_instance(request, {}, shared=shared, per_package=request.scope == "package")
 
 
 @pytest.fixture

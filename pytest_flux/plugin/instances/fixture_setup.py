@@ -1,6 +1,7 @@
 """Provide the instance for a fixture: start one, attach to one, or skip the test with a reason.
 
-Every kind of fixture works out what it wants, and then gets and releases its instance through `_holding`.
+Every kind of fixture works out what it wants, and then gets and releases its instance through `_holding`, in the way
+that ``provision.py`` decides.
 
 ``flux_instance_factory`` starts instances on request, in a test or in a fixture of any scope. The problem: an
 instance must end with the test or fixture that requested it. But pytest gives the factory one scope, and does not
@@ -11,7 +12,7 @@ innermost of them, or if there is none, to the running test.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -26,9 +27,10 @@ from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.settings import COUNTS, DEFINING, describe, non_defaults
 from pytest_flux.plugin.instances import rundirs
 from pytest_flux.plugin.instances.broker_choice import check_start, require_engine, settle
+from pytest_flux.plugin.instances.provision import DETACH, Request, Run, Skip, Way, decide
 from pytest_flux.plugin.instances.sharing.idleness import names_paths
 from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle
-from pytest_flux.plugin.instances.sharing.places import Place
+from pytest_flux.plugin.instances.sharing.places import Place, package_of
 from pytest_flux.plugin.instances.sharing.registry import Store, kept_directory
 from pytest_flux.plugin.session import users_flux
 from pytest_flux.plugin.session.current import current_item, current_request
@@ -44,30 +46,41 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from pytest_flux.instance.settings import Settings, SettingsKeywords
+    from pytest_flux.plugin.instances.sharing.held import Held
     from pytest_flux.plugin.instances.sharing.pool import Maker, Pool
 
 __tracebackhide__ = is_plain
-_DETACH = "leave out --flux-uri and --flux-attach"
 
 
 def provide(
-    pool: Pool, request: pytest.FixtureRequest, given: resolve_settings.Given, *, shared: bool
+    pool: Pool, request: pytest.FixtureRequest, given: resolve_settings.Given, *, shared: bool, per_package: bool
 ) -> Generator[FluxInstance, None, None]:
     """The body of every fixture whose value is an instance."""
     item, name = current_item(request.config), request.fixturename or resolve_settings.FIXTURE
     given = {key: value(request) if callable(value) else value for key, value in given.items()}
-    with _placing(pool, request, lambda test: resolve_settings.of_item(test, name, given)):
-        wanted = resolve_settings.of_request(request, given, item, running=_running(pool))
-        steps = _holding(pool, name, request, _node_of(request, wanted.settings), wanted, shared=shared)
+    package = package_of(item) if per_package and item is not None else None
+    with _placing(pool, request, lambda test: resolve_settings.of_item(test, name, given), package):
+        wanted = resolve_settings.of_request(request, given, item, running=_occupants(pool.held))
+        node = package or _node_of(request, wanted.settings)
+        if _must_avoid_warm(pool, name, wanted, node):
+            wanted = resolve_settings.of_request(request, given, item, running=_occupants(pool.everything()))
+        steps = _holding(pool, name, request, node, wanted, shared=shared)
         instance = next(steps)
     yield instance
     _finish(steps)
 
 
-def _running(pool: Pool) -> list[Settings]:
+def _occupants(among: Iterable[Held]) -> list[Settings]:
     """The settings of the instances that still use a directory of the user's choice."""
-    lifecycles = [held.instance.lifecycle for held in pool.held if names_paths(held.instance.settings)]
+    lifecycles = [held.instance.lifecycle for held in among if names_paths(held.instance.settings)]
     return [each.settings for each in lifecycles if each.is_leader_alive()]
+
+
+def _must_avoid_warm(pool: Pool, name: str, wanted: Wanted, node: resolve_settings.Node) -> bool:
+    """Whether a ``restore=False`` instance waits in a marker's directory, and the fixture needs another instance."""
+    if not _occupants(held for held in pool.everything() if held not in pool.held):
+        return False
+    return wanted.is_fresh or pool.find_warm(name, settle(wanted.settings, node.nodeid, pool.config), node) is None
 
 
 def _finish(steps: Iterator[FluxInstance]) -> None:
@@ -91,24 +104,27 @@ def _holding(
     config, item = pool.config, current_item(pool.config)
     settings = settle(wanted.settings, node.nodeid, config)
     settings = config.hook.pytest_flux_adjust_settings(config=config, settings=settings) or settings
-    if not settings.restore and request is not None and request.scope != "function" and state_of(config).is_repeated:
-        skip("restore=False keeps one instance, but each bad day needs a new instance", "leave out --flux-bad-days")
-    if settings.sandbox and settings.restore:
-        # Each test gets empty directories. A hook may have added the setting, so the place does not know that yet.
-        wanted = wanted._replace(is_fresh=True)
-        if request is not None and request.scope != "function" and item is not None:
-            pool.places.latest.wanted = wanted
-    # The factory promises a new instance. And never share an instance whose clock can be moved.
-    may_reuse, may_share = name != NAME, shared and not wanted.is_fresh and settings.clock is None
-    make = _maker(config, settings, shared=may_share) if may_reuse else None
-    if make is None:
+    asked = Request(
+        is_wide=request is not None and request.scope != "function",
+        is_fresh=wanted.is_fresh,
+        is_harmful=wanted.is_harmful,
+        is_shared=shared,
+        is_of_factory=name == NAME,
+    )
+    provision = decide(settings, asked, _circumstances(config, shared=shared))
+    if isinstance(provision, Skip):
+        skip(*provision)
+    if provision.is_for_one_test and asked.is_wide and item is not None:
+        pool.places.end_latest_with_test()
+    if provision.way is not Way.ATTACHED:
         require_engine(config, settings)
-    scope = "function" if request is None or wanted.is_fresh else request.scope
-    if scope != "function" and may_reuse:
-        held = pool.take(name, settings, scope, node, item, make)
+    make = _maker(config, provision.way)
+    if request is None or provision.is_for_one_test:
+        held = pool.start_new(name, settings, "function", node.nodeid or (item.nodeid if item else name), item, make)
+    elif provision.way is Way.NEW:
+        held = pool.start_new(name, settings, request.scope, node.nodeid or name, item, make)
     else:
-        nodeid = node.nodeid or (item.nodeid if item is not None and scope == "function" else name)
-        held = pool.acquire(name, settings, scope, nodeid, item, make)
+        held = pool.reuse_or_start(name, settings, request.scope, node, item, make, stays_warm=provision.stays_warm)
     held.request, held.keywords = request, keywords
     pool.add_finalizer(environ_blocks.make_finalizer(held.instance.lifecycle, partial(_is_user_uri, pool)))
     try:
@@ -127,7 +143,10 @@ def _is_user_uri(pool: Pool, uri: str | None) -> bool:
 
 @contextlib.contextmanager
 def _placing(
-    pool: Pool, request: pytest.FixtureRequest | None, wanted_by: Callable[[pytest.Item], Wanted | None]
+    pool: Pool,
+    request: pytest.FixtureRequest | None,
+    wanted_by: Callable[[pytest.Item], Wanted | None],
+    package: pytest.Collector | None = None,
 ) -> Iterator[None]:
     """Surround the set-up of a fixture, so that the pool can repeat it for a test that wants something else."""
     item = current_item(pool.config)
@@ -136,7 +155,7 @@ def _placing(
         return
     # Register the fixture before its set-up. If the set-up fails, pytest caches the error, and the pool can discard
     # only what pytest has cached for registered fixtures.
-    place = Place(request, wanted_by, item)
+    place = Place(request, wanted_by, item, package)
     pool.places.add(place)
     try:
         yield
@@ -161,22 +180,27 @@ def _node_of(request: pytest.FixtureRequest, settings: Settings) -> resolve_sett
     return node
 
 
-def _maker(config: pytest.Config, settings: Settings, *, shared: bool) -> Maker | None:
-    """A function that attaches to the instance of another process; None if this process starts its own instances."""
+def _circumstances(config: pytest.Config, *, shared: bool) -> Run:
     uri = attached_uri(config)
-    if settings.sandbox:
-        if uri is not None:
-            skip(f"sandbox={settings.sandbox!r} was requested, but the instance at {uri} has none", _DETACH)
-        # Another process or run has other temporary directories.
-        return None
-    if uri is not None:
-        return lambda settings: attach_to(uri, settings)
-    attach: Maker | None = config.hook.pytest_flux_shared_maker(config=config) if shared else None
-    if attach is not None:
-        require_engine(config, settings)
+    return Run(
+        uri=uri,
+        # The hook may create a directory for the workers, so ask it only if the answer matters.
+        can_share=shared and uri is None and config.hook.pytest_flux_shared_maker(config=config) is not None,
+        keeps_alive=options.value_of(config, "keep_alive"),
+        is_repeated=state_of(config).is_repeated,
+    )
+
+
+def _maker(config: pytest.Config, way: Way) -> Maker | None:
+    """A function that attaches to the instance of another process; None if this process starts the instance."""
+    if way is Way.ATTACHED:
+        uri = attached_uri(config)
+        assert uri is not None
+        return partial(attach_to, uri)
+    if way is Way.SHARED:
+        attach: Maker = config.hook.pytest_flux_shared_maker(config=config)
         return attach
-    if options.value_of(config, "keep_alive") and settings.restore:
-        require_engine(config, settings)
+    if way is Way.KEPT:
         store = Store(kept_directory(), options.value_of(config, "max_instances"), rundirs.parent_of(config))
         take = partial(store.lease, lifeline=-1, alone=True)
         return lambda settings: FluxInstance(lifecycle=KeptLifecycle(settings, take))
@@ -235,13 +259,13 @@ def attach_to(uri: str, settings: Settings) -> FluxInstance:
             values = ", ".join(f"{name}={getattr(settings, name)!r}" for name in wanted)
             has = f"size {found['size']}, {found['clock'] or 'no'} clock" + f", role {role}" * ("role" in wanted)
             has += "".join(f", {found[name]} {name}" for name in COUNTS if name in found)
-            skip(f"{values} was requested, but the instance at {uri} differs ({has})", _DETACH)
+            skip(f"{values} was requested, but the instance at {uri} differs ({has})", DETACH)
     if settings.pedantic:
         from pytest_flux.pedantic.reporter import is_lenient
 
         if is_lenient(uri):
             instance.kill()
-            skip(f"pedantic=True, but the instance at {uri} was started without --pedantic", _DETACH)
+            skip(f"pedantic=True, but the instance at {uri} was started without --pedantic", DETACH)
     return instance
 
 
@@ -266,9 +290,10 @@ class FluxInstanceFactory:
         item = current_item(self._config)
         node: Any = item if request is None or request.scope == "function" else request.node
         if uri := attached_uri(self._config):
-            skip(f"{NAME} cannot start instances, because this run uses the one at {uri}", _DETACH)
+            skip(f"{NAME} cannot start instances, because this run uses the one at {uri}", DETACH)
         keywords = resolve_settings.with_size(size, given)
-        settings = resolve_settings.of_node(node, self._config, keywords, running=_running(self._pool))
+        running = _occupants(self._pool.everything())
+        settings = resolve_settings.of_node(node, self._config, keywords, running=running)
 
         def wanted_by(test: pytest.Item | None) -> Wanted:
             # A test's markers do not apply to a caller of wider scope, but each bad day needs a new instance.

@@ -1,8 +1,13 @@
-"""While a test runs, start the instances that the next tests will need."""
+"""While a test runs, start the instances that the next tests will need.
+
+This only saves time, so it must not affect the running test. A later test whose settings cause an error or a skip
+gets no instance in advance. It meets the same problem in its own setup, unless it is skipped before that.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -18,6 +23,7 @@ from pytest_flux.plugin.settings import options, resolve_settings
 # Instances of these scopes are started in advance, if one of the next _AHEAD tests needs them.
 _WIDE: dict[str, type[pytest.Collector]] = {"module": pytest.Module, "session": pytest.Session}
 _AHEAD = 50
+_PROBLEMS = (Exception, SystemExit, pytest.fail.Exception, pytest.skip.Exception)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -30,11 +36,12 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
     if current.surroundings() != state.surroundings:
         return
     count, scope = options.value_of(config, "prestart"), options.value_of(config, "scope")
-    if scope in _WIDE:
-        pool.start_next(lambda: _wide_ahead(item, _WIDE[scope]))
-    elif scope == "function" and count:
-        wanted = [settings for each in _upcoming(item, 2 * count) for settings in _settings_ahead(each)]
-        pool.prestart(wanted[:count])
+    with suppress(Exception):
+        if scope in _WIDE:
+            pool.start_next(lambda: _wide_ahead(item, _WIDE[scope]))
+        elif scope == "function" and count:
+            wanted = [settings for each in _upcoming(item, 2 * count) for settings in _settings_ahead(each)]
+            pool.prestart(wanted[:count])
 
 
 def _upcoming(item: pytest.Item, count: int) -> list[pytest.Item]:
@@ -56,8 +63,11 @@ def _settings_ahead(item: pytest.Item) -> list[Settings]:
     """The settings of the instance that a test will need; none if they are not known yet."""
     if resolve_settings.FIXTURE not in getattr(item, "fixturenames", ()):
         return []
-    wanted = resolve_settings.of_item(item)
-    if wanted is None:
+    try:
+        wanted = resolve_settings.of_item(item)
+        if wanted is None:
+            return []
+        settings = settle(wanted.settings, item.nodeid, item.config, item=item)
+    except _PROBLEMS:
         return []
-    settings = settle(wanted.settings, item.nodeid, item.config, item=item)
     return [] if names_paths(settings) else [settings]

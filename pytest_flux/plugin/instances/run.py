@@ -71,13 +71,13 @@ def instances_for_report(phase: Phase) -> list[Held]:
 
 
 def provide_instance(
-    request: pytest.FixtureRequest, given: dict[str, Any], *, shared: bool
+    request: pytest.FixtureRequest, given: dict[str, Any], *, shared: bool, per_package: bool = False
 ) -> Generator[FluxInstance, None, None]:
-    """The setup and teardown of an instance fixture."""
+    """The setup and teardown of an instance fixture. With ``per_package``, it ends with the package of its test."""
     pool = pool_of(request.config)
     from pytest_flux.plugin.instances.fixture_setup import provide
 
-    return provide(pool, request, given, shared=shared)
+    return provide(pool, request, given, shared=shared, per_package=per_package)
 
 
 def make_factory(config: pytest.Config) -> FluxInstanceFactory:
@@ -137,7 +137,7 @@ def pytest_flux_before_setup(item: pytest.Item) -> None:
 def pytest_flux_before_wide_fixture(request: pytest.FixtureRequest) -> None:
     """Restore instances before a fixture is set up again, for example with another parameter."""
     if pool := pool_if_any(request.config):
-        pool.clear(request)
+        pool.restore_before_fixture(request)
 
 
 def pytest_flux_wide_fixture_ran(request: pytest.FixtureRequest) -> None:
@@ -149,7 +149,7 @@ def pytest_flux_wide_fixture_ran(request: pytest.FixtureRequest) -> None:
 def pytest_flux_after_wide_fixture(request: pytest.FixtureRequest) -> None:
     """Make the fixture's changes the baseline for its tests."""
     if pool := pool_if_any(request.config):
-        pool.adopt(request)
+        pool.extend_baselines(request)
 
 
 def pytest_flux_after_teardown(item: pytest.Item, failed: bool) -> None:

@@ -39,6 +39,8 @@ class Wanted(NamedTuple):
 
     settings: Settings
     is_fresh: bool
+    is_harmful: bool = False
+    """Whether the test's own keywords, such as ``statedir``, are a reason for ``is_fresh``."""
 
 
 def usage(error: SettingsError) -> pytest.UsageError:
@@ -217,7 +219,8 @@ def _merge(node: Node, parameter: Given, given: Given, where: str, running: Coll
     places = [*(marker.kwargs for marker in reversed(list(node.iter_markers("flux")))), parameter, given]
     keywords |= instance_settings.overridden_counts({**vars(of_the_run), **keywords}, places)
     settings = _update(of_the_run, keywords, where, _OF_TEST)
-    return Wanted(settings, bool(of_test.get(FRESH)) or (settings.restore and _is_harmful(of_test)))
+    is_harmful = settings.restore and _is_harmful(of_test)
+    return Wanted(settings, bool(of_test.get(FRESH)) or is_harmful, is_harmful)
 
 
 def _without(given: Given, names: Collection[str]) -> dict[str, Any]:

@@ -168,7 +168,7 @@ class EnvironOfSession:
         self._pool = pool
         pool.marks.of_session = self._mark.value
         resolve_settings.forget_run(self._config)
-        pool.enclose(_NAME, self.provide())
+        pool.set_enclosing(_NAME, self.provide())
 
     @pytest.fixture(autouse=True)
     def _flux_instance_of_marker(self, request: pytest.FixtureRequest) -> None:

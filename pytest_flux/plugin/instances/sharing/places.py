@@ -22,18 +22,29 @@ from pytest_flux.plugin.settings.resolve_settings import Wanted
 __tracebackhide__ = is_plain
 
 
+def package_of(item: pytest.Item) -> pytest.Collector:
+    """The innermost package of a test, or else the session."""
+    return item.getparent(pytest.Package) or item.session
+
+
 class Place:
     """A fixture of wide scope that is set up, or whose set-up has failed.
 
     ``wanted_by`` tells what a test needs from the fixture. ``wanted`` is the answer for the test ``item``;
-    None if no further test may use the result.
+    None if no further test may use the result. If ``package`` is given, the fixture serves only the tests that are
+    directly in it.
     """
 
     def __init__(
-        self, request: pytest.FixtureRequest, wanted_by: Callable[[pytest.Item], Wanted | None], item: pytest.Item
+        self,
+        request: pytest.FixtureRequest,
+        wanted_by: Callable[[pytest.Item], Wanted | None],
+        item: pytest.Item,
+        package: pytest.Collector | None = None,
     ) -> None:
         self.name = request.fixturename or resolve_settings.FIXTURE
         self.request = request
+        self.package = package
         self._wanted_by = wanted_by
         self.wanted = self._wanted_now(item)
 
@@ -43,6 +54,8 @@ class Place:
 
     def suits(self, item: pytest.Item) -> bool:
         """Whether a test can use the fixture as it is set up now."""
+        if self.package is not None and self.package is not package_of(item):
+            return False
         wanted = self._wanted_now(item)
         return wanted is not None and not wanted.is_fresh and wanted == self.wanted
 
@@ -68,12 +81,15 @@ class Places:
         self._checked.add(place.name)
         self._places.append(place)
         place.request.addfinalizer(partial(self._places.remove, place))
+        if place.package is not None:
+            place.package.addfinalizer(partial(self._tear_down_one, place))
         self._add_dependents(place)
 
-    @property
-    def latest(self) -> Place:
-        """The place that was added last."""
-        return self._places[-1]
+    def end_latest_with_test(self) -> None:
+        """Tear down the fixture that was added last after the current test. Its markers alone may not show that."""
+        place = self._places[-1]
+        if place.wanted is not None:
+            place.wanted = place.wanted._replace(is_fresh=True)
 
     def begin_test(self, item: pytest.Item) -> None:
         """Check the fixtures that a test declares."""

@@ -49,7 +49,7 @@ from pytest_flux.plugin.instances.broker_choice import with_broker_path
 from pytest_flux.plugin.instances.sharing.baseline import Baseline
 from pytest_flux.plugin.instances.sharing.command import command_of, remove_command
 from pytest_flux.plugin.instances.sharing.held import Held, Shape
-from pytest_flux.plugin.instances.sharing.idleness import is_idle, names_paths
+from pytest_flux.plugin.instances.sharing.idleness import is_idle
 from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle, SharedLifecycle
 from pytest_flux.plugin.instances.sharing.marks import Marks
 from pytest_flux.plugin.instances.sharing.places import Places
@@ -132,18 +132,18 @@ class Pool:
 
     # -- starting
 
-    def enclose(self, name: str, instance: FluxInstance) -> None:
+    def set_enclosing(self, name: str, instance: FluxInstance) -> None:
         """Take over the running instance of ``--flux-environ=session``."""
         self.enclosing = Held(name, instance, "session", name)
         # This only tells the plugins that were registered after the start.
         instance.start()
         self.config.hook.pytest_flux_instance_started(config=self.config, instance=instance, nodeid=name)
 
-    def acquire(
+    def start_new(
         self, name: str, settings: Settings, scope: str, nodeid: str, item: pytest.Item | None, make: Maker | None
     ) -> Held:
         """Start an instance, or take one that was started in advance. Raises InstanceError."""
-        instance = self._take_ready(settings, item) if make is None else make(settings)
+        instance = self._prestarted_or_new(settings, item) if make is None else make(settings)
         baseline = None
         instance.lifecycle.is_of_fixture = True
         if isinstance(instance.lifecycle, KeptLifecycle):
@@ -188,7 +188,11 @@ class Pool:
         baseline.save(kept.baseline)
         return baseline
 
-    def take(
+    def find_warm(self, name: str, settings: Settings, node: resolve_settings.Node) -> Held | None:
+        """The warm instance that the fixture ``name`` would get for these settings."""
+        return _find(self._idle, _shape_of(settings, name), node)
+
+    def reuse_or_start(
         self,
         name: str,
         settings: Settings,
@@ -196,27 +200,26 @@ class Pool:
         node: resolve_settings.Node,
         item: pytest.Item | None,
         make: Maker | None,
+        *,
+        stays_warm: bool,
     ) -> Held:
         """Restore and return a warm instance with these settings, or start a new one. Raises InstanceError."""
-        shape = _shape_of(settings, name)
-        held = _find(self._idle, shape, node)
-        if held is None:
-            self._make_room()
-            held = self.acquire(name, settings, scope, node.nodeid or name, item, make)
-            # A shared instance belongs to other processes too, and a named path must be free after the teardown.
-            can_wait = held.instance.lifecycle.can_be_restored and not names_paths(settings)
-            held.node = node if can_wait or held.keeps_state else None
-            held.shape = shape
-            self._has_grown = make is None
-            if node not in self._nodes:
-                self._nodes.add(node)
-                node.addfinalizer(lambda: self._stop_warm_of(node))
-        else:
+        held = self.find_warm(name, settings, node) if stays_warm else None
+        if held is not None:
             self._idle.remove(held)
             held.name = name
             held.instance.settings = settings
             self.held.append(held)
             self.prepare(held, item)
+            return held
+        self._make_room()
+        held = self.start_new(name, settings, scope, node.nodeid or name, item, make)
+        held.node = node if stays_warm else None
+        held.shape = _shape_of(settings, name)
+        self._has_grown = make is None
+        if node not in self._nodes:
+            self._nodes.add(node)
+            node.addfinalizer(lambda: self._stop_warm_of(node))
         return held
 
     def _make_room(self) -> None:
@@ -274,7 +277,7 @@ class Pool:
         if instance.lifecycle.pid is not None:
             self.marks.add_instance(instance.lifecycle)
 
-    def _take_ready(self, settings: Settings, item: pytest.Item | None) -> FluxInstance:
+    def _prestarted_or_new(self, settings: Settings, item: pytest.Item | None) -> FluxInstance:
         others = () if item is None else [held.instance for held in self.of_fixtures(item)]
         if settings.role == "guest" and any(each.is_running and each.settings.role == "guest" for each in others):
             # A guest's `flux` finds its instance without any variable, so one command cannot serve two guests.
@@ -299,11 +302,10 @@ class Pool:
                 usable.remove(match)
                 spare.remove(match)
             else:
-                match = make_instance(settings, self.config)
                 try:
+                    match = make_instance(settings, self.config)
                     match.lifecycle.begin()
-                except InstanceError:
-                    # Ignore the error: the test that needs the instance will try again, and report it.
+                except Exception:  # noqa: BLE001 - the test that needs the instance will try again, and report it
                     continue
             self._ready.append(match)
         for instance in spare:
@@ -416,7 +418,7 @@ class Pool:
         for held in self.held:
             # Skip the fixtures that only provide an instance: the baseline already includes their work.
             if held.request is request and held.name != request.fixturename:
-                self._adopt(held, request)
+                self._extend_baseline(held, request)
 
     def _attribute_stops(self, request: pytest.FixtureRequest | None) -> None:
         """Look for stops and restarts by the fixture whose code has just run, or by the test if that is None."""
@@ -424,14 +426,14 @@ class Pool:
             if held.scope != "function":
                 held.attribute_stops(None if request is None or request.scope == "function" else request)
 
-    def adopt(self, request: pytest.FixtureRequest) -> None:
+    def extend_baselines(self, request: pytest.FixtureRequest) -> None:
         """After the set-up of a fixture of wide scope, add its changes to the baselines of other instances."""
         self.marks.switch_to(current_request(self.config))
         for held in self.held:
             if held.request is not request:
-                self._adopt(held, request)
+                self._extend_baseline(held, request)
 
-    def _adopt(self, held: Held, request: pytest.FixtureRequest) -> None:
+    def _extend_baseline(self, held: Held, request: pytest.FixtureRequest) -> None:
         if held.scope == "function" or held.keeps_state or not held.is_usable or held.is_finished:
             return
         with held.breaking_on_error():
@@ -458,7 +460,7 @@ class Pool:
                 # This may be the baseline of a replacement, which the teardown is about to change.
                 held.baseline.is_due = True
 
-    def clear(self, request: pytest.FixtureRequest) -> None:
+    def restore_before_fixture(self, request: pytest.FixtureRequest) -> None:
         """Restore instances after one fixture of wide scope has ended, before another one is set up in its place."""
         environ_blocks.end_abandoned()
         self._attribute_stops(current_request(self.config))

@@ -29,15 +29,16 @@ from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.log import InstanceLog
 from pytest_flux.instance.ownership import decode_owner, identify
 from pytest_flux.instance.settings import NAMES, Settings, describe
-from pytest_flux.launcher.engine import find_engine
+from pytest_flux.launcher.engine import EMBEDDED_BROKER, find_engine
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.system.directories import check_private
+from pytest_flux.system.directories import check_private, find_statedir
 from pytest_flux.system.file_locks import has_locks
 from pytest_flux.system.unpatched import fcntl, open, os, signal, tempfile
 
 _STOP_LIMIT = 30.0
 _FILES = (".json", ".new", ".log", ".baseline", ".baseline.new")
 _LOCKS = (".lock", ".use")
+_HASHED_BYTES = 2**20
 
 
 class Record:
@@ -50,6 +51,7 @@ class Record:
         self.rundir: str = values["rundir"]
         self.log: str = values["log"]
         self.shape: str = values["shape"]
+        self.dump: str = values.get("dump", "")
         self.uri = f"local://{self.rundir}/local-0"
         self.owner = decode_owner(values)
 
@@ -138,6 +140,10 @@ class Store:
             lock = _lock(f"{path}.use", how)
             try:
                 record = self._load(path)
+                if record is not None and how & fcntl.LOCK_EX and record.dump != _describe_dump(settings):
+                    # Stop it rather than start a second one, because the new instance may need the same directories.
+                    record.stop()
+                    record = None
                 is_new = record is None or record.process() is None
                 if record is None or is_new:
                     self._make_room(path)
@@ -163,12 +169,13 @@ class Store:
         log = InstanceLog(f"{path}.log")
         lifecycle = Lifecycle(settings, output=log, lifeline=lifeline, parent=self._parent)
         try:
+            dump = _describe_dump(settings)
             lifecycle.begin()
             # Write the record before the instance runs: if we are killed during the start, others can still find it.
             pid, rundir = lifecycle.wait_rundir()
             values = {**identify(pid)._asdict(), "rundir": rundir, "log": f"{path}.log", "shape": describe(settings)}
             with open(f"{path}.new", "w", encoding="utf-8") as file:
-                json.dump(values, file)
+                json.dump({**values, "dump": dump}, file)
             os.replace(f"{path}.new", f"{path}.json")
         except BaseException:
             # Kill the instance: it has no record, so nobody would find it.
@@ -260,6 +267,34 @@ def _broker_of(settings: Settings) -> tuple[str, int]:
     except (LaunchError, OSError):
         # Ignore the error here: the attempt to start the instance will raise it again.
         return "", 0
+
+
+def _describe_dump(settings: Settings) -> str:
+    """A text that changes with the saved state from which an instance starts; '' if there is none."""
+    if settings.recovery and not isinstance(settings.recovery, bool):
+        path = os.fspath(settings.recovery)
+    elif not settings.attrs.get("content.dump"):
+        path = str(settings.attrs.get("content.restore", ""))
+    else:
+        # Stopping an instance that writes a dump could overwrite the new archive.
+        return ""
+    # Embedded brokers recover a copy of a statedir. Real ones change it themselves, and lock it against others.
+    if os.path.isdir(path) and _broker_of(settings)[0] == EMBEDDED_BROKER:
+        database = f"{find_statedir(path)}/content.sqlite"
+        return _describe_file(database) + _describe_file(f"{database}-wal")
+    return _describe_file(path)
+
+
+def _describe_file(path: str) -> str:
+    if not os.path.isfile(path):
+        return ""
+    try:
+        with open(path, "rb") as file:
+            status = os.fstat(file.fileno())
+            # Some file systems keep times in whole seconds. Reading all of a large archive would delay each test.
+            return f"{status.st_size} {status.st_mtime_ns} {hashlib.sha256(file.read(_HASHED_BYTES)).hexdigest()}"
+    except OSError:
+        return ""
 
 
 def kept_directory() -> str:

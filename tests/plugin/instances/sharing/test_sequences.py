@@ -98,3 +98,25 @@ def test_bad_days_skip_a_sequence(run):
     result = run(STEPS + "\n        def test_it(flux): pass", "--flux-bad-days=1", "-rs")
     result.assert_outcomes(skipped=1)
     result.stdout.fnmatch_lines(["*restore=False keeps one instance, but each bad day needs a new instance*"])
+
+
+@pytest.mark.slow
+def test_other_instances_do_not_inherit_the_rundir_of_a_waiting_sequence(run):
+    source = """
+        import os, pytest
+
+        pytestmark = pytest.mark.flux(rundir="run", restore=False)
+
+        def test_start(flux_instance): flux_instance.kvs.put("key", "1")
+
+        @pytest.mark.flux(fresh=True)
+        def test_private(flux_instance): assert flux_instance.settings.rundir is None
+
+        def test_factory(flux_instance_factory): assert flux_instance_factory().settings.rundir is None
+
+        @pytest.mark.flux(size=2)
+        def test_other_settings(flux_instance): assert flux_instance.settings.rundir is None
+
+        def test_continue(flux_instance): assert "key" in flux_instance.kvs
+    """
+    run(source, "--flux-scope=module").assert_outcomes(passed=5)
