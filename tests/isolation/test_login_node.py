@@ -118,3 +118,22 @@ def test_the_advice_for_workers_keeps_tests_away_from_the_cluster(cluster):
     ((uri, option),) = re.findall(r"set FLUX_URI=(\S+) and pass (\S+)", error)
     cluster.python("-m", "pytest", *options, option, FLUX_URI=uri).assert_outcomes(passed=1)
     assert cluster.reached() == set()
+
+
+def test_a_removal_by_a_hook_outlasts_the_change_of_a_parameter(cluster, pytester):
+    pytester.makeconftest("""
+        import os
+
+        def pytest_runtest_setup(): del os.environ["FLUX_URI"]
+    """)
+    source = """
+        import os, pytest
+
+        @pytest.fixture(scope="module", params=[1, 2])
+        def backend():
+            yield
+            assert "FLUX_URI" in os.environ
+
+        def test_it(backend): assert "FLUX_URI" not in os.environ
+    """
+    cluster.pytest(source, "--flux-isolate").assert_outcomes(passed=2)
