@@ -130,6 +130,10 @@ def pytest_flux_started_another(config: pytest.Config, instance: FluxInstance) -
     """A call such as ``flux_instance(size=4)`` has started an instance."""
 
 
+def pytest_flux_before_orderly_stop(config: pytest.Config, instance: FluxInstance) -> None:
+    """The user's code, in any thread, is about to stop a running instance with ``stop()`` or a ``with`` block."""
+
+
 def pytest_flux_before_release(item: pytest.Item, held: Held, failed: bool) -> None:
     """A teardown, which may already have ``failed``, is about to give up an instance."""
 

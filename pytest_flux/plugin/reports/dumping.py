@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import itertools
 import re
 import shlex
+from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
@@ -22,7 +24,7 @@ from pytest_flux.system.replacing import create_like
 from pytest_flux.system.unpatched import os, tempfile, time
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.instances.sharing.held import Held
@@ -41,9 +43,12 @@ class _Made:
     an earlier failure alone.
     """
 
-    def __init__(self, name: str, instance: FluxInstance) -> None:
+    def __init__(self, name: str, instance: FluxInstance, number: int) -> None:
         self.name = name
         self.instance = instance
+        self.number = number
+        # Whether the test has stopped the instance after this dump, so that no later one is possible.
+        self.is_last = False
         self.path = self.draft = ""
         self.problem = ""
         self.notes: list[str] = []
@@ -79,13 +84,35 @@ def pytest_flux_before_stop(config: pytest.Config, held: Held) -> None:
         _dump_once(state.item, [held])
 
 
+def pytest_flux_before_orderly_stop(config: pytest.Config, instance: FluxInstance) -> None:
+    """Dump an instance that the test or its fixture stops, because the test may fail or have failed."""
+    item = state_of(config).item
+    if item is None:
+        return
+    if not state_of(config).is_teardown:
+        _forget(item, lambda made: made.instance is instance)
+    _dump_once(item, [held for held in run.used_by(item) if held.instance is instance])
+    for made in item.stash.get(_MADE, []):
+        if made.instance is instance:
+            made.is_last = True
+            # An interrupted or repeated run of the test has no report that would remove the draft.
+            config.add_cleanup(partial(_discard, config, made.draft))
+
+
+def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> None:
+    """After a restart, a report is about the new run of the instance."""
+    state = state_of(config)
+    if state.item is not None and not state.is_teardown:
+        _forget(state.item, lambda made: made.instance is instance and made.is_last)
+
+
 def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
     """Write the dumps that a report needs, and add the commands that open them."""
     item = phase.item
     if phase.failed or (phase.is_test_call and options.value_of(item.config, "dump") == "all"):
         if phase.when == "call":
             # Dump again: the test has continued since the dump for a failed subtest.
-            _forget(item)
+            _forget(item, lambda made: not made.is_last)
         _dump_once(item, run.instances_for_report(phase))
         for made in item.stash.get(_MADE, []):
             made.keep()
@@ -93,13 +120,14 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
             if not phase.failed:
                 evidence.add_to_summary("flux: dumps", f"{item.nodeid}:\n  {made.text}")
     if phase.when == "teardown":
-        _forget(item)
+        _forget(item, lambda _: True)
 
 
-def _forget(item: pytest.Item) -> None:
-    for made in item.stash.get(_MADE, []):
+def _forget(item: pytest.Item, is_outdated: Callable[[_Made], bool]) -> None:
+    all_made = item.stash.get(_MADE, [])
+    for made in list(filter(is_outdated, all_made)):
+        all_made.remove(made)
         _discard(item.config, made.draft)
-    item.stash[_MADE] = []
 
 
 def _discard(config: pytest.Config, path: str) -> None:
@@ -120,10 +148,11 @@ def _dump_once(item: pytest.Item, used: Iterable[Held]) -> None:
     for held in used:
         name, instance = held.name, held.instance
         if all(made.instance is not instance for made in all_made):
-            made = _Made(name, instance)
+            taken = [made.number for made in all_made]
+            made = _Made(name, instance, next(number for number in itertools.count(1) if number not in taken))
             all_made.append(made)
             try:
-                made.path = os.path.join(_directory(item.config), _file_name(item, name, len(all_made)))
+                made.path = os.path.join(_directory(item.config), _file_name(item, name, made.number))
                 made.draft = os.path.join(os.path.dirname(made.path), f".draft-{os.urandom(8).hex()}.tar.gz")
                 if os.path.isfile(made.path):
                     create_like(made.draft, made.path).close()

@@ -12,7 +12,8 @@ of the teardown after that. Instances that end after the last report (with ``-x`
 What must stay true:
 
 * An instance is collected once, before it ends, is replaced, or is returned to its owner: the pool calls
-  ``pytest_flux_before_stop``.
+  ``pytest_flux_before_stop``. If a test stops it, that is ``pytest_flux_before_orderly_stop``, and a restart counts
+  as another instance.
 * Each instance has a key that is unique in the run. If several workers share an instance, the key is its URI, and
   their data is merged, in whatever order it arrives.
 * Nothing here makes a test fail: if an instance does not answer a request, the page has a note about that.
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.log import InstanceLog
 
 _POOL_TIMEOUT = 5.0
 _LONGEST_TEXT = 20000
@@ -115,6 +117,8 @@ class Recorder:
         self._is_worker = hasattr(config, "workerinput")
         self._uses: list[_Use] = []
         self._collected: list[dict[str, Any]] = []
+        # The instances that the current test has stopped. Their output is added later, to include the shutdown.
+        self._stopped: list[tuple[_Use, dict[str, Any], InstanceLog]] = []
         # Data about instances and tests from reports. Only the process that writes the page has it.
         self._instances: dict[str, dict[str, Any]] = {}
         self._tests: dict[str, dict[str, Any]] = {}
@@ -122,8 +126,8 @@ class Recorder:
 
     # -- instances, in the process that holds them
 
-    def use(self, held: Held, item: pytest.Item) -> str:
-        """Record that a test uses an instance, and return the key of the instance."""
+    def use(self, held: Held, item: pytest.Item) -> _Use:
+        """Record that a test uses an instance."""
         use = self._find(held)
         if use is None:
             is_shared = isinstance(held.instance.lifecycle, AttachedLifecycle)
@@ -134,7 +138,7 @@ class Recorder:
             self._uses.append(use)
         if not use.marks or use.marks[-1][1] != item.nodeid:
             use.marks.append((held.mark, item.nodeid))
-        return use.key
+        return use
 
     def pytest_flux_before_restore(self, held: Held) -> None:
         """Collect the jobs of a test before its instance is restored, because restoring purges the jobs."""
@@ -154,7 +158,24 @@ class Recorder:
             # No test has used the instance: its tests were skipped, or their set-up failed.
             return
         self._uses.remove(use)
-        self._collected.append(_collect(use))
+        self._collected.append(_with_output(use, _collect(use), use.instance.lifecycle.output))
+
+    def pytest_flux_before_orderly_stop(self, instance: FluxInstance) -> None:
+        """Collect the data of an instance that the test or its fixture stops."""
+        item = state_of(self._config).item
+        if item is None:
+            return
+        for held in run.used_by(item):
+            if held.instance is instance:
+                use = self.use(held, item)
+                self._uses.remove(use)
+                self._stopped.append((use, _collect(use), instance.lifecycle.output))
+
+    def _finish_stopped(self) -> list[str]:
+        """Complete the data of the instances that the test has stopped, and return their keys."""
+        stopped, self._stopped = self._stopped, []
+        self._collected += [_with_output(*each) for each in stopped]
+        return [use.key for use, _, _ in stopped]
 
     def _take_collected(self) -> str:
         collected, self._collected = self._collected, []
@@ -165,9 +186,9 @@ class Recorder:
     @pytest.hookimpl(trylast=True)
     def pytest_flux_add_evidence(self, phase: Phase, evidence: Evidence) -> None:
         """Add data about a test, and about instances that have ended, to the test's reports."""
-        item, used = phase.item, []
+        item, used = phase.item, self._finish_stopped()
         if (phase.when, phase.outcome) != ("setup", "skipped"):
-            used = [self.use(held, item) for held in run.used_by(item) if held.instance.is_running]
+            used += [self.use(held, item).key for held in run.used_by(item) if held.instance.is_running]
         if phase.when == "teardown":
             for use in self._uses:
                 if use.key in used:
@@ -230,6 +251,7 @@ class Recorder:
     @pytest.hookimpl(trylast=True)
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         """Collect running instances. Then write the page or, in a worker, pass the data to the controller."""
+        self._finish_stopped()
         pool = run.pool_if_any(self._config)
         if pool is not None:
             for held in filter(None, [*pool.everything(), pool.enclosing]):
@@ -317,7 +339,7 @@ def _text(report: Any) -> str:  # noqa: ANN401 - of pytest
 
 
 def _collect(use: _Use) -> dict[str, Any]:
-    """The data about an instance for the page, with its output."""
+    """The data about an instance for the page, without its output."""
     instance = use.instance
     asked: dict[str, Any] = {"size": instance.size, "hosts": [], "overlay": [], "jobs": [], "stories": {}, "log": []}
     dead = instance.lifecycle.dead_brokers()
@@ -333,8 +355,6 @@ def _collect(use: _Use) -> dict[str, Any]:
         about = {"engine": facts(instance).replace(f", size {instance.size},", ","), **collect.facts(asked)}
     if dead:
         asked["notes"].append("ended: " + ", ".join(f"rank {rank} (exit code {code})" for rank, code in dead.items()))
-    have = {line[1] for line in asked["log"]}
-    asked["log"] += [line for line in _output(use) if line[1] not in have]
     return {
         **asked,
         "jobs": list(use.jobs.values()),
@@ -351,6 +371,12 @@ def _collect(use: _Use) -> dict[str, Any]:
     }
 
 
+def _with_output(use: _Use, collected: dict[str, Any], output: InstanceLog) -> dict[str, Any]:
+    """Add the output of the ranks whose log the instance has not given."""
+    have = {line[1] for line in collected["log"]}
+    return {**collected, "log": [*collected["log"], *(line for line in _output(use, output) if line[1] not in have)]}
+
+
 def _merge(*collected: dict[str, Any]) -> dict[str, Any]:
     """Combine what two workers have collected from a shared instance. Where they differ, the later data counts."""
     earlier, later = sorted(collected, key=lambda instance: instance["ended"])
@@ -364,9 +390,8 @@ def _merge(*collected: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def _output(use: _Use) -> Iterator[list[Any]]:
+def _output(use: _Use, output: InstanceLog) -> Iterator[list[Any]]:
     """The output of the instance as log lines without times, each with the test that was running."""
-    output = use.instance.lifecycle.output
     bounds = [*use.marks, (output.position(), "")]
     bounds[0] = (0 if output.path is None else bounds[0][0], bounds[0][1])
     for (start, nodeid), (end, _) in itertools.pairwise(bounds):

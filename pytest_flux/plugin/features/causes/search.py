@@ -109,12 +109,17 @@ def find_all(scene: Scene) -> list[Finding]:
         *_guarded(processes.of_programs(scene.programs)),
     ]
     for instance, name in scene.instances.items():
-        own = [
-            *_ask(instance, _of_instance(scene, instance, clock.state_of(instance))),
-            *stand_ins.find_unused(instance),
-        ]
+        own = find_in_instance(scene, instance)
         found += [each._replace(instance=name) for each in own] if len(scene.instances) > 1 else own
     return found
+
+
+def find_in_instance(scene: Scene, instance: FluxInstance) -> list[Finding]:
+    """Return the findings about one of the test's instances."""
+    return [
+        *_ask(instance, _of_instance(scene, instance, clock.state_of(instance))),
+        *stand_ins.find_unused(instance),
+    ]
 
 
 def _of_instance(scene: Scene, instance: FluxInstance, clock_state: dict[str, Any]) -> Iterator[Finding]:

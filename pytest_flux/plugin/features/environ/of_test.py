@@ -14,12 +14,15 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pytest_flux.environment import dead_uri
+from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.plugin.instances import run
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options, resolve_settings
+from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
+    from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.instances.sharing.held import Held
 
 __tracebackhide__ = True
@@ -31,12 +34,35 @@ def pytest_flux_first_request(config: pytest.Config) -> None:
         config.pluginmanager.register(EnvironOfTests(config), "flux-test-environ")
 
 
+class _Block:
+    """The environment of one instance, until :attr:`stack` is closed."""
+
+    def __init__(self, instance: FluxInstance, *, is_alive: bool) -> None:
+        self._instance = instance
+        self.stack = ExitStack()
+        if is_alive:
+            self.stack.enter_context(instance.environ())
+        else:
+            # The commands of the remaining steps must fail, and not reach an enclosing instance.
+            self.stack.enter_context(pytest.MonkeyPatch.context()).setenv("FLUX_URI", dead_uri.STOPPED)
+        self._log, self._uri = instance.lifecycle.output, instance_uri(os.environ)
+
+    def follow_restart(self) -> None:
+        """Enter the instance again if it has been restarted, unless the test has chosen another address."""
+        # Each start opens a new log.
+        log = self._instance.lifecycle.output
+        if log is not self._log and instance_uri(os.environ) == self._uri:
+            # Both blocks end together, so the first also undoes what the second would restore.
+            self.stack.enter_context(self._instance.environ())
+            self._log, self._uri = log, instance_uri(os.environ)
+
+
 class EnvironOfTests:
     """The plugin that enters the instance of ``flux_instance``, or else the test's first instance."""
 
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
-        self._entered: list[Held] = []
+        self._entered: dict[Held, _Block] = {}
 
     @pytest.hookimpl(wrapper=True, trylast=True)
     def pytest_fixture_setup(self) -> Generator[None, object, object]:
@@ -54,6 +80,20 @@ class EnvironOfTests:
         for held in () if item is None else run.of_fixtures(item):
             self.pytest_flux_provided(held)
 
+    def pytest_flux_after_start(self, instance: FluxInstance) -> None:
+        """Follow an instance that the test or its fixture has started again."""
+        item = current.current_item(self._config)
+        if item is None:
+            return
+        for held in run.of_fixtures(item):
+            if held.instance is not instance:
+                continue
+            if held in self._entered:
+                self._entered[held].follow_restart()
+            elif not held.broken:
+                # The test has received a stopped instance. A broken one is being replaced by the pool.
+                self.pytest_flux_provided(held)
+
     def pytest_flux_provided(self, held: Held) -> None:
         """Enter an instance, unless the test is inside a better one, or this is not the test's own code."""
         state = state_of(self._config)
@@ -67,12 +107,6 @@ class EnvironOfTests:
             return
         is_alive = held.instance.is_running and held.is_alive()
         if is_alive or held.keeps_state:
-            block = ExitStack()
-            if is_alive:
-                block.enter_context(held.instance.environ())
-            else:
-                # The commands of the remaining steps must fail, and not reach an enclosing instance.
-                block.enter_context(pytest.MonkeyPatch.context()).setenv("FLUX_URI", dead_uri.STOPPED)
-            self._entered.append(held)
-            block.callback(self._entered.remove, held)
-            owner.addfinalizer(block.close)
+            block = self._entered[held] = _Block(held.instance, is_alive=is_alive)
+            block.stack.callback(self._entered.pop, held)
+            owner.addfinalizer(block.stack.close)

@@ -9,8 +9,10 @@ from functools import partial
 import pytest
 
 from pytest_flux.findings import Finding
+from pytest_flux.findings.text import is_notice
+from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.plugin.features.causes.errors import has_ended_wait, listed_by
-from pytest_flux.plugin.features.causes.search import Scene, find_all, find_bypassed, find_causes
+from pytest_flux.plugin.features.causes.search import Scene, find_all, find_bypassed, find_causes, find_in_instance
 from pytest_flux.plugin.features.stuck import location
 from pytest_flux.plugin.features.stuck.threads import StalledThreads
 from pytest_flux.plugin.features.stuck.watch import Watch
@@ -23,6 +25,9 @@ from pytest_flux.plugin.verdict import filters
 from pytest_flux.plugin.verdict.collection import register_of
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.simtime.errors import was_moving_clock
+
+_ONLY_OF_LAST_RUN = ("no-jobs", "stand-in-unused")
+"""A test that starts its instance again may still do what these findings miss."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -40,9 +45,33 @@ class StuckTests:
         # A test may have stopped its instances by the time of its report.
         self._last_user: pytest.Item | None = None
         self._threads = StalledThreads()
+        # The findings about the instances that the current test has stopped, until they are added to a phase.
+        self._of_stopped: dict[FluxInstance, list[Finding]] = {}
 
-    def pytest_flux_after_start(self) -> None:
+    def pytest_flux_before_setup(self) -> None:
+        """Forget the instances of a run that has ended before its call."""
+        self._of_stopped = {}
+
+    def pytest_flux_before_orderly_stop(self, instance: FluxInstance) -> None:
+        """Examine an instance now, as it would have been examined after the test function."""
+        config, item = self._config, current.current_item(self._config)
+        # The jobs of a wide fixture are not the test's, and the teardown comes after the examination.
+        if item is None or current.is_in_wide_fixture(config) or current.is_teardown(config):
+            return
+        instances = users.instances_of(item)
+        if instance not in instances:
+            return
+        if filters.forbids_a_cause(config, item):
+            started = 0.0 if self._watch is None else self._watch.started
+            found = find_in_instance(Scene(instances, started, is_waiting=False), instance)
+        else:
+            found = list(find_bypassed([instance]))
+        self._of_stopped.setdefault(instance, []).extend(found)
+
+    def pytest_flux_after_start(self, instance: FluxInstance) -> None:
         """Watch the rest of the current phase."""
+        if earlier := self._of_stopped.get(instance):
+            self._of_stopped[instance] = [each for each in earlier if each.code not in _ONLY_OF_LAST_RUN]
         item = current.current_item(self._config)
         if item is not None and threading.current_thread() is threading.main_thread():
             self._begin(item)
@@ -92,6 +121,14 @@ class StuckTests:
         if not phase.interruption:
             phase.listed += listed_by(phase.error)
             phase.findings += self._examine(phase, self._ended)
+        if phase.is_test_call and not phase.obstacle:
+            stopped, self._of_stopped = self._of_stopped, {}
+            found = [each for of_instance in stopped.values() for each in of_instance]
+            if phase.outcome == "passed":
+                phase.findings += found
+            elif phase.failed:
+                # The causes were searched for without regard to the failure, so they may be misleading.
+                phase.findings += filter(is_notice, found)
 
     def _examine(self, phase: Phase, watch: Watch | None) -> list[Finding]:
         item, error = phase.item, phase.error

@@ -65,7 +65,7 @@ class KeptLifecycle(SharedLifecycle):
         """The file with the instance's state as it was when the instance was new."""
         return f"{self.lease.record.path}.baseline"
 
-    def renew(self) -> None:
-        """End the instance and lease a new one."""
+    def discard(self) -> None:
+        """End the instance, and then our lease, which keeps other runs from taking the instance meanwhile."""
         self.lease.record.stop()
-        super().renew()
+        self.kill()

@@ -23,6 +23,7 @@ What must stay true:
   settings.
 * An instance with ``restore=False`` becomes warm in any condition, but only its own fixture takes it back.
 * An error in restoring or stopping an instance is reported for a test that has used it, and affects no other.
+* Each call of the hook ``pytest_flux_instance_started`` is followed by one of ``pytest_flux_instance_stopped``.
 """
 
 from __future__ import annotations
@@ -62,6 +63,7 @@ from pytest_flux.plugin.session.current import (
     surroundings,
     tear_down,
 )
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options, resolve_settings
 from pytest_flux.plugin.verdict import filters
@@ -115,6 +117,8 @@ class Pool:
         self._saves_files = self._kept != "no" or options.value_of(config, "dump") != "no"
         self._stopping: list[tuple[Held, pytest.Item | None]] = []
         self._late: list[LateError] = []
+        # The instances for which only the first of the hooks has been called, each with its node id.
+        self._announced: dict[FluxInstance, str] = {}
         self.marks = Marks(config)
         self._after_teardown = contextlib.ExitStack()
         # The leaks of the current test that were found while its fixtures were torn down.
@@ -137,6 +141,7 @@ class Pool:
         self.enclosing = Held(name, instance, "session", name)
         # This only tells the plugins that were registered after the start.
         instance.start()
+        self._announced[instance] = name
         self.config.hook.pytest_flux_instance_started(config=self.config, instance=instance, nodeid=name)
 
     def start_new(
@@ -182,7 +187,8 @@ class Pool:
             except (InstanceError, FluxError, OSError, ValueError):
                 # The instance was killed, or its baseline is missing: start it again.
                 pass
-            instance.lifecycle.renew()
+            kept.discard()
+            kept.renew()
         self._start(instance, nodeid)
         baseline = Baseline(instance)
         baseline.save(kept.baseline)
@@ -268,11 +274,13 @@ class Pool:
         hook = self.config.hook
         # What the hook starts belongs to the instance, which may outlive the current test or fixture.
         instance.lifecycle.started_by = None
+        self._announced[instance] = nodeid
         try:
             hook.pytest_flux_instance_started(config=self.config, instance=instance, nodeid=nodeid)
         except BaseException:
             # Kill the instance: after this error, no fixture will hold it.
             instance.kill()
+            self._call_stopped_quietly(instance)
             raise
         if instance.lifecycle.pid is not None:
             self.marks.add_instance(instance.lifecycle)
@@ -381,18 +389,34 @@ class Pool:
         self.config.hook.pytest_flux_before_stop(config=self.config, held=held)
         held.baseline = None
         held.instance.keep = self._is_kept(held)
-        if held.needs_stop and not held.broken:
-            # A kill could lose what the instance has not yet written to its statedir.
-            with self._reporting_late(held, held.last):
-                lifecycle.stop()
+        must_stop = held.needs_stop and not held.broken
         # If the start fails, the next test tries again.
         held.broken = held.broken or "it could not be replaced"
+        with self._reporting_late(held, held.last):
+            self._end_replaced(held, must_stop=must_stop)
         lifecycle.renew()
         self._settle_files(held)
         held.failed = held.is_log_shown = False
         self._start(held.instance, nodeid)
         held.reset()
         held.remember()
+
+    def _end_replaced(self, held: Held, *, must_stop: bool) -> None:
+        """End an instance before its replacement starts. Raises InstanceError."""
+        lifecycle, error = held.instance.lifecycle, None
+        try:
+            if must_stop:
+                # A kill could lose what the instance has not yet written to its statedir.
+                lifecycle.stop()
+            elif isinstance(lifecycle, KeptLifecycle):
+                lifecycle.discard()
+            else:
+                lifecycle.kill()
+        except InstanceError as raised:
+            error = raised
+            raise
+        finally:
+            self._call_stopped(held.instance, held.nodeid, error)
 
     def _set_up_again(self, held: Held) -> None:
         """Tear down the fixture of a replaced instance, and the fixtures that depend on it.
@@ -586,6 +610,7 @@ class Pool:
         except BaseException:
             # The instance is in no list any more.
             self._kill(held)
+            self._call_stopped_quietly(instance)
             raise
         died = instance.lifecycle.failed_brokers()
         if held.broken or (died and is_reported):
@@ -631,8 +656,17 @@ class Pool:
         self._call_stopped(instance, nodeid, None)
 
     def _call_stopped(self, instance: FluxInstance, nodeid: str, error: Exception | None) -> None:
-        hook: Any = self.config.hook
-        hook.pytest_flux_instance_stopped(config=self.config, instance=instance, error=error, nodeid=nodeid)
+        # After a replacement has failed to start, the hook has already been called.
+        if self._announced.pop(instance, None) is not None:
+            hook: Any = self.config.hook
+            hook.pytest_flux_instance_stopped(config=self.config, instance=instance, error=error, nodeid=nodeid)
+
+    def _call_stopped_quietly(self, instance: FluxInstance) -> None:
+        """Call the hook while another error is being raised, or when no test is left to report an error for."""
+        try:
+            self._call_stopped(instance, self._announced.get(instance, ""), None)
+        except (Exception, pytest.fail.Exception, pytest.skip.Exception) as error:  # noqa: BLE001 - of the hook
+            state_of(self.config).print_now(f"pytest-flux: pytest_flux_instance_stopped has raised {error!r}")
 
     def collect(self, *, everything: bool = False) -> list[LateError]:
         """Finish the stops that have completed, or all stops, and return their errors."""
@@ -670,15 +704,16 @@ class Pool:
         """Kill all remaining instances: unused ones and, after ^C, those of tests."""
         environ_blocks.end_abandoned()
         self.prestart([])
-        for held in self.everything():
+        remaining = [*self.everything(), *(held for held, _ in self._stopping)]
+        for held in remaining:
             self._kill(held)
         self.held.clear()
         self._idle.clear()
-        for held, _ in self._stopping:
-            self._kill(held)
         self._stopping.clear()
         self.marks.close()
         remove_command(self.config)
+        for held in remaining:
+            self._call_stopped_quietly(held.instance)
 
 
 def _find(among: Iterable[Held], shape: Shape, node: resolve_settings.Node) -> Held | None:
