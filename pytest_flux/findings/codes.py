@@ -69,6 +69,24 @@ CODES = {
         "A step has requested all the time that its batch job or allocation has left. That fits only on a virtual "
         "clock. flux-core rejects the step, because some of that time passes before the request arrives.",
     ),
+    "job-not-portable": Code(
+        NOTICE,
+        "may not pass on a real Flux (try --flux-pedantic)",
+        "A job, or a command about jobs, has worked only because embedded brokers are lenient. Examples are a "
+        "repeated dependency, and a nested instance whose command has a space in its path.",
+    ),
+    "output-file-shared": Code(
+        NOTICE,
+        "may not pass on a real Flux (try --flux-pedantic)",
+        "A job's output file had another writer, such as a job with the same ``--output``. On flux-core, they "
+        "overwrite each other's lines. This is harmless if nothing reads the file.",
+    ),
+    "input-not-buffered": Code(
+        NOTICE,
+        "may not pass on a real Flux (try --flux-pedantic)",
+        "A job got input from a pipe that was still open. Without ``--unbuffered``, flux-core holds such input back. "
+        "This is harmless unless the writer waits for the job to react.",
+    ),
     "site-setting": Code(
         NOTICE,
         "may not pass on a real Flux (try --flux-pedantic)",

@@ -21,7 +21,15 @@ if TYPE_CHECKING:
 
 _REMEDIES = {
     **dict.fromkeys(
-        ("not-portable", "beyond-personality", "module-left-loaded", "step-too-long"),
+        (
+            "not-portable",
+            "beyond-personality",
+            "module-left-loaded",
+            "step-too-long",
+            "job-not-portable",
+            "output-file-shared",
+            "input-not-buffered",
+        ),
         "pytest_flux.start() ignores pytest's options, so pass it pedantic=True",
     ),
     "needs-owner": "pytest_flux.start() ignores pytest's options, so pass it role='guest'",

@@ -17,6 +17,14 @@ LENIENCIES = {
         ENOTSUP,
         "{key} was overwritten, which embedded brokers ignore; flux-core's job shell would read the new value",
     ),
+    "TMPDIR is always usable": (
+        ENOENT,
+        "a job has TMPDIR={path}, which {problem}; flux-core {instead}; create the directory before the job starts",
+    ),
+    "a dependency may be repeated": (
+        EINVAL,
+        "a job names the dependency {dependency} more than once, so flux-core {instead}; remove the duplicate",
+    ),
     "a start without a shell": (ENOENT, "SHELL={shell} does not exist; flux-core needs it to run rc1"),
     "a step may be as long as its allocation": (
         EINVAL,
@@ -33,6 +41,7 @@ LENIENCIES = {
         ),
     ),
     "bank queries need no format": (EINVAL, 'a request to flux-accounting lacks "format": "", and fails there'),
+    "bulksubmit accepts more": (EINVAL, "a bulk submission has {what}; flux-core {instead}"),
     "crontabs are read from files": (EINVAL, "`flux cron tab` was given {what}; flux-core {instead}"),
     "event logs come in few pieces": (
         ENOTSUP,
@@ -61,12 +70,26 @@ LENIENCIES = {
         EINVAL,
         "a job ended before it had received all of its standard input; flux-core fails: stdin not accepted by job",
     ),
+    "input is not held back": (
+        EINVAL,
+        (
+            "a job got input from a pipe that was still open; flux-core holds it back until the pipe is closed or "
+            "128 KiB have arrived; pass --unbuffered to `flux run` or `flux job attach`"
+        ),
+    ),
     "job cancel": (EINVAL, "`flux job cancel` was removed in flux-core 0.79; use `flux cancel`"),
     "jobs do not notice that job-exec is gone": (
         EBUSY,
         "the module job-exec was removed while jobs were running; they do not survive that in flux-core",
     ),
     "jobs may have bytes that are not UTF-8": (EINVAL, "a jobspec contains invalid UTF-8, which flux-core rejects"),
+    "jobs share an output file": (
+        EINVAL,
+        (
+            "a job shared its output file {path} with another writer; on flux-core they overwrite each other; "
+            "put {{{{id}}}} in the name, or pass -o output.mode=append"
+        ),
+    ),
     "local URIs work across nodes": (
         ENOENT,
         (
@@ -90,11 +113,19 @@ LENIENCIES = {
             "run `flux module remove {module}` first"
         ),
     ),
+    "more names of states": (EINVAL, "flux-core rejects {option}={state}; valid values: {valid}"),
     "numbers in the environment": (
         EINVAL,
         "the variable {variable} in a jobspec is {value!r}, not a string; flux-core sets it to '(null)'",
     ),
     "output of exec is whole": (EINVAL, "`flux exec` printed a NUL byte; flux-core drops the rest of that line"),
+    "paths of initial programs may have spaces": (
+        ENOENT,
+        (
+            "an instance's only command word, {path!r}, contains white space, so flux-core lets a shell split it; "
+            "quote it for the shell, or add an argument"
+        ),
+    ),
     "personalities have all services": (
         ENOSYS,
         "the service {service} was used, which flux-core lacks with personality={personality!r}; use 'full'",
@@ -149,8 +180,15 @@ LENIENCIES = {
 }
 
 _CODES = {
+    "TMPDIR is always usable": "job-not-portable",
+    "a dependency may be repeated": "job-not-portable",
     "a step may be as long as its allocation": "step-too-long",
+    "bulksubmit accepts more": "job-not-portable",
+    "input is not held back": "input-not-buffered",
+    "jobs share an output file": "output-file-shared",
     "modules may stay loaded": "module-left-loaded",
+    "more names of states": "job-not-portable",
+    "paths of initial programs may have spaces": "job-not-portable",
     "personalities have all services": "beyond-personality",
 }
 """The filter ``error`` covers ``not-portable``, so a leniency that 0.4.0 did not report needs another code."""

@@ -44,6 +44,11 @@ def accepts_abbreviations() -> bool:
     return _predates(FIRST_WITHOUT_ABBREVIATIONS)
 
 
+def buffers_input() -> bool:
+    """Whether the site's `flux job attach` holds back complete lines from a pipe."""
+    return not _predates("0.87")
+
+
 def lacks(feature: str) -> bool:
     """Whether the site's release is too old for a feature, written as in ADDED."""
     return feature in ADDED and _predates(ADDED[feature])

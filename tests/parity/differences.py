@@ -532,6 +532,52 @@ DIFFERENCES = {
     "files of a job can be standard streams": Difference(
         LENIENT, "A job with `--output=/dev/stdout` or `--input=/dev/stdin` runs.", "The job fails."
     ),
+    "jobs share an output file": Difference(
+        LENIENT,
+        "Jobs that run at the same time with the same `--output` file keep all their lines. For jobs on several "
+        "nodes, pedantic mode only reports this.",
+        "They overwrite each other's lines, unless they have `-o output.mode=append`.",
+    ),
+    "input is not held back": Difference(
+        LENIENT,
+        "`flux run` and `flux job attach` pass on input from a pipe immediately, even without `--unbuffered`.",
+        "They wait for 128 KiB or the end of the input.",
+        since="0.87",
+    ),
+    "a dependency may be repeated": Difference(
+        LENIENT, "A job may name the same dependency on another job twice.", "The job fails or is rejected."
+    ),
+    "paths of initial programs may have spaces": Difference(
+        LENIENT,
+        "`flux alloc '/my work/job.sh'` runs that file.",
+        "A command of one word with white space is split by a shell.",
+    ),
+    "batch scripts may be in any directory": Difference(
+        UNDETECTED,
+        "`flux batch` works if the path of the run directory contains white space.",
+        "A script without arguments is not found.",
+    ),
+    "TMPDIR is always usable": Difference(
+        LENIENT,
+        "The missing parents of a job's `TMPDIR` are created. If `TMPDIR` is a file, the job gets `/tmp`.",
+        "If the parent is missing, the job gets `/tmp`. A file stays the job's `TMPDIR`.",
+    ),
+    "bulksubmit accepts more": Difference(
+        LENIENT,
+        "`flux bulksubmit` accepts `{0:>3}`, an empty `--sep`, `=` in the code of `--define`, a file after `::::+`, "
+        "and fields in `--resources-shape` and `--resources-json`.",
+        "The first three are rejected, and the others are taken literally.",
+    ),
+    "more names of states": Difference(
+        LENIENT,
+        "`--filter` accepts `all`, `new` and abbreviations such as `CD`. `flux cancel --states` accepts `cleanup`.",
+        "They are rejected.",
+    ),
+    "floods of killed tasks are joined": Difference(
+        STRICT,
+        "If killed tasks leave more than 100,000 unread lines on one node, the rest is stored in blocks, and "
+        "`--label-io` labels only the first line of each. Output in files is not affected.",
+    ),
     "jobs start in no virtual time": Difference(
         UNDETECTED,
         "On a virtual clock, starting a job or a nested instance takes no time, so a job can finish within a "

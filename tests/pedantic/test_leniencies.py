@@ -63,7 +63,50 @@ _FLUXION = """
 flux run --dry-run true | sed 's/"type": *"core"/&, "note": "x"/' >jobspec
 flux start -s1 --broker=embedded --scheduler=fluxion sh -c 'flux job status $(flux job submit jobspec)'
 """
+_SHARED_FILE = "flux run --output=log sh -c 'echo other >>log; echo overwritten'; grep -q other log"
+_DIALOGUE = """
+mkfifo input answers
+flux run sh -c 'echo up; head -n1' <input >answers &
+exec 3>input 4<answers; read _ <&4; echo hello >&3
+status=0; timeout 5 head -n1 <&4 || status=$?
+exec 3>&-; wait; exit $status
+"""
+_REPEATED = "flux submit --dependency=afterok:$id --dependency=afterok:$id true"
+_SCRIPT = r"printf '#!/bin/sh\n' >'my job'; chmod +x 'my job'; flux alloc -n1 " + '"$PWD/my job"'
 CASES = {
+    "shared file": Case("jobs share an output file", _SHARED_FILE, "/log with another writer"),
+    "piped input": Case("input is not held back", _DIALOGUE, "pass --unbuffered"),
+    "repeated dependency": Case(
+        "a dependency may be repeated",
+        f"id=$(flux submit --urgency=0 true); job=$({_REPEATED}); flux job urgency $id 16; flux job status $job",
+        "flux-core fails it",
+    ),
+    "repeated past dependency": Case(
+        "a dependency may be repeated", f"id=$(flux submit --wait true); {_REPEATED}", "flux-core rejects it"
+    ),
+    "path with a space": Case("paths of initial programs may have spaces", _SCRIPT, "/my job', contains white"),
+    "TMPDIR without parent": Case(
+        "TMPDIR is always usable", "flux run --env=TMPDIR=a/b true; test -d a/b", "a/b, which had no parent"
+    ),
+    "TMPDIR is a file": Case(
+        "TMPDIR is always usable", ": >a; flux run --env=TMPDIR=a printenv TMPDIR | grep -qx /tmp", "is a file"
+    ),
+    "format spec": Case("bulksubmit accepts more", "flux bulksubmit --dry-run echo {0:03} ::: 1 2", "spec :03"),
+    "empty separator": Case("bulksubmit accepts more", "echo a | flux bulksubmit --dry-run --sep= echo", "--sep"),
+    "= in a method": Case(
+        "bulksubmit accepts more", "flux bulksubmit --dry-run --define=a=x==x echo {0.a} ::: 1", "a second ="
+    ),
+    "linked file": Case(
+        "bulksubmit accepts more",
+        "echo b >f; flux bulksubmit --dry-run echo {0}{1} ::: a ::::+ f | grep -q ab",
+        "a file after ::::+",
+    ),
+    "field in a shape": Case(
+        "bulksubmit accepts more", "flux submit --cc=1 --resources-shape=slot={cc}/core true", "--resources-shape"
+    ),
+    "filter all": Case("more names of states", "flux jobs --filter=all", "--filter=all"),
+    "short filter": Case("more names of states", "flux jobs --filter=failed,CD", "--filter=CD"),
+    "cancel in cleanup": Case("more names of states", "flux cancel -n --states=run,cleanup", "--states=cleanup"),
     "unknown key for Fluxion": Case(
         "Fluxion reads jobspecs strictly", _FLUXION, "the key 'note' in a resource", fails_on_flux_core=False
     ),

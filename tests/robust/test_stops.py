@@ -122,7 +122,10 @@ def test_canceled_tasks_that_flood() -> None:
     conf = {"resource": {"noverify": True, "config": [{"hosts": "a", "cores": "0-99"}]}}
     with pytest_flux.start(size=1, broker="embedded", conf=conf, hosts="a") as flux:
         job = flux.submit(["yes"], num_tasks=100)
-        flux.client.jobs.wait_event(job.id, "data", path="guest.output", timeout=60)
+        # The pipes of six tasks hold more lines than a shell passes on one by one.
+        events = flux.client.jobs.watch(job.id, path="guest.output", wait=True, timeout=60)
+        assert any(event["name"] == "data" and int(event["context"]["rank"]) >= 5 for event in events)
+        events.close()
         job.cancel()
         job.wait_event("clean")
         output = flux.client.jobs.lookup(job.id, "guest.output")["guest.output"]

@@ -32,11 +32,11 @@ from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.lazy_services import preload
 from pytest_flux.embedded.broker.lifecycle.runat import extra_scripts, load_crontabs
 from pytest_flux.embedded.broker.modules.table import Modules
-from pytest_flux.embedded.broker.pedantic_setup import attach
+from pytest_flux.embedded.broker.pedantic_setup import attach, checked_initial_program
 from pytest_flux.embedded.broker.site_setup import apply_model, publish_hosts, publish_id_style
 from pytest_flux.environment import following
 from pytest_flux.feature_support import clock_socket
-from pytest_flux.feature_support.initial_program import initial_program, is_interactive
+from pytest_flux.feature_support.initial_program import is_interactive
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
@@ -357,7 +357,7 @@ def _define_phases(broker: Broker, command: list[str], *, has_own_scripts: bool)
             raise StartError("stdin is not a tty - can't run interactive shell")
         if is_interactive(command) and recovery.is_recovery(attributes):
             broker.state_machine.greeting = recovery.banner(attributes)
-        broker.runat.push("rc2", initial_program(command), logged=False)
+        broker.runat.push("rc2", checked_initial_program(command), logged=False)
 
 
 def _run(broker: Broker, verbose: int, early: list[int]) -> int:

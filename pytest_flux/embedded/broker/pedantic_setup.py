@@ -4,12 +4,29 @@ from __future__ import annotations
 
 from pytest_flux import pedantic
 from pytest_flux.embedded.broker import races
+from pytest_flux.feature_support.initial_program import initial_program, shell
 from pytest_flux.pedantic.ignored import check_start
+from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from pytest_flux.embedded.broker.broker import Broker
     from pytest_flux.protocol.message import Message
+
+
+def checked_initial_program(command: Sequence[str]) -> list[str]:
+    """The argv of the initial program. flux-core gives one word with white space to a shell, even if it is a path."""
+    argv = initial_program(command)
+    if len(command) != 1 or argv[:2] == [shell(), "-c"]:
+        return argv
+    # The directory of a batch script depends on this machine's TMPDIR, which says nothing about the tested code.
+    chosen = command[0].removeprefix(os.environ.get("FLUX_JOB_TMPDIR", ""))
+    has_space = any(character.isspace() for character in chosen)
+    if has_space and not pedantic.tolerate("paths of initial programs may have spaces", path=command[0]):
+        return [shell(), "-c", command[0]]
+    return argv
 
 
 def attach(broker: Broker) -> None:

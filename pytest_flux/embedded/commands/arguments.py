@@ -146,7 +146,8 @@ class ArgumentParser(OptionParser):
                 raise self.usage_error(reason(error)) from None
         if option.name in self._rewrites:
             name, change = self._rewrites[option.name]
-            option, value = self._by_name[name], None if value is None else change(value)
+            option = self._by_name[name]
+            value = change(value or "") if option.argument else None
         super()._found(option, value, options)
 
     def _next_word(self, word: str, words: Iterator[str]) -> str:

@@ -15,6 +15,7 @@ from pytest_flux.embedded.broker.exec.ending import is_time_limit
 from pytest_flux.embedded.broker.exec.execution import Execution, method_of
 from pytest_flux.embedded.broker.exec.fake_nodes import ProcessLimit
 from pytest_flux.embedded.broker.exec.guest import Guest
+from pytest_flux.embedded.broker.exec.shared_files import SharedFiles
 from pytest_flux.embedded.broker.exec.shells import signal_for
 from pytest_flux.embedded.broker.jobs.start import Work, full_jobspec, signed_environment
 from pytest_flux.pedantic.jobspec_types import mistakes_for_exec
@@ -265,6 +266,7 @@ class JobExec:
         # The executions with real processes, which are also in ``_executions``. A virtual clock needs them at each
         # jump, and must not search thousands of mock jobs for them.
         self._real: dict[int, Execution] = {}
+        self._shared_files = SharedFiles()
         # Jobs that will start in the next round of the reactor. The value is the fatal exception that was raised in
         # the meantime, or None.
         self._beginning: dict[int, tuple[str, int | None] | None] = {}
@@ -323,6 +325,7 @@ class JobExec:
                 self._real[job_id] = execution
                 if self._limit is not None and not execution.admit(self._limit):
                     return
+                self._shared_files.add(job_id, jobspec, resources)
             execution.begin(self._lost_ranks(resources))
             if exception is not None:
                 execution.terminate(*exception)
@@ -426,6 +429,7 @@ class JobExec:
     def _ended(self, job_id: int) -> None:
         self._executions.pop(job_id, None)
         self._real.pop(job_id, None)
+        self._shared_files.remove(job_id)
         if self._limit is not None:
             self._limit.release(job_id)
 

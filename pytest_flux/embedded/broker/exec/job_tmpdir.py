@@ -1,16 +1,57 @@
-"""The temporary directories of jobs, one for each shell: ``FLUX_JOB_TMPDIR``."""
+"""The temporary directories of jobs, ``TMPDIR``, and ``FLUX_JOB_TMPDIR``, of which each shell has one."""
 
 from __future__ import annotations
 
 import os
 
-from pytest_flux.embedded.broker.exec.options import (
-    ShellFailure,
-)
+from pytest_flux import pedantic
+from pytest_flux.embedded.broker.exec.options import ShellFailure
 from pytest_flux.environment import scratch
+from pytest_flux.protocol.json_value import value_at
 from pytest_flux.system.directories import discard_tree
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
 _MAX_SPARE = 64
+_LENIENCY = "TMPDIR is always usable"
+
+
+def can_enter(directory: str) -> bool:
+    """Whether a job can run in a directory. If not, it runs in /tmp."""
+    return os.path.isdir(directory) and os.access(directory, os.X_OK)
+
+
+def make_tmpdir(jobspec: dict[str, Any]) -> str | None:
+    """Create the TMPDIR of a job if necessary, and return its path; None if it is unset or cannot be created."""
+    wanted = value_at(jobspec, "attributes", "system", "environment", "TMPDIR")
+    if not wanted or not isinstance(wanted, str):
+        return None
+    cwd = str(value_at(jobspec, "attributes", "system", "cwd") or os.curdir)
+    path = os.path.join(cwd if can_enter(cwd) else "/tmp", wanted)
+    try:
+        os.mkdir(path, 0o700)
+    except FileNotFoundError:
+        return path if _make_with_parents(path) else None
+    except FileExistsError:
+        if not os.path.isdir(path) and pedantic.tolerate(
+            _LENIENCY, path=path, problem="is a file", instead="keeps it"
+        ):
+            return None
+    except OSError:
+        return None
+    return path
+
+
+def _make_with_parents(path: str) -> bool:
+    if pedantic.is_enabled():
+        return False
+    try:
+        os.makedirs(path, mode=0o700, exist_ok=True)
+    except OSError:
+        return False
+    return pedantic.tolerate(_LENIENCY, path=path, problem="had no parent", instead="uses /tmp instead")
 
 
 class Directories:

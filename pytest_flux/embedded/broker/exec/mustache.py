@@ -101,6 +101,11 @@ class Tags:
             self._reported.add(text)
             self._report(text)
 
+    @property
+    def has_one_shell(self) -> bool:
+        """Whether the job runs on a single node."""
+        return self._size == 1
+
     def is_per_shell(self, template: str, task: TagsOfTask) -> bool:
         """Whether a template may have different results in different shells."""
         if self._size == 1:

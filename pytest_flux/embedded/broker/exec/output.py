@@ -13,6 +13,7 @@ import os
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask
 from pytest_flux.embedded.broker.exec.options import ERROR, OutputOptions, ShellFailure, plugin_failure
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
@@ -28,6 +29,13 @@ from pytest_flux.sandbox.output_files import note_sandbox
 from pytest_flux.sandbox.reports import report_protected_output
 
 _LEVELS = ("FATAL", "FATAL", "FATAL", "ERROR", " WARN", None, "DEBUG", "TRACE")
+
+_MAX_LEFTOVERS = 100_000
+"""The number of lines of killed tasks that a shell passes on one by one. Further lines are joined.
+
+Hundreds of tasks that write without pause can leave millions of lines in their pipes, and the user who cancelled the
+job should not have to wait for them.
+"""
 
 Send = Callable[[str, int, str], None]
 """Called with the name of a stream, a number of bytes, and the lines for ``guest.output`` that contain them."""
@@ -112,6 +120,9 @@ class Output:
         self._copy = copy
         self._opened: set[str] = set()
         self._failed: set[str] = set()
+        # The files in which flux-core would write at its own position, whatever others have written there.
+        self._exclusive: set[str] = set()
+        self._leftovers = 0
         self._unwritten = 0
         self._closed: Callable[[], None] | None = None
         self._files: dict[tuple[str, int], _File] = {}
@@ -128,6 +139,8 @@ class Output:
         If shells share a file, the first shell truncates the file while all shells are starting, and the other shells
         open it when all are running. All shells are on one host and open the file with O_APPEND, so no shell
         overwrites the output of another.
+
+        flux-core uses O_APPEND only if the job asks for it. Pedantic mode does the same for the files of one shell.
         """
         wanted: dict[str, int] = {}
         files: dict[tuple[str, int], _File] = {}
@@ -137,13 +150,19 @@ class Output:
             own = self._shell == 0 or self._tags.is_per_shell(options.path, tasks[0])
             if own == running:
                 continue
-            flags = os.O_CREAT | os.O_WRONLY | os.O_APPEND
+            is_alone = self._tags.has_one_shell or self._tags.is_per_shell(options.path, tasks[0])
+            is_exclusive = is_alone and not options.append
+            flags = os.O_CREAT | os.O_WRONLY
+            if not (is_exclusive and pedantic.is_enabled()):
+                flags |= os.O_APPEND
             if own and not options.append:
                 flags |= os.O_TRUNC
             for task in tasks:
                 path = self._tags.render(options.path, node=self._shell, task=task)
                 files[stream, task.rank] = _File(path, options.label)
                 wanted.setdefault(path, flags)
+                if is_exclusive and not is_stream(path):
+                    self._exclusive.add(path)
             if self._copy and stream == "stderr" and options.append and self._shell == 0:
                 self._copy.record_offset(os.path.join(self.directory, files[stream, tasks[0].rank].path))
         wanted = {path: flags for path, flags in wanted.items() if path not in self._opened}
@@ -192,6 +211,13 @@ class Output:
                 note_sandbox(context)
                 self._send(stream, 0, event_line(self._clock.time(), "redirect", context))
 
+    def condense_leftovers(self, stream: str, rank: int, lines: list[bytes]) -> list[bytes]:
+        """Return the pieces in which to write lines that a killed task has left. Each piece gets one label."""
+        if (stream, rank) in self._files or not lines:
+            return lines
+        self._leftovers += len(lines)
+        return lines if self._leftovers <= _MAX_LEFTOVERS else [b"".join(lines)]
+
     def write(self, stream: str, rank: int, pieces: Sequence[bytes]) -> None:
         """Pass on lines that a task has written."""
         file = self._files.get((stream, rank))
@@ -214,8 +240,11 @@ class Output:
         self._write(file.path, b"".join(label + piece for piece in pieces), written)
 
     def _write(self, path: str, data: bytes, written: Callable[[int, int], None]) -> None:
-        def answered(pid: int, errnum: int) -> None:
-            written(pid, errnum)
+        def answered(is_displaced: int, errnum: int) -> None:
+            if is_displaced and path in self._exclusive:
+                self._exclusive.remove(path)
+                pedantic.tolerate("jobs share an output file", path=os.path.join(self.directory, path))
+            written(is_displaced, errnum)
             self._unwritten -= 1
             self._check_closed()
 

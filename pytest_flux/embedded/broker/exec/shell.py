@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec import options
 from pytest_flux.embedded.broker.exec.condensing import starts_instance
+from pytest_flux.embedded.broker.exec.job_tmpdir import Directories, make_tmpdir
 from pytest_flux.embedded.broker.exec.messages import (
     CreditRequest,
     ExceptionNote,
@@ -45,7 +46,7 @@ from pytest_flux.embedded.broker.exec.shell_pool import SharedProcess, ShellProc
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess, find_by_directory, send_signal
 from pytest_flux.embedded.broker.exec.stage_in import Staging, stage_in_options
 from pytest_flux.embedded.broker.exec.task import Task
-from pytest_flux.embedded.broker.exec.task_setup import TaskSetup, find_tmpdir, job_text
+from pytest_flux.embedded.broker.exec.task_setup import TaskSetup, job_text
 from pytest_flux.embedded.broker.exec.terminal import Terminal, TerminalOptions, adds_first_task, terminal_options
 from pytest_flux.embedded.broker.lifecycle.runat import program_environ
 from pytest_flux.environment import scratch
@@ -59,7 +60,6 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.embedded.broker.core.attributes import Attributes
-    from pytest_flux.embedded.broker.exec.job_tmpdir import Directories
     from pytest_flux.embedded.broker.exec.usage import Usage
     from pytest_flux.reactor.reactor import Reactor
 
@@ -136,8 +136,8 @@ class Shell:
         try:
             if pedantic.is_enabled():
                 check_attributes(self.jobspec["attributes"].get("system", {}))
-            tmpdir = find_tmpdir(self.jobspec)
-            self._tmpdir = self._directories.make(self._job, shell, tmpdir)
+            tmpdir = make_tmpdir(self.jobspec)
+            self._tmpdir = self._directories.make(self._job, shell, tmpdir or "/tmp")
             self.placement = self._placed or self._place_tasks()
             self._setup = TaskSetup(
                 self.reactor.clock,
@@ -164,7 +164,7 @@ class Shell:
                 self._prepare_usage()
             if not shell and adds_first_task(self.options):
                 self.output.log(WARNING, "pty: adding pty to rank 0 for interactive support", "pty")
-            self._setup.prepare()
+            self._setup.prepare(has_tmpdir=tmpdir is not None)
             if (path := self._setup.input_path) is not None and not shell_may_open(path):
                 text = f"error opening input file '{path}': {os.strerror(errno.ENXIO)}"
                 raise ShellFailure(text, component="input.file")

@@ -161,7 +161,7 @@ class ShellProcess:
         self._request(("open", path, flags), answered)
 
     def write(self, path: str, data: bytes, answered: Answer) -> None:
-        """Write to an open file."""
+        """Write to an open file. The answer has 1 instead of a pid if the file also has data of another writer."""
         self._request(("write", path, data), answered)
 
     def close_files(self, answered: Answer) -> None:
@@ -354,6 +354,7 @@ class _Server:
         self._data = bytearray()
         self._descriptors: deque[int] = deque()
         self._files: dict[str, int] = {}
+        self._written: dict[str, int] = {}
         self._children: dict[int, bool] = {}
         self._cpus = allowed_cpus()
 
@@ -442,12 +443,20 @@ class _Server:
         if path in self._files:
             os.close(self._files[path])
         self._files[path] = descriptor
+        self._written[path] = 0
 
-    def _write(self, path: str, data: bytes) -> None:
+    def _write(self, path: str, data: bytes) -> bool:
+        self._written[path] += len(data)
         left = memoryview(data)
         while left:
             left = left[os.write(self._files[path], left) :]
+        try:
+            return os.lseek(self._files[path], 0, os.SEEK_CUR) > self._written[path]
+        except OSError:
+            # A FIFO or terminal has no position.
+            return False
 
     def _close(self) -> None:
         close_all(self._files.values())
         self._files.clear()
+        self._written.clear()

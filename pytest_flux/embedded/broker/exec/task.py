@@ -27,12 +27,8 @@ if TYPE_CHECKING:
 else:
     Protocol = object
 
-_LONGEST_LINE = 1 << 18
-"""Longer lines, in bytes, are passed on in pieces.
-
-The buffer of flux-core's libsubprocess has 4 MiB. If such a line is binary, it becomes 24 MiB of JSON, and encoding
-that would delay everything else for too long.
-"""
+_LONGEST_LINE = 1 << 22
+"""Longer lines, in bytes, are passed on in pieces. This is the size of the buffer in flux-core's libsubprocess."""
 
 _DEADLY = (signal.SIGKILL, signal.SIGTERM)
 
@@ -41,13 +37,6 @@ _MANY_LINES = 1000
 """The most lines that are processed at once. Each line becomes an event of some hundred bytes.
 
 Programs such as `yes` write many short lines, and processing all of them at once would delay everything else.
-"""
-
-_MANY_LEFT = 100
-"""If a signal has ended a task, and it has left more lines than this, they are put into one event.
-
-Hundreds of tasks that write without pause can leave millions of lines in their pipes, and the user who cancelled the
-job should not have to wait for them.
 """
 
 
@@ -190,8 +179,8 @@ class Task:
 
         def read(data: bytes) -> None:
             pieces = lines.feed(data)
-            if len(pieces) > _MANY_LEFT and self.status is not None and os.WIFSIGNALED(self.status):
-                pieces = [b"".join(pieces)]
+            if self.status is not None and os.WIFSIGNALED(self.status):
+                pieces = output.condense_leftovers(stream, rank, pieces)
                 reader.chunk = CHUNK
             elif pieces:
                 reader.chunk = min(CHUNK, max(_FIRST_READ // 2, _MANY_LINES * len(data) // len(pieces)))

@@ -24,6 +24,7 @@ from pytest_flux.embedded.broker.exec.affinity import (
 )
 from pytest_flux.embedded.broker.exec.condensing import starts_instance
 from pytest_flux.embedded.broker.exec.job_path import keep_in_login_shells, prefer_stand_ins, with_our_flux
+from pytest_flux.embedded.broker.exec.job_tmpdir import can_enter
 from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask, job_name
 from pytest_flux.embedded.broker.exec.options import (
     DEBUG,
@@ -129,14 +130,17 @@ class TaskSetup:
             # The path comes from an environment variable, which a wrapper of the broker may have changed.
             return None
 
-    def prepare(self) -> None:
-        """Prepare everything for the tasks. Raises ShellFailure; minor problems are reported in the job's output."""
+    def prepare(self, *, has_tmpdir: bool) -> None:
+        """Prepare everything for the tasks. Raises ShellFailure; minor problems are reported in the job's output.
+
+        ``has_tmpdir`` says whether the job's own TMPDIR can be used.
+        """
         self._tell_adjusted()
         self._enter_directory()
         self._environ = job_environ(
             self._attributes, self._job_id, self._text, self._jobspec, self._placement, self._tmpdir
         )
-        if "TMPDIR" in self._environ and find_tmpdir(self._jobspec) != self._environ["TMPDIR"]:
+        if "TMPDIR" in self._environ and not has_tmpdir:
             text = f"Unable to create TMPDIR={self._environ['TMPDIR']}, resetting TMPDIR=/tmp"
             self.output.log(WARNING, text, "tmpdir")
             self._environ["TMPDIR"] = "/tmp"
@@ -173,7 +177,7 @@ class TaskSetup:
                 self.output.log(WARNING, f"{host}: adjusted {kind} from {text_of(old)} to {text_of(new)}")
 
     def _enter_directory(self) -> None:
-        if os.path.isdir(self._cwd) and os.access(self._cwd, os.X_OK):
+        if can_enter(self._cwd):
             return
         number = errno.ENOENT
         if os.path.exists(self._cwd):
@@ -285,18 +289,6 @@ def job_text(job_id: int, jobspec: dict[str, Any]) -> str:
     if value_at(jobspec, "attributes", "system", "environment", "FLUX_F58_FORCE_ASCII") is not None:
         return f58plain(job_id)
     return f58_for(job_id, os.environ)
-
-
-def find_tmpdir(jobspec: dict[str, Any]) -> str:
-    """Return the TMPDIR of a job, and create it if necessary. If it is unset or cannot be created, return /tmp."""
-    wanted = value_at(jobspec, "attributes", "system", "environment", "TMPDIR")
-    if isinstance(wanted, str):
-        try:
-            os.makedirs(wanted, mode=0o700, exist_ok=True)
-        except OSError:
-            return "/tmp"
-        return wanted
-    return "/tmp"
 
 
 def job_environ(

@@ -10,6 +10,7 @@ import errno
 import math
 from collections import OrderedDict, deque
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY
 from pytest_flux.protocol.duration import parse_timestamp
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -48,15 +49,21 @@ _SINGLETON = "singleton"
 
 
 class _After(NamedTuple):
-    """A dependency of ``job`` on another job."""
+    """A dependency of ``job`` on another job. ``is_repeated`` means that an earlier entry is the same."""
 
     job: Job
     kind: str
     description: str
+    is_repeated: bool
 
 
 def _reject(text: str) -> FluxError:
     return FluxError(errno.EINVAL, text)
+
+
+def _tolerate_repetition(description: str, instead: str) -> bool:
+    """flux-core adds a repeated dependency once, and fails when it tries to remove it for the second time."""
+    return pedantic.tolerate("a dependency may be repeated", dependency=description, instead=instead)
 
 
 class Dependencies:
@@ -81,13 +88,14 @@ class Dependencies:
         dependencies = system_attributes(job.jobspec).get("dependencies", [])
         if not isinstance(dependencies, list):
             raise _reject("dependencies object must be an array")
+        seen: set[str] = set()
         for index, dependency in enumerate(dependencies):
             scheme = dependency.get("scheme") if isinstance(dependency, dict) else None
             if not isinstance(scheme, str):
                 raise _reject(f"dependency[{index}] missing string scheme")
             value = dependency.get("value")
             if scheme in _AFTER and ".dependency-after" in self._jobtap:
-                self._check_after(job, scheme, value)
+                self._check_after(job, scheme, value, seen)
             elif scheme == "begin-time" and ".begin-time" in self._jobtap:
                 self._check_begin_time(job, value)
             elif scheme == _SINGLETON and ".dependency-singleton" in self._jobtap:
@@ -105,7 +113,7 @@ class Dependencies:
 
     # -- after*
 
-    def _check_after(self, job: Job, scheme: str, value: object) -> None:
+    def _check_after(self, job: Job, scheme: str, value: object, seen: set[str]) -> None:
         kind = _AFTER[scheme]
         try:
             target_id = parse_fluid(value) if isinstance(value, str) else JOBID_ANY
@@ -122,14 +130,18 @@ class Dependencies:
             note = "dependency scheme 'after' is deprecated, use 'afterstart'"
             self._events.raise_exception(job, "dependency", 3, note)
         description = f"{kind}={value}"
+        is_repeated = description in seen
+        seen.add(description)
         if target.state == INACTIVE:
             self._check_inactive(target, kind, str(value))
+            if is_repeated and job.state == NEW and not _tolerate_repetition(description, "rejects it"):
+                raise _reject(f"rejected by job-manager dependency plugin: {description} is repeated")
         # As flux-core does, add the dependency even if it is already fulfilled, so that the log shows it.
         self._add(job, description)
         if target.state == INACTIVE or (kind == _START and target.was_started):
             self._remove(job, description)
         else:
-            self._waiting.setdefault(target_id, []).append(_After(job, kind, description))
+            self._waiting.setdefault(target_id, []).append(_After(job, kind, description, is_repeated))
 
     @staticmethod
     def _check_inactive(target: Job, kind: str, value: str) -> None:
@@ -149,7 +161,18 @@ class Dependencies:
             self._waiting[target.id] = left
         for after in waiting:
             if after.kind in kinds:
-                self._remove(after.job, after.description)
+                self._fulfill(after)
+
+    def _fulfill(self, after: _After) -> None:
+        if (
+            after.is_repeated
+            and not after.job.is_readonly
+            and not _tolerate_repetition(after.description, "fails it")
+        ):
+            text = f"Failed to remove dependency {after.description}"
+            self._events.raise_exception(after.job, "dependency", 0, text)
+        else:
+            self._remove(after.job, after.description)
 
     def _finish(self, target: Job) -> None:
         if target.id not in self._waiting:

@@ -13,6 +13,7 @@ from pytest_flux.client.handle import instance_time
 from pytest_flux.client.job_follow import INITIAL_SENTINEL, MAIN, JobFollower
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
 from pytest_flux.embedded.commands.jobs.common import format_shell_log, parse_id
+from pytest_flux.embedded.commands.jobs.piped_input import BUFFER_SIZE, PipedInput, is_buffered
 from pytest_flux.embedded.commands.jobs.terminal import PtyClient
 from pytest_flux.embedded.commands.stdio import Stdin, write_to
 from pytest_flux.protocol.errors import FluxError
@@ -45,12 +46,12 @@ class AttachOptions:
 
     __slots__ = (
         *("is_new", "label", "name", "quiet", "read_only", "show_events", "show_exec", "show_status"),
-        *("stdin_ranks", "tail", "verbose", "wait_event"),
+        *("stdin_ranks", "tail", "unbuffered", "verbose", "wait_event"),
     )
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.is_new = self.label = self.quiet = self.read_only = self.verbose = False
+        self.is_new = self.label = self.quiet = self.read_only = self.unbuffered = self.verbose = False
         self.show_events = self.show_exec = self.show_status = False
         self.stdin_ranks = "all"
         self.wait_event = "clean"
@@ -248,7 +249,6 @@ class StatusLine:
 
 _FORWARDED = (signal.SIGTERM, signal.SIGHUP, signal.SIGALRM, signal.SIGUSR1, signal.SIGUSR2)
 _INTERRUPT_WINDOW = 2.0
-_MAX_INPUT = 1 << 17
 
 
 class AttachSession:
@@ -266,6 +266,7 @@ class AttachSession:
         self._service = ""
         self._leader = 0
         self._stdin: Stdin | None = None
+        self._piped: PipedInput | None = None
         self._pty: PtyClient | None = None
         self._is_finished = self._has_left = False
         self._has_sent = False
@@ -278,7 +279,7 @@ class AttachSession:
         self._follower = JobFollower(flux, jobid, wait_event=options.wait_event, output_flags=flags)
         self._follower.on_event = self._event
         self._follower.on_exec = self._exec_event
-        self._follower.on_output = self._output.event
+        self._follower.on_output = self._output_event
         self._follower.on_sentinel = self._output.old_is_over
 
     def run(self) -> int:
@@ -337,6 +338,8 @@ class AttachSession:
         if name == "exception":
             self._exception(timestamp, context)
         elif name == "finish":
+            if self._piped is not None:
+                self._piped.report_if_waiting()
             self._is_finished = True
             self._exit_code = exit_code(context["status"])
             if self._exit_code:
@@ -350,6 +353,11 @@ class AttachSession:
             self._show(event, "job")
         if not self._fatal:
             self._status.event(event)
+
+    def _output_event(self, event: Event) -> None:
+        if self._piped is not None and event["name"] == "data":
+            self._piped.report_if_waiting()
+        self._output.event(event)
 
     def _exception(self, timestamp: float, context: dict[str, Any]) -> None:
         self._status.clear()
@@ -401,9 +409,13 @@ class AttachSession:
     def _begin_stdin(self) -> None:
         if self._options.read_only:
             return
-        self._stdin = Stdin(self._reactor, self._send_stdin)
+        if self._options.unbuffered or not is_buffered():
+            self._stdin = Stdin(self._reactor, self._send_stdin)
+        else:
+            self._piped = PipedInput(self._reactor, self._flux.uri, self._send_stdin)
+            self._stdin = Stdin(self._reactor, self._piped.feed)
         if self._options.stdin_ranks == "all":
-            self._stdin.allow(_MAX_INPUT)
+            self._stdin.allow(BUFFER_SIZE)
 
     def _show(self, event: Event, prefix: str) -> None:
         context = f" {compact(event['context'])}" if "context" in event else ""
@@ -440,7 +452,7 @@ class AttachSession:
         else:
             self._unaccepted -= has_data
             if self._stdin is not None:
-                self._stdin.allow(_MAX_INPUT)
+                self._stdin.allow(BUFFER_SIZE)
 
     def _refused(self, rpc: Rpc) -> None:
         """Report that the job does not accept stdin, unless the reason is that the job has ended."""
@@ -480,7 +492,7 @@ class AttachSession:
         if others:
             self._send(encode_idset(others), b"")
         elif self._stdin is not None:
-            self._stdin.allow(_MAX_INPUT)
+            self._stdin.allow(BUFFER_SIZE)
 
     # -- signals
 
@@ -549,7 +561,7 @@ def attach(options: Options, context: Context) -> int:
     """Attach to a job, and return its exit code."""
     jobid = parse_id(options.arguments[0])
     how = AttachOptions(options.arguments[0])
-    for name in ("show-events", "show-exec", "show-status", "verbose", "quiet", "read-only"):
+    for name in ("show-events", "show-exec", "show-status", "verbose", "quiet", "read-only", "unbuffered"):
         setattr(how, name.replace("-", "_"), options.has(name))
     how.label = options.has("label-io")
     how.wait_event = options.get("wait-event") or how.wait_event

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import json
 import math
 import os
 import sys
 
+from pytest_flux import pedantic
 from pytest_flux.client.handle import instance_time
 from pytest_flux.embedded.commands.argument_values import job_ids, json_or_text, positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
@@ -34,7 +34,7 @@ CANCEL_OPTIONS = (
     Option("state", argument="STATES", hidden=True),
     Option("message", "m", "NOTE", usage="Why"),
 )
-_STATES = ("depend", "priority", "sched", "run", "cleanup", "pending", "running", "active")
+_STATES = ("depend", "priority", "sched", "run", "pending", "running", "active")
 
 
 def cancel(options: Options, context: Context) -> int:
@@ -81,8 +81,13 @@ def _cancel_matching(options: Options, context: Context) -> int:
 
 def _states(options: Options) -> int:
     mask = 0
-    for name in ",".join(options.all("states")).split(",") if options.has("states") else ["active"]:
-        if name.lower() not in _STATES:
+    for name in ",".join(options.all("states") or ["active"]).split(","):
+        is_valid = name.lower() in _STATES
+        if name.lower() == "cleanup":
+            is_valid = pedantic.tolerate(
+                "more names of states", option="--states", state=name, valid=", ".join(_STATES)
+            )
+        if not is_valid:
             raise ValueError(f"Invalid state {name} specified")
         mask |= parse_state(name)
     return mask
@@ -115,6 +120,8 @@ def update(options: Options, context: Context) -> int:
     jobid = ids[0]
     updates = dict(_update(jobid, word) for word in settings)
     if options.has("dry-run"):
+        import json
+
         print(json.dumps(updates))
         return 0
     with connect() as flux:

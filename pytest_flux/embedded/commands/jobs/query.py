@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 
+from pytest_flux import pedantic
 from pytest_flux.client.handle import instance_time, present_time
 from pytest_flux.client.job_listing import list_jobs
 from pytest_flux.client.job_record import JobRecord, attributes_for
@@ -41,6 +42,10 @@ FILTERS = (
     Option("include", "i", "HOSTS|RANKS", usage="List jobs that ran on these hosts or ranks"),
 )
 _ALL = PENDING | RUNNING | INACTIVE
+_OUTCOMES = (
+    "depend priority sched run cleanup inactive pending running active completed failed canceled timeout".split()
+)
+"""The words that flux-core accepts in ``--filter``."""
 _DEFAULT_COUNT = 1000
 
 
@@ -80,6 +85,12 @@ class Query:
                     self.results |= parse_result(word)
                 except ValueError:
                     raise ValueError(f"Invalid filter specified: {word}") from None
+            if word.lower() in _OUTCOMES:
+                continue
+            if not pedantic.tolerate(
+                "more names of states", option="--filter", state=word, valid=", ".join(_OUTCOMES)
+            ):
+                raise ValueError(f"Invalid filter specified: {word}")
 
     def constraint(self) -> dict[str, Any]:
         """Return the constraint (RFC 31) that the requested jobs must meet."""

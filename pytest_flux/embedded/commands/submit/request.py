@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
+from pytest_flux import pedantic
 from pytest_flux.client import jobspec as make
 from pytest_flux.embedded.commands.argument_values import json_or_text
 from pytest_flux.embedded.commands.command import CommandError
@@ -124,13 +125,15 @@ REWRITES: dict[str, tuple[str, Callable[[str], str]]] = {
     "begin-time": ("dependency", _begin_time),
     "require": ("requires", str),
     "dry": ("dry-run", str),
+    "wait": ("wait-event", lambda _: "clean"),
 }
 NEST_REWRITES = {**REWRITES, "broker-opt": ("broker-opts", str)}
 
 _LIST_SEPARATOR = "::list::"
 _MAY_BE_EMPTY = ("ntasks", "cores-per-task")
 """Options that an empty argument, as in ``-n "$UNSET"``, sets to the default. Other numbers must not be empty."""
-_NOT_FILLED_IN = frozenset(("add-file", "rlimit", "bank", "define", "sep", "conf", "broker-opts"))
+_NOT_FILLED_IN = frozenset(("add-file", "rlimit", "define", "sep", "conf", "broker-opts"))
+_OWN_RESOURCES = ("resources-shape", "resources-json")
 
 
 class Request:
@@ -205,7 +208,12 @@ class Request:
         values: dict[str, list[str]] = {}
         changed = set()
         for name, texts in self.values.items():
-            values[name] = texts if name in _NOT_FILLED_IN else [_fill_option(name, t, wrapped, names) for t in texts]
+            if name in _NOT_FILLED_IN:
+                values[name] = texts
+            elif name in _OWN_RESOURCES:
+                values[name] = [_fill_resources(name, text, wrapped, names) for text in texts]
+            else:
+                values[name] = [_fill_option(name, text, wrapped, names) for text in texts]
             if values[name] != texts or name == "cc":
                 changed.add(name)
         copy = Request(values, self.flags, command)
@@ -238,35 +246,48 @@ _LISTS = frozenset(("env", "setopt", "setattr", "dependency", "requires", "flags
 class Input:
     """An input of `flux bulksubmit`. The field ``{0./}`` is its file name, ``{0.%}`` the input without extension."""
 
-    __slots__ = ("methods", "text")
+    # These names hide those of --define, so they are the same as in flux-core.
+    __slots__ = ("methods", "string")
 
     def __init__(self, text: str, methods: Mapping[str, str]) -> None:
-        self.text = text
+        self.string = text
         self.methods = methods
 
     def __str__(self) -> str:
-        return self.text
+        return self.string
 
     def __format__(self, spec: str) -> str:
-        return format(self.text, spec)
+        if spec and not tolerate_in_bulk(f"the format spec :{spec}", f"rejects it for an input; write !s:{spec}"):
+            raise CommandError(f"unsupported format string for an input: write !s:{spec} instead of :{spec}")
+        return format(self.string, spec)
 
     def __getattr__(self, name: str) -> object:
         if name == "%":
-            return os.path.splitext(self.text)[0]
+            return os.path.splitext(self.string)[0]
         if name == "/":
-            return os.path.basename(self.text)
+            return os.path.basename(self.string)
         if name == "//":
-            return os.path.dirname(self.text)
+            return os.path.dirname(self.string)
         if name == "/%":
-            return os.path.basename(os.path.splitext(self.text)[0])
+            return os.path.basename(os.path.splitext(self.string)[0])
         if name not in self.methods:
             raise CommandError(f"Unknown input string method '.{name}'")
         try:
             # The code comes from the user's own --define, as in flux-core.
-            result = eval(self.methods[name], {}, {"x": self.text})
+            result = eval(self.methods[name], {"os": os, "sys": sys}, {"x": self.string})
         except Exception as error:  # noqa: BLE001, whatever that code raises
-            raise CommandError(f"--define: {name}: {error} (x is '{self.text}')") from None
+            raise CommandError(f"--define: {name}: {error} (x is '{self.string}')") from None
         return _LIST_SEPARATOR.join(result) if isinstance(result, list) else result
+
+
+_tolerated: set[str] = set()
+
+
+def tolerate_in_bulk(what: str, instead: str) -> bool:
+    """Report a form that flux-core's bulk submission lacks, once for all jobs. Return False in pedantic mode."""
+    if what not in _tolerated and pedantic.tolerate("bulksubmit accepts more", what=what, instead=instead):
+        _tolerated.add(what)
+    return what in _tolerated
 
 
 def _refusal(text: str) -> OptionExit:
@@ -294,6 +315,17 @@ def _fill_option(name: str, text: str, inputs: Sequence[Input], names: Mapping[s
         raise _refusal(f"Invalid replacement index in {shown}{text}'") from None
     except KeyError as error:
         raise _refusal(f"Replacement key {error} not found in '{shown}{text}'") from None
+
+
+def _fill_resources(name: str, text: str, inputs: Sequence[Input], names: Mapping[str, object]) -> str:
+    try:
+        filled = _fill(text, inputs, names)
+    except (IndexError, KeyError, ValueError):
+        # Braces are also part of a shape's own syntax, as in ``slot{task}/core``.
+        return text
+    if filled != text and tolerate_in_bulk(f"a field in --{name}={text}", "does not replace it"):
+        return filled
+    return text
 
 
 # The rest of this module makes a jobspec from the options.
@@ -371,7 +403,7 @@ def _per_task(request: Request, numbers: dict[str, int | None]) -> Jobspec:
 
 
 def _per_resource(request: Request, numbers: dict[str, int | None]) -> Jobspec:
-    if any(numbers[name] is not None for name in _PER_TASK):
+    if numbers["ntasks"] is not None or numbers["cores-per-task"] is not None or numbers["gpus-per-task"]:
         raise ValueError("Per-resource options can't be used with per-task options. (See --help for details)")
     nodes, cores = numbers["nodes"], numbers["cores"]
     per = next((kind for kind in ("node", "core") if numbers[f"tasks-per-{kind}"] is not None), "")

@@ -19,6 +19,7 @@ from pytest_flux.embedded.commands.submit.request import (
     Request,
     is_idset,
     make_jobspec,
+    tolerate_in_bulk,
 )
 from pytest_flux.embedded.commands.submit.watch import Destination, Progress, WatchSession
 from pytest_flux.embedded.text_file import read_input
@@ -107,7 +108,7 @@ class SubmitSession:
         self._watch: WatchSession | None = None
         self._outstanding = 0
         self._unanswered = 0
-        self._wait_event = request.get("wait-event") or ("clean" if request.has("wait") else None)
+        self._waits = bool(request.get("wait-event"))
         self._watches = request.has("watch")
         self._progress = request.has("progress")
         if self._progress and not sys.stdout.isatty():
@@ -156,7 +157,7 @@ class SubmitSession:
                 self._total,
                 shown=self._progress,
                 jobs_per_second=self._request.has("jps"),
-                submission_only=not (self._watches or self._wait_event),
+                submission_only=not (self._watches or self._waits),
             )
             self._watch = WatchSession(
                 self._flux,
@@ -194,8 +195,8 @@ class SubmitSession:
             return
         if not request.has("quiet"):
             destination.output(f"{f58(jobid)}\n")
-        if self._watches or self._wait_event:
-            self._watch.add(jobid, destination, self._wait_event)
+        if self._watches or self._waits:
+            self._watch.add(jobid, destination, request.get("wait-event") or None)
         else:
             self._watch.progress.submitted()
 
@@ -243,8 +244,7 @@ def bulksubmit(options: Options, context: Context) -> int:
     """Submit a job for each combination of inputs."""
     request = Request.of(options, BULKSUBMIT_OPTIONS)
     methods = dict(_method(text) for text in request.all("define"))
-    separator = (request.get("sep") or "\n").encode().decode("unicode_escape")
-    template, lists, links = split_inputs(request.command, None if separator.lower() == "none" else separator)
+    template, lists, links = split_inputs(request.command, _separator(request))
     request.command = template or ["{}"]
     requests = [
         request.filled(inputs, methods, seq=number, seq1=number + 1, cc="{cc}")
@@ -269,10 +269,21 @@ def bulksubmit(options: Options, context: Context) -> int:
     return session.finish()
 
 
+def _separator(request: Request) -> str | None:
+    """Return the separator of inputs; None stands for white space."""
+    text = request.get("sep")
+    if text is None:
+        return "\n"
+    separator = text.encode().decode("unicode_escape")
+    return None if separator.lower() == "none" else separator
+
+
 def _method(text: str) -> tuple[str, str]:
     name, equals, code = text.partition("=")
     if not equals:
         raise ValueError(f"--define: '{text}' is not NAME=CODE")
+    if "=" in code and not tolerate_in_bulk(f"a second = in --define={text}", "rejects it"):
+        raise ValueError(f"--define: the code in '{text}' must not contain =")
     try:
         compile(code, name, "eval")
     except SyntaxError as error:
@@ -295,7 +306,7 @@ def split_inputs(
     for place, start in enumerate(starts):
         end = starts[place + 1] if place + 1 < len(starts) else len(words)
         mark, inputs = words[start], words[start + 1 : end]
-        if mark.startswith(_MARK + ":"):
+        if _names_file(mark):
             if not inputs:
                 raise ValueError(f"{mark}: missing file name")
             if len(inputs) > 1:
@@ -312,8 +323,23 @@ def split_inputs(
     return command, lists, links
 
 
+def _names_file(mark: str) -> bool:
+    if mark == _MARK + ":+":
+        return tolerate_in_bulk(f"a file after {mark}", "takes the name of the file as the input")
+    return mark.startswith(_MARK + ":")
+
+
 def _read_inputs(path: str, separator: str | None) -> list[str]:
-    text = read_input(path)
+    if separator == "" and tolerate_in_bulk("an empty --sep", "rejects it"):
+        separator = "\n"
+    if separator is None or "\0" not in separator:
+        text = read_input(path)
+    elif path == "-":
+        # The output of `find -print0` is not text: it has NULs, and names in any encoding.
+        text = os.fsdecode(sys.stdin.buffer.read())
+    else:
+        with open(path, "rb") as file:
+            text = os.fsdecode(file.read())
     return [item for item in text.split(separator) if item]
 
 
@@ -344,10 +370,12 @@ def run(options: Options, context: Context) -> int:
         return 0
     submission_flags(request), urgency_of(request)
     with connect() as flux:
-        return attach(flux, submit_one(flux, request, jobspec, context), request)
+        return attach(
+            flux, submit_one(flux, request, jobspec, context), request, unbuffered=request.has("unbuffered")
+        )
 
 
-def attach(flux: Flux, jobid: int, request: Request) -> int:
+def attach(flux: Flux, jobid: int, request: Request, *, unbuffered: bool = False) -> int:
     """Attach to a new job as `flux job attach` does, and return the exit code."""
     from pytest_flux.embedded.commands.jobs.attach import AttachOptions, AttachSession
 
@@ -357,6 +385,7 @@ def attach(flux: Flux, jobid: int, request: Request) -> int:
         sys.stderr.flush()
     how = AttachOptions(f58(jobid))
     how.is_new = True
+    how.unbuffered = unbuffered
     how.label = request.has("label-io")
     how.show_events, how.show_exec = request.count("verbose") > 1, request.count("verbose") > 2
     how.wait_event = request.get("wait-event") or how.wait_event

@@ -189,6 +189,60 @@ def test_bulksubmit(flux: Commands) -> None:
 
 
 @pytest.mark.parametrize(
+    ("words", "stdin", "shown"),
+    [
+        (r"--sep=\0 echo <{}>", "a b\nc\0", "echo <a b\nc>"),
+        ("--bank={} true ::: physics", "", "-Bphysics true"),
+        ("--define=n=os.path.normpath(x) echo {0.n} ::: a//b", "", "echo a/b"),
+        ("--define=text=x.upper() echo {0.text} ::: a", "", "echo A"),
+        ("--resources-shape=slot{task}/core echo {} ::: a", "", "echo a"),
+    ],
+)
+def test_inputs_of_bulksubmit(flux: Commands, words: str, stdin: str, shown: str) -> None:
+    result = flux("bulksubmit", "--dry-run", *words.split(" "), stdin=stdin)
+    assert result.shown == (0, f"bulksubmit: submit {shown}\n", "")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("words", "code"),
+    [
+        ("submit --wait-event=submit --wait false", 1),
+        ("submit --wait --wait-event=submit false", 0),
+        ("bulksubmit --wait-event={} false ::: submit", 0),
+    ],
+)
+def test_the_event_to_wait_for(flux: Commands, words: str, code: int) -> None:
+    result = flux(*words.split(" "))
+    assert result.code == code, result.err
+
+
+def test_zero_gpus_go_with_per_resource_options(flux: Commands) -> None:
+    assert flux("run", "--dry-run", "-N1", "--tasks-per-node=2", "-g0", "true").code == 0
+    assert flux("run", "--dry-run", "-N1", "--tasks-per-node=2", "-g1", "true").code == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("output", [[], ["--output=log"]], ids=["kvs", "file"])
+def test_lines_of_a_killed_task_keep_their_labels(flux: Commands, tmp_path: Path, output: list[str]) -> None:
+    result = flux("run", "-l", f"--cwd={tmp_path}", *output, "sh", "-c", "seq 12000; kill -KILL $$")
+    text = (tmp_path / "log").read_text() if output else result.out
+    assert text.splitlines() == [f"0: {number}" for number in range(1, 12001)]
+
+
+@pytest.mark.slow
+def test_a_long_line_has_one_label(flux: Commands) -> None:
+    result = flux("run", "-l", "sh", "-c", r"head -c 600000 /dev/zero | tr '\0' x; echo")
+    assert (result.out.count("0: "), len(result.out)) == (1, 600004)
+
+
+@pytest.mark.slow
+def test_a_relative_tmpdir_is_in_the_directory_of_the_job(flux: Commands, tmp_path: Path) -> None:
+    result = flux("run", f"--cwd={tmp_path}", "--env=TMPDIR=relative", "printenv", "TMPDIR")
+    assert (result.out, (tmp_path / "relative").is_dir()) == ("relative\n", True)
+
+
+@pytest.mark.parametrize(
     ("words", "text"),
     [
         ("bulksubmit --define=a=x.b echo {0.a} ::: i", "--define: a: 'str' object has no attribute 'b' (x is 'i')"),
