@@ -14,6 +14,7 @@ import errno
 import os
 from collections.abc import Callable, Mapping
 
+from pytest_flux import pedantic
 from pytest_flux.embedded.broker.boot.recovery import discards_changes, is_in_place, is_recovery, place, restore
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.modules.table import Arguments, ModuleConfig, Modules
@@ -21,6 +22,7 @@ from pytest_flux.protocol.blobref import DIGEST_SIZES
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.job_state import CLEANUP
+from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
@@ -58,6 +60,12 @@ def _make_banks(accounts: Accounts, table: JobTable, events: Events) -> BankRule
     from pytest_flux.embedded.broker.guests.banks import Banks
 
     return Banks(accounts, table, events)
+
+
+def _is_changed(name: str, old: Mapping[str, Any], new: dict[str, Any]) -> bool:
+    """Whether the new configuration drops or replaces a value of the table ``name``."""
+    table = old.get(name)
+    return isinstance(table, dict) and any(value_at(new, name, key) != value for key, value in table.items())
 
 
 class Subsystems:
@@ -115,9 +123,7 @@ class Subsystems:
 
     def configure(self, config: dict[str, Any]) -> None:
         """Apply a new configuration, whose tables were checked, to the subsystems that exist."""
-        if self._router.rank == 0 and "job-manager" in self.modules and "job-manager" in self._config:
-            # Plugins are only loaded at the start, so the job manager must be created with the old configuration.
-            _ = self.manager
+        self._create_before_change(config)
         if self._manager is not None:
             self._manager.configure(config)
             self._configure_scheduler(self._manager, config)
@@ -136,6 +142,17 @@ class Subsystems:
             arguments = self.modules.arguments("job-ingest")
             forget_arguments(arguments)
             self._tell_validator(config, arguments)
+
+    def _create_before_change(self, config: dict[str, Any]) -> None:
+        """Create the subsystems that would have read the old configuration at the start of a real broker."""
+        changed = {name for name in ("resource", "fake-resources") if _is_changed(name, self._config, config)}
+        # flux-core also ignores keys that are only added. They have always applied to an unused instance here.
+        if changed or pedantic.is_enabled():
+            self._remember_resources()
+        # The job manager loads plugins, and applies fake-resources.start-queues, only when it is created.
+        is_affected = "job-manager" in self._config or "fake-resources" in changed
+        if self._router.rank == 0 and "job-manager" in self.modules and is_affected:
+            _ = self.manager
 
     def _tell_validator(self, config: dict[str, Any], arguments: Arguments) -> None:
         from pytest_flux.embedded.broker.jobs.pipeline import describe_validator
@@ -456,9 +473,9 @@ class Subsystems:
         # Only rank 0 sends heartbeats. The other ranks check for missing ones, for the first time after five minutes.
         # Most instances have ended by then, so the other ranks create the service only if it is configured.
         if self.modules.is_implicit("heartbeat") and (self._router.rank == 0 or "heartbeat" in self._config):
-            if self._reactor.clock.is_virtual:
-                # With a virtual clock, start the heartbeat immediately. After a delay in real time, the virtual times
-                # of heartbeats, and so event logs, would depend on the speed of the machine.
+            if self._reactor.clock.is_virtual or "heartbeat" in self._config:
+                # Start immediately: a configured period may be shorter than the delay. And after a delay in real
+                # time, the virtual times of heartbeats, and so event logs, would depend on the speed of the machine.
                 self._beat()
             else:
                 self._reactor.call_later(FIRST_BEAT, self._beat)
@@ -525,6 +542,9 @@ class Subsystems:
 
     def settle(self, done: Callable[[], None]) -> None:
         """End the running jobs, because the instance is about to end. Then call ``done``."""
+        if "content.dump" in self._attributes:
+            # The dump may have been requested after the start, as by `flux shutdown --dump`.
+            self._reactor.call(self._remember_resources)
         self._groups.before_loss = None
         if self._manager is not None and self._manager.is_recovery:
             self._manager.save_changes()
@@ -598,6 +618,10 @@ class Subsystems:
             self._log.write(LOG_DEBUG, f"{backing.path} ({backing.count()} objects) {modes}", name)
             self._attributes.set("content.backing-module", name)
         elif name == "kvs":
+            merge = arguments.get("transaction-merge", "1")
+            if not merge.isdecimal():
+                raise FluxError(errno.EINVAL, f"invalid transaction-merge={merge}: expected 0 or 1")
+            self.kvs.merges = int(merge) != 0
             self.kvs.begin(arguments.get("initial-rootref"))
         elif name == "resource":
             _ = self.inventory
@@ -673,7 +697,9 @@ class Subsystems:
             self.connect()
 
     def _beat(self) -> None:
-        _ = self.heart
+        # The module may have been removed before its first heartbeat was due.
+        if "heartbeat" in self.modules:
+            _ = self.heart
 
     @property
     def heart(self) -> Heart:

@@ -161,6 +161,8 @@ class Kvs:
         self.credentials = Credentials(self.owner, ROLE_OWNER)
         self.counts = Statistics()
         self.baseline: str | None = None
+        self.merges = True
+        """Whether consecutive transactions may become one root."""
         self.before_reading: Callable[[], None] = lambda: None
         self._reactor = reactor
         self._publish = publish
@@ -354,7 +356,7 @@ class Kvs:
             # Remove transactions from the queue before processing them: their callbacks may commit, which calls this
             # method again.
             while namespace.queue:
-                self._do(namespace, namespace.take_mergeable())
+                self._do(namespace, namespace.take_mergeable() if self.merges else [namespace.queue.pop(0)])
 
     def _do(self, namespace: Namespace, transactions: builtins.list[Transaction]) -> None:
         """Create one new root from all these transactions. If any of them fails, process each one separately."""

@@ -69,7 +69,7 @@ MODULES = {
     "content-sqlite": Module(
         ("content-backing",), ("journal_mode=", "synchronous=", "max-checkpoints=", "truncate"), only_rank_0=True
     ),
-    "kvs": Module(options=("initial-rootref=",)),
+    "kvs": Module(options=("initial-rootref=", "transaction-merge=")),
     "kvs-watch": Module(),
     "resource": Module(options=("monitor-force-up", "noverify", "notruncate")),
     "job-manager": Module(only_rank_0=True),

@@ -1,0 +1,69 @@
+"""Subsystems are created on first use. An instance must behave as if they had been there from its start."""
+
+from __future__ import annotations
+
+import tarfile
+from pathlib import Path
+
+import pytest
+
+import pytest_flux
+from pytest_flux.embedded.broker.subsystems import FIRST_BEAT
+from pytest_flux.protocol.eventlog import decode_eventlog
+from tests.embedded.broker.test_main import start
+
+
+@pytest.mark.slow
+def test_fake_nodes_outlast_a_new_configuration() -> None:
+    done = start("-s1", "--conf=fake-resources.nnodes=10", "echo a.b=1 | flux config load && flux resource info")
+    assert done.stdout == "10 Nodes, 640 Cores, 0 GPUs\n"
+
+
+@pytest.mark.slow
+def test_started_queues_outlast_a_new_configuration() -> None:
+    site = '--conf={"fake-resources": {"nnodes": 2, "start-queues": true}, "queues": {"a": {}}}'
+    done = start("-s1", site, "echo '[queues.a]' | flux config load && flux queue status")
+    assert "Scheduling is started" in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("option", "nodes"), [("--pedantic", 2), ("--conf=resource.noverify=true", 1)])
+def test_a_new_configuration_excludes_nodes_only_outside_pedantic_mode(option: str, nodes: int) -> None:
+    config = '{"resource": {"noverify": true, "exclude": "1"}}'
+    done = start("-s2", option, f"echo '{config}' | flux config load && flux resource info")
+    assert done.stdout.startswith(f"{nodes} Nodes")
+
+
+@pytest.mark.slow
+def test_a_dump_that_is_requested_late_is_complete(tmp_path: Path) -> None:
+    start("-s2", "flux", "setattr", "content.dump", f"{tmp_path}/dump.tar")
+    with tarfile.open(tmp_path / "dump.tar") as archive:
+        assert "resource/R" in archive.getnames()
+        log = archive.extractfile("admin/eventlog")
+        assert log is not None
+        assert [event["name"] for event in decode_eventlog(log.read().decode())] == ["start", "finish"]
+
+
+@pytest.mark.slow
+def test_a_removed_heartbeat_does_not_start() -> None:
+    with pytest_flux.start(size=1, broker="embedded") as instance:
+        instance.rpc("module.remove", {"name": "heartbeat"})
+        # The test is about a timer: the first heartbeat is due two seconds after the start.
+        instance.run(["sleep", str(FIRST_BEAT + 0.1)], check=True)
+        instance.rpc("module.load", {"path": "heartbeat", "args": ["period=30"]})
+        assert instance.rpc("heartbeat.stats-get")["period"] == 30
+
+
+def test_a_configured_heartbeat_starts_at_once() -> None:
+    with pytest_flux.start(size=1, broker="embedded", conf={"heartbeat": {"period": "0.01s"}}) as instance:
+        instance.run(["sleep", "0.05"], check=True)
+        assert instance.rpc("heartbeat.stats-get")["count"] > 0
+
+
+def test_kvs_without_merging(engine: str) -> None:
+    with pytest_flux.start(size=1, broker=engine, personality="kvs") as instance:
+        instance.rpc("module.remove", {"name": "kvs"})
+        instance.rpc("module.load", {"path": "kvs", "args": ["transaction-merge=0"]})
+        commit = {"namespace": "primary", "flags": 0, "ops": [{"key": "a", "flags": 0, "dirent": None}]}
+        commits = [instance.client.rpc("kvs.commit", commit) for _ in range(20)]
+        assert max(each.get()["rootseq"] for each in commits) >= 20
