@@ -60,6 +60,7 @@ PORTION = 1 << 21
 HIGH, LOW = 8 << 20, 1 << 20
 """If more than HIGH bytes for the parent are unsent, stop reading from clients and children until LOW."""
 
+_WRITES = ("kvs.commit", "kvs.namespace-remove")
 _QUANTUM = WINDOW // 4
 # A client's streams get no credit while it leaves more than this many bytes unread.
 _BACKLOG = 2 * WINDOW
@@ -197,6 +198,11 @@ class Ledger:
 
     def ask(self, request: Message) -> None:
         """Forward a request. If it is one of LOOKUPS, first wait until there is room for its answer."""
+        if request.topic in _WRITES:
+            # Lookups that the client has sent earlier must still find the old values.
+            while self._kept:
+                self._asked += 1
+                self._router.request(self._kept.popleft())
         if request.topic not in LOOKUPS:
             self._router.request(request)
         elif self._kept or not self._has_room:

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 import pytest
 
 from pytest_flux import flux_instance
+from pytest_flux.client import Flux
 from pytest_flux.instance.flux_instance import FluxInstance
 from tests.capabilities import peak_memory
 
@@ -116,3 +117,14 @@ def test_output_is_the_same_wherever_one_reads_it(instance: FluxInstance, rank: 
 def test_what_only_python_calls_an_end_of_line(instance: FluxInstance) -> None:
     text = "a\u2028b\x0bc\x85d\x1ce\n"
     assert _run(instance, "run", "printf", text) == text
+
+
+def test_a_commit_does_not_overtake_lookups(instance: FluxInstance) -> None:
+    """Lookups wait at the client's broker until there is room for their answers."""
+    instance.kvs.put("old", "value")
+    lookup = {"namespace": "primary", "flags": 0, "key": "old"}
+    unlink = {"namespace": "primary", "flags": 0, "ops": [{"key": "old", "flags": 0, "dirent": None}]}
+    with Flux(instance.uri.replace("local-0", "local-2")) as flux:
+        lookups = [flux.rpc("kvs.lookup", lookup) for _ in range(100)]
+        flux.rpc("kvs.commit", unlink).get()
+        assert all("val" in each.get() for each in lookups)
