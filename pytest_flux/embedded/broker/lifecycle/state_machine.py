@@ -483,7 +483,9 @@ class StateMachine:
         self._reactor.call_soon(lambda: self._abort(signum))
 
     def _abort(self, signum: int) -> None:
-        if self.state in _PHASES and self._runat.abort(_PHASES[self.state]):
+        # rc1 may not have started yet (see before_rc1). Aborting it then would only skip its commands.
+        is_before_rc1 = self.state == "init" and not self._runat.running()
+        if self.state in _PHASES and not is_before_rc1 and self._runat.abort(_PHASES[self.state]):
             return
         if self.state in ABORTED:
             # Apply the event immediately: if it were queued, other events could change the state first.

@@ -331,3 +331,18 @@ def test_a_clock_that_was_set_back_does_not_stop_the_broker(make):
     rig.runat.push("rc2", ["true"], logged=False)
     rig.run()
     assert "rc2-success: run->cleanup 0s" in rig.texts()
+
+
+def test_a_signal_before_rc1_has_started(make: Callable[..., Rig]) -> None:
+    """The broker may still be waiting for Slurm. It must not skip rc1 and then run."""
+    rig = make()
+    rig.runat.push("rc1", ["true"], logged=True)
+    rig.runat.push("rc2", ["true"], logged=True)
+
+    def signal_first(proceed: Callable[[], None]) -> None:
+        rig.machine.kill(signal.SIGTERM)
+        rig.reactor.call_soon(proceed)
+
+    rig.machine.before_rc1 = signal_first
+    rig.run()
+    assert "run" not in rig.played.states
