@@ -84,6 +84,8 @@ def remove_secret(path: str) -> None:
 
 IPC = "ipc://"
 _RETRY = 0.05
+# For tbon.connect_timeout=0, which means "the system's default" in flux-core.
+_DEFAULT_TIMEOUT = 30.0
 
 
 class Tree(Protocol):
@@ -140,7 +142,7 @@ class ParentLink:
         self._decoder = FrameDecoder()
         self._greeted = False
         self._told = tree.status
-        self._deadline = self._monotonic() + attributes.duration("tbon.connect_timeout")
+        self._deadline = self._monotonic() + (attributes.duration("tbon.connect_timeout") or _DEFAULT_TIMEOUT)
         tree.log(LOG_DEBUG, f"connecting to {endpoint}")
         self._reactor.call_soon(self._connect)
 

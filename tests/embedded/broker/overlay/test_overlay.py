@@ -239,6 +239,17 @@ def test_a_parent_that_is_not_there_yet(pair: Pair) -> None:
     pair.until(lambda: pair.child.is_connected)
 
 
+def test_a_connect_timeout_of_zero_means_the_default(short_path: Path) -> None:
+    pair = Pair(short_path, settings={"tbon.connect_timeout": "0"})
+    try:
+        pair.child.connect(f"{pair.uri}-later")
+        pair.reactor.call_soon(lambda: os.rename(short_path / "tbon-0", short_path / "tbon-0-later"))
+        pair.until(lambda: pair.child.is_connected or pair.child.has_lost_parent)
+        assert pair.child.is_connected
+    finally:
+        pair.close()
+
+
 def test_a_parent_that_never_comes(short_path: Path) -> None:
     pair = Pair(short_path, settings={"tbon.connect_timeout": "0.1s"})
     try:
