@@ -73,8 +73,11 @@ def _split(path: str) -> tuple[str, str]:
 
 
 def find_module(name: str, environ: Mapping[str, str]) -> str | None:
-    """Return the path of a module in FLUX_MODULE_PATH, or else among those of the flux-core on PATH."""
-    found = _search(name, environ.get("FLUX_MODULE_PATH", ""))
+    """Return the path of a module in FLUX_MODULE_PATH_PREPEND, FLUX_MODULE_PATH, or the flux-core on PATH."""
+    path = environ.get("FLUX_MODULE_PATH", "")
+    if prepended := environ.get("FLUX_MODULE_PATH_PREPEND"):
+        path = f"{prepended}:{path}"
+    found = _search(name, path)
     if found is None and (flux := find_flux(environ)) is not None:
         found = _search(name, _module_path_of(flux))
     return found

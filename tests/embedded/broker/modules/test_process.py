@@ -12,6 +12,7 @@ import pytest
 import pytest_flux
 from pytest_flux import FluxInstance
 from pytest_flux.client import Flux
+from pytest_flux.embedded.broker.modules.process import find_module
 from pytest_flux.protocol.errors import FluxError
 
 DEADLINE = 60.0
@@ -191,3 +192,12 @@ def test_module_loads_beside_a_flux_that_has_no_loader(path, tmp_path, monkeypat
         flux.rpc("module.load", {"path": path, "args": ["a"]}, timeout=DEADLINE)
         assert flux.rpc("example.tell", {})["args"] == ["a"]
         flux.rpc("module.remove", {"name": "example"}, timeout=DEADLINE)
+
+
+def test_the_search_for_a_module(tmp_path: Path) -> None:
+    for name in ("first/site.py", "second/site.py", "second/other.py"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+    environ = {"FLUX_MODULE_PATH_PREPEND": f"{tmp_path}/first", "FLUX_MODULE_PATH": f"{tmp_path}/second"}
+    assert find_module("site", environ) == str((tmp_path / "first/site.py").resolve())
+    assert find_module("other", environ) == str((tmp_path / "second/other.py").resolve())
