@@ -93,6 +93,7 @@ class Broker:
         attributes.setdefault("hostname", gethostname())
         self._configure_binding(config)
         self.router = Router(random_uuid(), boot.rank, self._configured_topology(), reactor.call)
+        attributes.set("broker.uuid", self.router.uuid)
         self.router.has_fake_nodes = attributes.has_fake_nodes
         self.router.condensed_size = attributes.condensed_size
         self._role = self._make_role()

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+import pytest_flux
 from tests.launcher.sessions import DEADLINE
 
 # Each import calls the callback of a weak reference. Here the first one after the broker handles signals sends one.
@@ -73,3 +74,29 @@ def test_crontabs_are_loaded(tmp_path: Path) -> None:
     done = start(f"-Scron.directory={tmp_path}", "true")
     assert f"could not load crontab: {tmp_path}/second" in done.stderr
     assert done.returncode == 1
+
+
+def test_attributes_and_usage_of_a_broker(engine: str) -> None:
+    with pytest_flux.start(size=1, broker=engine, conf={"tbon": {"interface-hint": "lo"}}) as instance:
+        assert instance.client.getattr("tbon.interface-hint") == "lo"
+        assert instance.rpc("broker.ping", {})["route"].endswith(instance.client.getattr("broker.uuid")[:8])
+        assert "utime" in instance.rpc("kvs.rusage", {"who": "thread"})
+
+
+@pytest.mark.slow
+def test_a_nested_instance_reads_a_job_id_in_ascii(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FLUX_F58_FORCE_ASCII", "1")
+    done = start("-s1", "flux", "run", "sh", "-c", "echo $FLUX_JOB_ID; flux start flux getattr jobid")
+    outer, inner = done.stdout.split()
+    assert (inner, done.stderr) == (outer, "")
+
+
+@pytest.mark.slow
+def test_commands_of_the_user_stay_in_the_search_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Those of an installed Flux, which are beside its broker, do not."""
+    for program in (tmp_path / "own/flux-mine", tmp_path / "installed/flux-broker"):
+        program.parent.mkdir()
+        program.write_text('#!/bin/sh\necho "${FLUX_EXEC_PATH#*:}"\n')
+        program.chmod(0o755)
+    monkeypatch.setenv("FLUX_EXEC_PATH", f"{tmp_path}/installed:{tmp_path}/own")
+    assert start("-s1", "flux", "mine").stdout == f"{tmp_path}/own\n"

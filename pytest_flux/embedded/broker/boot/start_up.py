@@ -106,7 +106,7 @@ def describe(attributes: Attributes, boot: Boot) -> None:
 
 def _jobid(name: str) -> str:
     """The job id in a job's PMI kvsname, which may also contain a dot and the job's start time (see ``pmi_name``)."""
-    return name.partition(".")[0] if name.startswith("ƒ") else name
+    return name.partition(".")[0] if name.startswith(("ƒ", "f")) else name
 
 
 def inherit(attributes: Attributes) -> None:

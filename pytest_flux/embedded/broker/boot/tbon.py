@@ -29,6 +29,7 @@ def configure(attributes: Attributes, config: dict[str, Any]) -> None:
     if "tbon.fanout" in attributes:
         topology = f"kary:{attributes.get('tbon.fanout')}"
     attributes.setdefault("tbon.topo", topology)
+    attributes.setdefault("tbon.interface-hint", str(table.get("interface-hint", "default-route")))
     for name in _NUMBERS:
         if name in table:
             attributes.setdefault(f"tbon.{name}", str(int(table[name])))

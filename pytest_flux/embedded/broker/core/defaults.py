@@ -25,7 +25,6 @@ ATTRIBUTES = {
     "broker.shutdown-warn": "1m",
     "broker.unload-builtins-timeout": "1m",
     "content.hash": "sha1",
-    "tbon.interface-hint": "default-route",
     "tbon.prefertcp": "0",
 }
 """The values of flux-core, except rc1 and rc3: the services that those scripts load are built in here."""
@@ -53,6 +52,15 @@ def command_directory(rundir: str) -> str:
     return os.environ.get("PYTEST_FLUX_BIN") or os.path.join(scratch.bin_parent(rundir), "bin")
 
 
+def _exec_path(base: Mapping[str, str]) -> str:
+    """Our directory of subcommands, followed by the user's. A directory with a broker belongs to another Flux."""
+    places = [LIBEXEC]
+    for place in base.get("FLUX_EXEC_PATH", "").split(":"):
+        if os.path.isdir(place) and not os.path.exists(f"{place}/flux-broker"):
+            places.append(place)
+    return ":".join(places)
+
+
 def environ(rundir: str, base: Mapping[str, str]) -> dict[str, str]:
     """Return ``base`` with the variables that all programs of an embedded instance get.
 
@@ -63,7 +71,7 @@ def environ(rundir: str, base: Mapping[str, str]) -> dict[str, str]:
         **({schedulers.VARIABLE: scheduler} if scheduler else {}),
         **base,
         "FLUX_CONNECTOR_PATH": LIBEXEC,
-        "FLUX_EXEC_PATH": LIBEXEC,
+        "FLUX_EXEC_PATH": _exec_path(base),
         "FLUX_MODULE_PATH": LIBEXEC,
     }
     child_environment.contribute(result, "flux", command_directory(rundir))

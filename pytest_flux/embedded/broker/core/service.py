@@ -319,9 +319,11 @@ class Service:
 
     @method("rusage", roles=ALL)
     def rusage(self, request: Request) -> Answer:
-        """Return getrusage(2) of the broker or its children."""
+        """Return getrusage(2) of the broker, its thread or its children."""
         who = request.field("who", str, "self") if request.message.payload else "self"
         known = {"self": resource.RUSAGE_SELF, "children": resource.RUSAGE_CHILDREN}
+        if hasattr(resource, "RUSAGE_THREAD"):
+            known["thread"] = resource.RUSAGE_THREAD
         if who not in known:
             raise FluxError(errno.EINVAL, f"unknown target '{who}'")
         usage = resource.getrusage(known[who])
