@@ -100,7 +100,9 @@ class LazyServices:
         self._subsystems.connect()
 
     def _has_unrecoverable_jobs(self) -> bool:
-        jobs = self._subsystems.executor.stats().values() if self._subsystems.is_busy else ()
+        if not self._subsystems.is_busy:
+            return False
+        jobs = self._subsystems.executor.stats().values()
         return any(job["implementation"] == "bulkexec" for job in jobs)
 
     def remove(self, name: str) -> None:

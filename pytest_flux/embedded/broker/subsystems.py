@@ -519,12 +519,15 @@ class Subsystems:
 
     def live_jobs(self) -> list[int]:
         """The ids of the jobs that have yet to reach the state CLEANUP."""
-        jobs = () if self._manager is None else self._manager.table.active.values()
-        return [job.id for job in jobs if job.state < CLEANUP]
+        if self._manager is None:
+            return []
+        return [job.id for job in self._manager.table.active.values() if job.state < CLEANUP]
 
     def waits_for_site(self) -> bool:
         """Whether a job, other than those of simulated users, is waiting for resources, a prolog or an epilog."""
-        jobs = () if self._manager is None else self._manager.table.active.values()
+        if self._manager is None:
+            return False
+        jobs = self._manager.table.active.values()
         return any(job.is_queued or job.perilogs for job in jobs if job.userid not in SIMULATED_USERIDS)
 
     def count_job_events(self) -> int:

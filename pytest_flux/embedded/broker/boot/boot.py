@@ -268,7 +268,10 @@ def mapping(boot: Boot) -> str | None:
     """
     if boot.size == 1 or boot.method == "config":
         return f"[[0,{boot.size},1,1]]"
-    for key in ("flux.taskmap", "PMI_process_mapping")[not boot.under_flux :]:
+    keys = ["PMI_process_mapping"]
+    if boot.under_flux:
+        keys.insert(0, "flux.taskmap")
+    for key in keys:
         value = boot.get(key)
         if value is not None:
             try:

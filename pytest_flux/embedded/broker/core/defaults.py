@@ -54,11 +54,9 @@ def command_directory(rundir: str) -> str:
 
 def _exec_path(base: Mapping[str, str]) -> str:
     """Our directory of subcommands, followed by the user's. A directory with a broker belongs to another Flux."""
-    places = [LIBEXEC]
-    for place in base.get("FLUX_EXEC_PATH", "").split(":"):
-        if os.path.isdir(place) and not os.path.exists(f"{place}/flux-broker"):
-            places.append(place)
-    return ":".join(places)
+    places = filter(os.path.isdir, base.get("FLUX_EXEC_PATH", "").split(":"))
+    of_user = [place for place in places if not os.path.exists(f"{place}/flux-broker")]
+    return ":".join([LIBEXEC, *of_user])
 
 
 def environ(rundir: str, base: Mapping[str, str]) -> dict[str, str]:

@@ -45,8 +45,9 @@ class Reporter:
     def begin(self, rank: int) -> None:
         """Send the reports about the configuration. All ranks read the same one, so only rank 0 reports them."""
         early, self._early = self._early or [], None
-        for text, code in early if rank == 0 else ():
-            self.report(text, code)
+        if rank == 0:
+            for text, code in early:
+                self.report(text, code)
 
     def report(self, text: str, code: str = "not-portable") -> None:
         """Send a report to the outer instance, or print and record it."""

@@ -170,7 +170,8 @@ class ModuleProcess:
 
     def defer(self, *, deferred: bool) -> None:
         """Hold requests back if ``deferred`` is set. Otherwise forward those that were held back."""
-        kept, self.deferred = self.deferred or [], [] if deferred else None
+        kept = self.deferred or []
+        self.deferred = [] if deferred else None
         for message in kept:
             self.receive(message)
 
@@ -323,7 +324,9 @@ class ModuleProcesses:
             code = os.waitstatus_to_exitcode(status)
             how = f"killed by {signal.strsignal(-code)}" if code < 0 else f"exited with exit code {code}"
             module.errnum = errno.EINVAL
-            module.reason = f"loader ({loader}) {how}" + ("" if code else " but did not report module status")
+            module.reason = f"loader ({loader}) {how}"
+            if code == 0:
+                module.reason += " but did not report module status"
             if code == NO_FLUX:
                 module.reason = "`import flux` fails: pip install 'pytest-flux[bindings]'"
         self._end(module)
