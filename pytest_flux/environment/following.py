@@ -30,10 +30,15 @@ def directory_of(clock_socket: str) -> str:
     return os.path.join(scratch.directory_of(rundir), name + _SUFFIX)
 
 
+def _clock_socket(directory: str) -> str:
+    """The inverse of :func:`directory_of`."""
+    parent, name = os.path.split(directory)
+    return os.path.join(scratch.rundir_of(parent), name.removesuffix(_SUFFIX))
+
+
 def driver_socket(directory: str) -> str:
     """The socket through which the test wakes processes. Its path is no longer than that of a broker's socket."""
-    parent, name = os.path.split(directory)
-    return os.path.join(scratch.rundir_of(parent), f"{name.removesuffix(_SUFFIX)}.s")
+    return f"{_clock_socket(directory)}.s"
 
 
 def file_log(directory: str) -> str:
@@ -108,7 +113,7 @@ def is_followed(environ: Mapping[str, str]) -> bool:
 
 def lacks(environ: Mapping[str, str], directory: str) -> bool:
     """Whether an environment needs :func:`invite`. One that belongs to another clock does not."""
-    clock = directory.removesuffix(_SUFFIX)
+    clock = _clock_socket(directory)
     if environ.get("PYTEST_FLUX_CLOCK", clock) != clock or not all(isinstance(name, str) for name in environ):
         return False
     return environ.get(VARIABLE) != directory or not str(environ.get("PYTHONPATH")).startswith(STARTUP)
@@ -133,7 +138,7 @@ def report_off_clock(directory: str) -> None:
 def _ask_clock(directory: str, request: bytes) -> None:
     connection = socket(AF_UNIX, SOCK_STREAM)
     try:
-        connection.connect(directory.removesuffix(_SUFFIX))
+        connection.connect(_clock_socket(directory))
         connection.sendall(request)
         connection.recv(64)
     except OSError:
