@@ -31,7 +31,7 @@ _LMOD_HOOK = {
 }
 _sets_bash_env: dict[str, bool] = {}
 """Cached for each file in _PROFILES."""
-LOGIN_SHELL = r"\b(ba|da|z|k|t?c)?sh (-\w+ )*(-[a-z]*l|--login)"
+LOGIN_SHELL = r"\b(ba|da|z|k|t?c)?sh +([-+][\w-]+ +((?<=[oO] )\w+ +)?)*(-[a-zA-Z]*l|--login)"
 """The pattern of a command or first line that starts a login shell."""
 
 

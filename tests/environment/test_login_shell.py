@@ -68,6 +68,15 @@ def test_a_profile_that_sets_bash_env(bash, monkeypatch, tmp_path):
     assert "BASH_FUNC" not in bash("-c", "env")[1]
 
 
+@pytest.mark.parametrize("options", ["-Eeul", " -l", "-eo pipefail -l", "--norc --login", "+x -l"])
+def test_login_shells_with_other_options_are_recognized(monkeypatch, tmp_path, options):
+    monkeypatch.setattr(login_shell, "_sets_bash_env", {"lmod.sh": True})
+    (tmp_path / "login.sh").write_text(f"#!/usr/bin/env -S bash {options}\n")
+    (tmp_path / "plain.sh").write_text("#!/bin/bash -eo pipefail\nbash -c ls -l\n")
+    assert login_shell.lmod_hook(["./login.sh"], str(tmp_path))
+    assert not login_shell.lmod_hook(["./plain.sh"], str(tmp_path))
+
+
 def test_a_submitted_login_shell_finds_flux(tmp_path, no_flux_on_path):
     (tmp_path / ".bash_profile").write_text("PATH=/nowhere\n")
     with pytest_flux.start(broker="embedded") as flux:
