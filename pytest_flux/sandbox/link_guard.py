@@ -8,7 +8,7 @@ has returned. Elsewhere, as in the rest of ``tmp_path``, the test uses real name
 
 The hook also tells ``read_only.py`` when the test is about to change a directory.
 
-A hook cannot be removed. It returns immediately once the directories of all sandboxes are gone.
+A hook cannot be removed. It returns immediately once all sandboxes are gone, and their tests have ended.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from contextlib import suppress
 from types import FrameType
 from typing import Any
 
+from pytest_flux import _host
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.sandbox.link_calls import acts_on_link, wrap_functions
 from pytest_flux.sandbox.mounts import MAX_LINKS
@@ -95,6 +96,8 @@ class _Guard:
         self._sandboxes: dict[str, Sandbox] = {}
         # For each sandbox, the directories whose links are guarded.
         self._tops: dict[str, tuple[str, ...]] = {}
+        # For each sandbox, the last test that has got one of the directories outside it.
+        self._tests: dict[str, str] = {}
         self._is_installed = False
         self._lock = _thread.allocate_lock()
         # Entering a real directory through a link is harmless, but later paths may be relative to it.
@@ -104,12 +107,15 @@ class _Guard:
     def add(self, sandbox: Sandbox, directory: str) -> None:
         """Guard the links in a sandbox and in a directory that it shares with the test.
 
-        That lasts as long as the sandbox's files, which may be kept after the instance has stopped.
+        That lasts as long as the sandbox's files, which may be kept after the instance has stopped. The links in a
+        shared directory outlive those files, so they stay guarded until the test ends.
         """
         with self._lock:
             tops = self._tops.get(sandbox.directory, (sandbox.directory,))
             is_new = not any(is_within(directory, top) for top in tops)
             self._tops[sandbox.directory] = (*tops, directory) if is_new else tops
+            if not is_within(directory, sandbox.directory):
+                self._tests[sandbox.directory] = _host.current().current_test()
             self._sandboxes[sandbox.directory] = sandbox
             wrap_functions()
             if not self._is_installed:
@@ -157,10 +163,11 @@ class _Guard:
 
     def _forget_removed(self) -> None:
         for directory in reversed([*self._sandboxes]):
-            if os.path.isdir(directory):
+            if os.path.isdir(directory) or self._tests.get(directory) == _host.current().current_test():
                 return
             self._sandboxes.pop(directory, None)
             self._tops.pop(directory, None)
+            self._tests.pop(directory, None)
         self._opened.clear()
 
     def _routes_of(self, event: str, arguments: tuple[Any, ...], caller: FrameType | None) -> list[_Route]:

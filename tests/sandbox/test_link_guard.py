@@ -17,6 +17,7 @@ from unittest import mock
 import pytest
 
 import pytest_flux
+from pytest_flux import _host
 from pytest_flux.sandbox import link_guard
 
 pytestmark = pytest.mark.needs("bubblewrap")
@@ -318,6 +319,18 @@ def test_removed_sandboxes_are_forgotten(tmp_path):
         site.path("/tmp")
         directory = site.lifecycle.sandbox.directory
         assert directory in link_guard.guard_links.__self__._sandboxes
+    (tmp_path / "any").touch()
+    assert directory not in link_guard.guard_links.__self__._sandboxes
+
+
+@pytest.mark.slow
+def test_links_in_tmp_path_stay_guarded_until_the_test_ends(real, tmp_path, monkeypatch):
+    with pytest_flux.start(broker="embedded", sandbox_copy=real / "project") as site:
+        site.run(["ln", "-s", str(real / "project"), str(tmp_path / "latest")], check=True)
+        work, directory = site.path(tmp_path), site.lifecycle.sandbox.directory
+    with pytest.raises(PermissionError, match="leads out of the sandbox"):
+        (work / "latest/restart").write_text("lost")
+    monkeypatch.setattr(_host.current(), "current_test", lambda: "the next test")
     (tmp_path / "any").touch()
     assert directory not in link_guard.guard_links.__self__._sandboxes
 
