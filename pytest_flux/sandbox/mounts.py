@@ -113,6 +113,10 @@ def plan_mounts(policy: Policy, storage: str) -> Mounts:
             _connect_copy(mounts, path)
         else:
             _add(mounts, mounts.resolve(path), kind)
+    for path in map(mounts.resolve, policy.private):
+        if mounts.kinds.get(path) == PRIVATE and mounts.kind_of(os.path.dirname(path)) == COPIED:
+            # The copy has this empty directory already, and a job could not remove or rename a mount point.
+            del mounts.kinds[path]
     for path in map(mounts.resolve, policy.sockets):
         if mounts.kind_of(path) in (READABLE, WRITABLE):
             if mounts.kind_of(os.path.dirname(path)) == READABLE:

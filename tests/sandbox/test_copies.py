@@ -219,3 +219,11 @@ def test_directories_can_be_added_to_a_read_only_one(tmp_path):
     settings = {"sandbox": tmp_path / "reference/out", "sandbox_copy": (tmp_path, tmp_path / "reference/nested")}
     with pytest_flux.start(broker="embedded", **settings) as site:
         site.run("touch out/new nested/new", cwd=tmp_path / "reference", check=True)
+
+
+@needs_bubblewrap
+def test_a_job_can_replace_an_empty_subdirectory_of_a_copy(project):
+    with pytest_flux.start(broker="embedded", sandbox=project / "out", sandbox_copy=project) as site:
+        script = f"cd {project} && rm -r out && mkdir out && touch out/new && ls out"
+        assert words(site, script) == ["new"]
+        assert os.listdir(site.path(project / "out")) == ["new"]
