@@ -35,6 +35,8 @@ def install() -> ExitStack:
     stack = ExitStack()
     if _HOSTS_FILE not in os.environ:
         return stack
+    # An instance in the same run directory has written its names to the same file.
+    _read_hosts.cache_clear()
     forget_uname()
     stack.callback(forget_uname)
     _replace_globals(stack, {posix.uname: uname})

@@ -94,6 +94,20 @@ def test_only_short_scripts_end_while_the_clock_is_stopped(start):
     assert "prolog-finish" not in slow.run(f"flux job eventlog {waiting}", check=True).stdout
 
 
+def test_a_local_copy_of_a_script_runs_where_the_sites_script_would(start, tmp_path):
+    prolog = {"command": ["sh", "-c", f"echo ran >>{tmp_path}/log"]}
+    site = start(SCRIPTS, pedantic=False, conf={"job-manager": {"prolog": prolog}})
+    site.submit("true", nodes=2).check()
+    assert (tmp_path / "log").read_text() == "ran\n" * 2
+
+
+def test_one_key_of_a_simulated_script_can_be_overridden(start):
+    site = start(SLOW, clock="manual", conf={"job-manager": {"prolog": {"timeout": "30s"}}})
+    job = site.submit("true")
+    site.wait_all()
+    assert "prolog timed out" in events(site, job)["exception"]["context"]["note"]
+
+
 def test_prolog_times_out(start):
     site = start(SLOW, clock="manual", conf={"pytest-flux": {"prolog": "1h"}})
     job = site.submit_mock("10s", nodes=2)
@@ -230,6 +244,13 @@ def test_names_are_known_under_pyfakefs(start):
     patcher = pytest.importorskip("pyfakefs.fake_filesystem_unittest").Patcher
     with start().environ(), patcher():
         assert host_names.is_fake("peak2.invalid")
+
+
+def test_another_site_in_the_same_rundir_has_its_own_names(start, tmp_path):
+    for name in ("first.invalid", "other.invalid"):
+        nodes = {"config": [{"hosts": name, "cores": "0"}], "exclude": ""}
+        with start(rundir=tmp_path / "run", conf={"resource": nodes}) as site, site.environ():
+            assert host_names.is_fake(name)
 
 
 def test_a_program_keeps_its_own_modules(start, tmp_path):

@@ -114,6 +114,11 @@ def test_tables_imply_the_scheduler(table: str, chosen: str | None, expected: st
     assert with_cluster(LaunchSpec(scheduler=chosen), ["site.toml"]).scheduler == expected
 
 
+def test_an_empty_table_implies_the_scheduler() -> None:
+    Path("site.toml").write_text(NODES + "[sched-fluxion-qmanager]")
+    assert with_cluster(LaunchSpec(), ["site.toml"]).scheduler == "fluxion"
+
+
 def test_site_only_settings_are_left_out() -> None:
     site = """
     access.allow-guest-user = true

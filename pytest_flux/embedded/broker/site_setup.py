@@ -40,8 +40,14 @@ def _replace_scripts(config: dict[str, Any], model: dict[str, Any]) -> None:
     manager = config.get("job-manager", {})
     if not isinstance(manager, dict):
         return
-    # A test may have configured a script of its own instead.
-    dropped = {name: table for name, table in model.get("dropped", {}).items() if name not in manager}
+    dropped = {}
+    for name, table in model.get("dropped", {}).items():
+        # A test may have overridden some keys. With a command, it runs a script of its own, on the site's terms.
+        given = manager.get(name, {})
+        if isinstance(given, dict) and "command" in given:
+            manager[name] = table | given
+        elif isinstance(given, dict):
+            dropped[name] = table | manager.pop(name, {})
     for name in SCRIPTS:
         if name in model and name not in dropped and pedantic.report is not None:
             pedantic.report(f"cluster: {_TABLE}.{name} has no effect, because no {name} was dropped", "site-setting")

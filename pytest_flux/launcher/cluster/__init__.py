@@ -75,5 +75,6 @@ def with_cluster(spec: LaunchSpec, paths: Sequence[str]) -> LaunchSpec:
         conf=(*conf, *spec.conf),
         setattrs=setattrs,
         notes=site.notes() + missing_banks(site, spec.conf),
-        scheduler=spec.scheduler or ("fluxion" if config.keys() & FLUXION_MODULES else None),
+        # An empty table counts too, but ``config`` lacks those.
+        scheduler=spec.scheduler or ("fluxion" if site.config.keys() & FLUXION_MODULES else None),
     )
