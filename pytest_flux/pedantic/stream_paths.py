@@ -97,6 +97,8 @@ def _opened_by_shell(text: str) -> list[str]:
     lasting: set[int] = set()
     # We do not track where a compound command begins, so its redirections count for the whole text.
     in_doubt: set[int] = set()
+    # The operators of the open parentheses and substitutions, each with the descriptors that are replaced inside it.
+    enclosing: list[tuple[str, set[int]]] = []
     redirection = separator = ""
     for token in _TOKEN.finditer(text + "\n"):
         if token.lastgroup == "redirection":
@@ -114,16 +116,40 @@ def _opened_by_shell(text: str) -> list[str]:
             words.append(_unquote(token[0]))
             # The standard output of a substitution is a pipe.
             found += (path for path in _opened_by_substitutions(token[0]) if STREAM_PATHS[path] not in {1, *replaced})
+        elif token[0] == "\n" and separator == "|" and not words:
+            # The pipeline continues in the next line.
+            continue
         elif token.lastgroup == "separator":
-            replaced |= _redirected_by(redirection) if redirection else {1} if token[0] == "|" else set()
+            _update_nesting(enclosing, redirection, token[0])
+            if redirection:
+                replaced |= _redirected_by(redirection)
+            elif token[0] == "|":
+                replaced.add(1)
             if words == ["exec"]:
                 lasting = replaced
             elif (words[0] in _COMPOUND) if words else (separator == ")" or token[0] == "("):
                 in_doubt |= replaced - lasting
             found += (path for path in opened_by_command(words) if STREAM_PATHS[path] not in replaced)
             words, redirection, separator = [], "", token[0]
-            replaced = lasting | {"|": {0}, "$(": {1}}.get(separator, set())
+            replaced = lasting | _innermost(enclosing)[1]
+            if separator == "|":
+                replaced.add(0)
     return [path for path in found if STREAM_PATHS[path] not in in_doubt]
+
+
+def _innermost(enclosing: list[tuple[str, set[int]]]) -> tuple[str, set[int]]:
+    return enclosing[-1] if enclosing else ("", set())
+
+
+def _update_nesting(enclosing: list[tuple[str, set[int]]], redirection: str, separator: str) -> None:
+    """Enter or leave a subshell. In a substitution, one of its standard streams is a pipe."""
+    operator, replaced = _innermost(enclosing)
+    if (operator, separator) in (("`", "`"), ("$(", ")"), ("(", ")")):
+        enclosing.pop()
+    elif separator in ("$(", "`"):
+        enclosing.append((separator, replaced | {1}))
+    elif separator == "(":
+        enclosing.append((separator, replaced | {"<": {1}, ">": {0}}.get(redirection[-1:], set())))
 
 
 def _opened_by_substitutions(word: str) -> Iterator[str]:
@@ -136,7 +162,9 @@ def _opened_by_substitutions(word: str) -> Iterator[str]:
 def _redirected_by(operator: str) -> set[int]:
     if operator[0] == "&":
         return {1, 2}
-    return {int(operator[0])} if operator[0].isdigit() else {0 if operator[0] == "<" else 1}
+    if operator[0].isdigit():
+        return {int(operator[0])}
+    return {0 if operator[0] == "<" else 1}
 
 
 def _unquote(word: str) -> str:
