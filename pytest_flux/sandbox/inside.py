@@ -37,12 +37,13 @@ def find_original(program: str, environ: Mapping[str, str], cwd: str) -> str | N
     for directory in kept_directories(environ):
         with suppress(OSError):
             for name in os.listdir(directory):
-                if name.endswith(BY_PATH_SUFFIX) and _has_content_of(copy, f"{directory}/{name}"):
+                if name.endswith(BY_PATH_SUFFIX) and has_content_of(copy, f"{directory}/{name}"):
                     return f"{directory}/{name}"
     return None
 
 
-def _has_content_of(path: str, original: str) -> bool:
+def has_content_of(path: str, original: str) -> bool:
+    """Whether a file is a copy of the executable of a stand-in. Raises OSError."""
     # All executables that are links have the same content.
     if os.path.islink(original):
         return False

@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 import pytest_flux
+from pytest_flux.plugin.features.causes import stand_ins
 
 LMOD = "/usr/share/lmod/lmod/init/bash"
 
@@ -140,3 +141,16 @@ def test_a_shell_that_cannot_start_is_not_mistaken_for_a_bypass(run, engine):
     result = run(source, f"--flux-broker={engine}")
     result.stdout.fnmatch_lines(["log of the job shell:", "*absent/out*: No such file or directory"])
     result.stdout.no_fnmatch_line("*misses a stand-in*")
+
+
+@pytest.mark.slow
+@pytest.mark.needs("bubblewrap")
+@pytest.mark.parametrize(
+    ("setting", "by_path", "is_reported"),
+    [("sandbox_copy", True, False), ("sandbox", False, False), ("sandbox_copy", False, True)],
+)
+def test_a_real_program_counts_only_if_the_sandbox_shows_it(apps, setting, by_path, is_reported):
+    with pytest_flux.start(broker="embedded", **{setting: apps}) as flux:
+        flux.program(apps / "solver" if by_path else "solver")
+        flux.submit(f"true || {apps}/solver").check()
+        assert bool(list(stand_ins.find_bypassed(flux))) == is_reported

@@ -21,6 +21,7 @@ from pytest_flux.findings import Finding
 from pytest_flux.instance.history.missing_programs import only_tasks
 from pytest_flux.plugin.features.causes.jobs import find_problems, started
 from pytest_flux.plugin.features.causes.processes import END_THE_INPUT
+from pytest_flux.sandbox.inside import has_content_of
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
@@ -69,7 +70,7 @@ def find_bypassed(instance: FluxInstance) -> Iterator[Finding]:
         silent = [name for name, jobs in callers.items() if job not in jobs and not _starts(job, name)]
         words = _words_of(job) if silent else []
         for name in silent:
-            if finding := _examine(job, name, words, is_called=bool(callers[name])):
+            if finding := _examine(instance, job, name, words, is_called=bool(callers[name])):
                 del callers[name]
                 yield finding
 
@@ -93,7 +94,7 @@ def _starts(job: Job, name: str) -> bool:
     return starts_stand_in(job.command[0], name, job.cwd or "")
 
 
-def _examine(job: Job, name: str, words: list[str], *, is_called: bool) -> Finding | None:
+def _examine(instance: FluxInstance, job: Job, name: str, words: list[str], *, is_called: bool) -> Finding | None:
     never = f"{name} was never called, although job {job} names it"
     for each in () if is_called else (job, *job.jobs):
         command = each.command[0]
@@ -107,7 +108,7 @@ def _examine(job: Job, name: str, words: list[str], *, is_called: bool) -> Findi
             cause = f"the command of job {each} is {command}: to replace it, call flux_instance.program({command!r})"
             return Finding("stand-in-bypassed", never, cause, job.id)
     paths = (os.path.join(job.cwd or "", path) for path in _candidates(name, words, is_called=is_called))
-    real = next(filter(_is_real_program, paths), None)
+    real = next((path for path in paths if _is_real_program(path) and not _is_hidden(instance, path)), None)
     if real is None and not is_called and _must_have_run(job, name, words):
         real = "the real program"
     if real is not None:
@@ -150,6 +151,18 @@ def _candidates(name: str, words: list[str], *, is_called: bool) -> Iterator[str
 
 def _is_real_program(path: str) -> bool:
     return os.path.isfile(path) and os.access(path, os.X_OK) and find_executable(path) is None
+
+
+def _is_hidden(instance: FluxInstance, path: str) -> bool:
+    """Whether the sandbox has nothing, or a stand-in, in the place of a real program."""
+    sandbox = instance.lifecycle.sandbox
+    if sandbox is None:
+        return False
+    with suppress(OSError):
+        place = sandbox.locate(path)
+        is_stand_in = any(has_content_of(place, program.path) for program in instance.lifecycle.programs)
+        return is_stand_in or not _is_real_program(place)
+    return True
 
 
 def _words_of(job: Job) -> list[str]:
