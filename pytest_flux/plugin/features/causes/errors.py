@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from traceback import walk_tb
 
 from pytest_flux.client.job_follow import JobFailed
@@ -91,7 +91,8 @@ def listed_by(error: BaseException | None) -> list[Finding]:
 def of_log(records: Iterable[logging.LogRecord]) -> Iterator[Finding]:
     """Libraries catch the exceptions of callbacks and tasks, and only log them."""
     for record in records:
-        values = (*(record.exc_info or ()), record.msg, *(record.args or ()))
+        arguments = record.args.values() if isinstance(record.args, Mapping) else record.args
+        values = (*(record.exc_info or ()), record.msg, *(arguments or ()))
         error = next((value for value in values if isinstance(value, BaseException)), None)
         if error is not None and record.levelno >= logging.WARNING:
             fact = f"logger {record.name!r} has recorded {describe(error)}"
