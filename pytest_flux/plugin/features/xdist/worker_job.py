@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import contextlib
 import queue
+import re
 import shlex
 import socket
 import sys
@@ -61,6 +62,8 @@ _PROGRAM = (
 )
 # Allow tasks to end at different times: one worker may finish long before the others.
 _OPTIONS = ("--job-name=pytest", "-o", "exit-timeout=none")
+# The options with which users choose the shape of the job themselves.
+_OF_RESOURCES = re.compile(r"-[Nncgx]|--(nodes|ntasks|cores|gpus|exclusive|resources)")
 _SUBMIT_LIMIT = 60.0
 # Seconds after which we report why workers are missing, and the interval for polling their job.
 _SILENCE, _INTERVAL = 5.0, 0.5
@@ -247,7 +250,7 @@ class FluxWorkers:
         if any(word.startswith("--tasks-per-") for word in given):
             return []
         up = self._resources().up
-        if given or count <= up.count("core"):
+        if any(map(_OF_RESOURCES.match, given)) or count <= up.count("core"):
             return ["-n", str(count)]
         nodes = min(len(up), count)
         each = -(-count // nodes)

@@ -83,6 +83,14 @@ def test_workers_are_the_tasks_of_one_job(
 
 
 @pytest.mark.slow
+def test_workers_share_cores_beside_other_options(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest_flux.start(broker="embedded", cores=1) as instance:
+        monkeypatch.setenv("FLUX_URI", instance.uri)
+        result = run("def test(): pass", "-n2", "--flux-workers", "--flux-workers-args=-t 1h", *PLAIN)
+        result.assert_outcomes(passed=1)
+
+
+@pytest.mark.slow
 def test_a_worker_that_crashes_gets_a_successor(run: Run, inside: pytest_flux.FluxInstance) -> None:
     result = run(CRASH, "-n1", "--flux-workers", "-s", *PLAIN)
     result.assert_outcomes(passed=7, failed=1)
