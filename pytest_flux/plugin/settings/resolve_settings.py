@@ -14,7 +14,7 @@ import pytest
 from pytest_flux.instance import settings as instance_settings
 from pytest_flux.instance.settings import NAMES, Settings, SettingsError
 from pytest_flux.plugin.session.tracebacks import is_plain
-from pytest_flux.plugin.settings import given_settings, markers, options, paths, replaced_tables
+from pytest_flux.plugin.settings import given_settings, marker_order, markers, options, paths, replaced_tables
 from pytest_flux.settings.conflicts import Conflict
 from pytest_flux.settings.table import KEYWORDS, OF_INSTANCE, OF_TEST
 from pytest_flux.system.unpatched import os
@@ -95,7 +95,7 @@ def marked(node: Node) -> dict[str, Any]:
     given: dict[str, Any] = {}
     if node.get_closest_marker(FIXTURE) is not None:
         raise pytest.UsageError(f"flux: {node.nodeid}: pytest.mark.{FIXTURE}: did you mean pytest.mark.flux?")
-    for marker in reversed(list(node.iter_markers("flux"))):
+    for marker in reversed(marker_order.nearest_first(node, "flux")):
         if len(marker.args) > 1:
             text = f"pytest.mark.flux{marker.args!r}: expected a single size, or keywords such as size=4"
             raise pytest.UsageError(f"flux: {node.nodeid}: {text}")
@@ -148,7 +148,7 @@ def generate(metafunc: pytest.Metafunc) -> None:
     if has_parameter:
         text = f"{axes[0]}={given[axes[0]]} and parametrize({FIXTURE!r}): these are mutually exclusive"
         raise pytest.UsageError(f"flux: {test.nodeid}: {text}")
-    params = [{name: variant[name] for name in axes} for variant in variants(given)]
+    params = [markers.Variant({name: variant[name] for name in axes}) for variant in variants(given)]
     ids = [identify(param, axes) for param in params]
     metafunc.parametrize(FIXTURE, params, indirect=True, ids=ids)
 
@@ -172,7 +172,8 @@ def of_request(
     """
     node = item or request.node
     where = node.nodeid or request.fixturename or "session"
-    parameter = _decode(getattr(request, "param", None), request.fixturename or FIXTURE)
+    value = markers.without_overridden(getattr(request, "param", None), node)
+    parameter = _decode(value, request.fixturename or FIXTURE)
     wanted = _merge(node, parameter, given, where, running)
     replaced_tables.report(of_run(request.config), wanted.settings)
     return wanted
@@ -216,7 +217,7 @@ def _merge(node: Node, parameter: Given, given: Given, where: str, running: Coll
         elif setting.relative_to == "cwd, then source" and getattr(of_the_run, name):
             # Look again, because the working directory may have changed since the run started.
             keywords[name] = options.value_of(node.config, name)
-    places = [*(marker.kwargs for marker in reversed(list(node.iter_markers("flux")))), parameter, given]
+    places = [*(marker.kwargs for marker in reversed(marker_order.nearest_first(node, "flux"))), parameter, given]
     keywords |= instance_settings.overridden_counts({**vars(of_the_run), **keywords}, places)
     settings = _update(of_the_run, keywords, where, _OF_TEST)
     is_harmful = settings.restore and _is_harmful(of_test)

@@ -59,3 +59,16 @@ def test_a_hook_adds_a_default_or_overrides(items):
 
 def test_faults_of_one_function_are_combined(items):
     assert read_marker(items[4]) == ([kill(job=1), kill(job=2)], [kill, drain])
+
+
+@pytest.mark.slow
+def test_the_instance_follows_the_marker_of_a_parameter(run):
+    source = """
+        import pytest
+
+        @pytest.mark.flux(cores=[1, 2])
+        @pytest.mark.parametrize("_", [pytest.param(0, marks=pytest.mark.flux(cores=3))])
+        def test(flux_instance, _):
+            assert flux_instance.settings.cores == 3
+    """
+    run(source).assert_outcomes(passed=2)
