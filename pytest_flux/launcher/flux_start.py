@@ -263,6 +263,12 @@ def run(argv: Sequence[str]) -> int:
         return run_session(spec, engine)
     except OptionExit as error:
         write_error(error.text)
+        if meant := _option_meant_by(error.unknown):
+            report(
+                f"did you mean --{meant.name}={meant.argument}?"
+                if meant.argument
+                else f"did you mean --{meant.name}?"
+            )
         return error.status
     except LaunchError as error:
         report(str(error))
@@ -272,6 +278,14 @@ def run(argv: Sequence[str]) -> int:
 def _parse(argv: Sequence[str]) -> Options:
     headings = [Option("", usage=line, group=-1) for line in _INTRODUCTION]
     return OptionParser("flux-start", (*headings, *OPTIONS), "[OPTIONS] command ...", width=32).parse(argv)
+
+
+def _option_meant_by(word: str) -> Option | None:
+    """The option of test mode for which users try ``word``, such as ``--test-size`` for ``--size`` or ``-N``."""
+    name = word.partition("=")[0]
+    if name in ("-N", "-n", "--nodes", "--nnodes", "--brokers"):
+        name = "--size"
+    return next((option for option in OPTIONS if option.name == f"test-{name.removeprefix('--')}"), None)
 
 
 def _warn_of_detached_target(word: str) -> None:

@@ -37,12 +37,16 @@ class Option(NamedTuple):
 
 
 class OptionExit(Exception):
-    """The program must exit: print ``text`` on stderr, and use ``status`` as exit code."""
+    """The program must exit: print ``text`` on stderr, and use ``status`` as exit code.
 
-    def __init__(self, status: int, text: str) -> None:
+    ``unknown`` is the option that was not recognized, if that is the reason.
+    """
+
+    def __init__(self, status: int, text: str, unknown: str = "") -> None:
         super().__init__(text)
         self.status = status
         self.text = text
+        self.unknown = unknown
 
 
 class Options:
@@ -240,6 +244,7 @@ class OptionParser:
         return OptionExit(
             1,
             f"{self.program}: unrecognized option '{what}'\nTry `{self.program} --help' for more information.\n",
+            unknown=what,
         )
 
 

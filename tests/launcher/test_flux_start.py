@@ -101,6 +101,12 @@ def test_recorded(case: dict[str, Any], place: Place) -> None:
     assert sorted(os.listdir(place.directory)) == case["after"]
 
 
+@pytest.mark.parametrize(("word", "meant"), [("--size=2", "size"), ("-N2", "size"), ("--cores", "cores")])
+def test_an_unknown_option_gets_a_suggestion(word: str, meant: str, place: Place) -> None:
+    status, _, stderr = place.run(word, "true")
+    assert (status, stderr.splitlines()[-1]) == (1, f"flux-start: did you mean --test-{meant}=N?")
+
+
 def test_enough_recordings_are_replayed() -> None:
     assert sum(map(needs_no_broker, CASES)) >= 40
 
