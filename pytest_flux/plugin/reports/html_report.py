@@ -205,7 +205,7 @@ class Recorder:
 
     def _link_html(self, evidence: Evidence, link: str) -> None:
         path = getattr(self._config.option, "htmlpath", None)
-        if path and self._config.pluginmanager.hasplugin("html"):
+        if path and any(map(self._config.pluginmanager.hasplugin, ("html", "pytest_html.plugin"))):
             from pytest_html import extras
 
             place = os.path.dirname(os.path.abspath(os.path.expandvars(os.path.expanduser(path))))
