@@ -129,6 +129,18 @@ CODES = {
         "``jobs`` or ``wait_all()`` was empty, although a class, module, package or session fixture has a failed or "
         "unfinished job. These lists contain only the test's own jobs, so a loop over them has checked nothing.",
     ),
+    "saved-jobs-omitted": Code(
+        NOTICE,
+        "empty job lists that omit saved jobs",
+        "``jobs`` or ``wait_all()`` was empty, although the instance has jobs from a dump or a statedir. These lists "
+        "contain only new jobs, so a loop over them has checked nothing.",
+    ),
+    "marker-without-instance": Code(
+        NOTICE,
+        "markers that had no effect",
+        "A test function's own ``flux`` marker has settings for an instance, but the test requests none. The marker "
+        "alone starts nothing, so any job has gone to another Flux.",
+    ),
     "marker-ignored": Code(
         NOTICE,
         "markers that had no effect",

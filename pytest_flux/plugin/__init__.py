@@ -287,7 +287,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     state = state_of(item.config)
     # The collection does not see the markers of a TestCase, nor those that hooks add.
     _check_filters(item)
-    if item.get_closest_marker("flux_faults"):
+    if item.get_closest_marker("flux_faults") or any(marker.name == "flux" for marker in item.own_markers):
         activation.activate(item.config)
     item.config.hook.pytest_flux_before_call(item=item)
     state.is_called = True

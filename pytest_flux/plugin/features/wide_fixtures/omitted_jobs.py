@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pytest_flux.findings import Finding
+from pytest_flux.plugin.features import saved_jobs
 from pytest_flux.plugin.features.unused_instance import used_member
 from pytest_flux.plugin.features.wide_fixtures import notices
 from pytest_flux.plugin.features.wide_fixtures.work import Work, by_fixture
@@ -31,6 +32,8 @@ def pytest_flux_provided(held: Held) -> None:
 def _report(config: pytest.Config, held: Held) -> None:
     if used_member() not in ("jobs", "wait_all"):
         return
+    # An instance has only one callback, and ours has replaced that of saved_jobs.
+    saved_jobs.report(held.instance)
     for request, by_instance in by_fixture(config).copy().items():
         work = by_instance.get(held)
         if work is not None and work.generation == len(held.replaced_after) and _has_unsuccessful(held, work):
