@@ -346,7 +346,8 @@ def _define_phases(broker: Broker, command: list[str], *, has_own_scripts: bool)
                 broker.runat.push(phase, [script], logged=True)
     if broker.router.rank == 0 and not has_own_scripts and not recovery.is_recovery(attributes):
         for command_line in reversed(load_crontabs(attributes.get("cron.directory") or "")):
-            broker.runat.push_shell("rc1", command_line, logged=True)
+            # The shell of the user may be tcsh, which has another syntax.
+            broker.runat.push("rc1", ["/bin/sh", "-c", command_line], logged=True)
     is_of_job = broker.router.rank == 0 and attributes.get("instance-level") != "0"
     lingers = is_of_job and not broker.reactor.clock.is_virtual
     if lingers and not has_own_scripts and "FLUX_DISABLE_JOB_CLEANUP" not in os.environ:

@@ -46,3 +46,16 @@ def test_a_script_that_fails(tmp_path: Path) -> None:
     done = start(tmp_path)
     assert (done.returncode, done.stdout) == (3, "")
     assert "rc1.0: sorry\n" in done.stderr
+
+
+@pytest.mark.slow
+def test_crontabs_do_not_need_the_shell_of_the_user(tmp_path: Path) -> None:
+    """It may be tcsh, which has another syntax."""
+    script(tmp_path / "shell", "exit 1")
+    (tmp_path / "cron").mkdir()
+    (tmp_path / "cron/tab").write_text("0 0 1 1 * echo new year\n")
+    command = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--broker=embedded", "-s1"]
+    command += [f"-Scron.directory={tmp_path}/cron", "flux", "cron", "list"]
+    environ = {**os.environ, "SHELL": f"{tmp_path}/shell"}
+    done = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=WAIT, check=False)
+    assert (done.returncode, len(done.stdout.splitlines())) == (0, 2)
