@@ -141,10 +141,13 @@ class Arbiter:
         return is_in_vain or self.waited > (thresholds.REPEATED_GRACE if earlier else thresholds.FORCED_GRACE)
 
     def _override(self, holds: Sequence[Hold], *, is_jump: bool) -> None:
-        self.graced += self.duration if self.duration > thresholds.FORCED_GRACE and holds else 0.0
+        if holds and self.duration > thresholds.FORCED_GRACE:
+            self.graced += self.duration
         self._overridden = {hold[:3]: hold for hold in holds}
         self._reported &= {hold.root for hold in holds}
-        for hold in sorted(holds, key=lambda each: each.kind == CHANGED) if is_jump else ():
+        if not is_jump:
+            return
+        for hold in sorted(holds, key=lambda each: each.kind == CHANGED):
             if hold.root not in self._reported:
                 self._reported.add(hold.root)
                 reports.report_jump(describe(hold))

@@ -28,4 +28,7 @@ class Hold(NamedTuple):
     remedy: str = ""
 
     def __str__(self) -> str:
-        return f"{self.owner} {self.reason}" + f"; {self.remedy}" * bool(self.remedy)
+        text = f"{self.owner} {self.reason}"
+        if self.remedy:
+            text += f"; {self.remedy}"
+        return text

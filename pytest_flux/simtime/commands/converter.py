@@ -41,6 +41,7 @@ class Converter:
     def make_stamp(self, moment: int, paths: list[str]) -> int:
         """The stamp that ``paths`` are about to get for ``moment``."""
         stamp = self._times.make_stamp(moment, self.now, self._real)
-        for path in paths if moment > self.now else ():
-            self._times.note_future(os.path.abspath(path), stamp, moment)
+        if moment > self.now:
+            for path in paths:
+                self._times.note_future(os.path.abspath(path), stamp, moment)
         return stamp

@@ -34,7 +34,12 @@ _WEEKDAY = rf"\b(?:({'|'.join(_ORDINALS)}) +)?({'|'.join(_WEEKDAYS)})(?:s|nes|rs
 def at_time(arguments: list[str], now: int) -> list[str]:
     """Change the arguments of ``date`` so that it takes ``now``, in microseconds, for the present time."""
     # getopt knows no optional values, so it must not see the option for ISO 8601.
-    words = [part for word in arguments for part in (("-u", f"-{word[2:]}") if word.startswith("-uI") else (word,))]
+    words = []
+    for word in arguments:
+        if word.startswith("-uI"):
+            words += ["-u", f"-{word[2:]}"]
+        else:
+            words.append(word)
     iso = [word for word in words if word.startswith(("-I", "--iso"))]
     try:
         pairs, operands = getopt.gnu_getopt([word for word in words if word not in iso], "d:f:r:Ru", _SHOWING)
@@ -107,7 +112,12 @@ def _complete_date(text: str, now: int, *, is_utc: bool) -> str:
     if match := re.fullmatch(_DATE_WITHOUT_YEAR, calendar):
         if not match[1][-1].isdigit() and re.match(rf"\s*{_COUNT}", text[match.end(1) :].lower()):
             return text  # In "3 Mar +2 days", GNU date itself takes the count for the year.
-        separator = "/" if "/" in match[1] else ", " if match[1][0].isalpha() else " "
+        if "/" in match[1]:
+            separator = "/"
+        elif match[1][0].isalpha():
+            separator = ", "
+        else:
+            separator = " "
         return f"{text[: match.end(1)]}{separator}{moment.tm_year}{text[match.end(1) :]}"
     if (match := re.search(_WEEKDAY, calendar)) and not re.search(rf"\d[/-]\d|\d{{5}}|{_MONTH}", calendar):
         # `date` ignores a weekday next to a date, so we must find the day ourselves.

@@ -46,7 +46,10 @@ def _as_date(stamp: int) -> str:
 
 def _read_birth_time(path: str, *, follows_links: bool) -> int:
     """The stamp of a file's creation, which Python does not show on Linux; 0 if it is unknown."""
-    command = ["stat", *["-L"] * follows_links, "--format=%.9W", "--", path]
+    command = ["stat"]
+    if follows_links:
+        command.append("-L")
+    command += ["--format=%.9W", "--", path]
     done = subprocess.run(command, executable=find_real_command("stat"), capture_output=True, check=False)
     return int(re.sub(rb"\D", b"", done.stdout) or 0)
 

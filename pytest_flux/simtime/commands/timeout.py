@@ -208,10 +208,9 @@ class Timeout:
             sys.stderr.flush()
         os.kill(self._child, number)
         if "f" not in self._options:
-            for each in (number,) if number in (signal.SIGKILL, signal.SIGCONT) else (number, signal.SIGCONT):
-                if each not in (0, signal.SIGKILL, signal.SIGSTOP):
-                    signal.signal(each, signal.SIG_IGN)
-                os.kill(0, each)
+            _signal_own_group(number)
+            if number not in (signal.SIGKILL, signal.SIGCONT):
+                _signal_own_group(signal.SIGCONT)
 
     def _exit_code(self, status: int) -> int:
         code = os.waitstatus_to_exitcode(status)
@@ -220,6 +219,13 @@ class Timeout:
         if self._has_timed_out and "p" not in self._options and code != -signal.SIGKILL:
             return _TIMED_OUT
         return code if code >= 0 else 128 - code
+
+
+def _signal_own_group(number: int) -> None:
+    """Send a signal to our process group. We ignore it ourselves, where that is possible."""
+    if number not in (0, signal.SIGKILL, signal.SIGSTOP):
+        signal.signal(number, signal.SIG_IGN)
+    os.kill(0, number)
 
 
 def _die_by_signal(number: int) -> None:

@@ -132,7 +132,10 @@ class Driver(Follower):
 
     def note_reading(self, pid: int, *, is_reading: bool) -> None:
         """See Follower."""
-        (self.programs.read.add if is_reading else self.programs.read.discard)(pid)
+        if is_reading:
+            self.programs.read.add(pid)
+        else:
+            self.programs.read.discard(pid)
 
     def is_foreign(self, descriptors: Collection[int]) -> bool:
         """See Follower."""

@@ -55,7 +55,10 @@ def interrupt(error: BaseException) -> None:
 
 def expect_late_answers(uri: str, *, is_late: bool) -> None:
     """Record whether a fault delays the answers of the instance at ``uri``, whose time this process may use."""
-    (_late.add if is_late else _late.discard)(uri)
+    if is_late:
+        _late.add(uri)
+    else:
+        _late.discard(uri)
     if (driver := driver_of(uri)) is not None:
         driver.expect_late_answers(is_late=is_late)
 

@@ -72,7 +72,10 @@ class SlowTime:
                 remedy += f", or pass stretch=True to follow(), which {STRETCH_HIDES}"
             text = f"the clock has moved only {passed / MICROSECONDS:.0f} s in {elapsed:.0f} real seconds because"
             text += f" {name_process(driver.members.last_woken)} polls many times a second; {remedy}"
-            (self._fail if is_hopeless else self._arbiter.explain_delay)(text)
+            if is_hopeless:
+                self._fail(text)
+            else:
+                self._arbiter.explain_delay(text)
 
     def note_hold(self, due: float, deadline: float, horizon: float) -> None:
         """Record that time is held before the instance's next event, the earliest deadline and the end of a step."""

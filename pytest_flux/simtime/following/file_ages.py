@@ -40,7 +40,8 @@ class FileAges:
         if real > self._logged and not (is_look and os.path.isdir(self._directory)):
             self._logged = real
             self._times.end_moment(real, now * 1000, is_exact=is_exact)
-            self._credit -= time.monotonic() - begin if is_exact else 0.0
+            if is_exact:
+                self._credit -= time.monotonic() - begin
 
     def close(self) -> None:
         """Remove the log."""

@@ -41,7 +41,12 @@ def describe(hold: Hold, *, is_obstacle: bool = False) -> Hold:
     if hold.reason:
         return hold._replace(owner=hold.owner or name_process(pid))
     if hold.kind != WAITING:
-        remedy = (_BUSY_THREAD if hold.thread else _BUSY_PROCESS) if is_obstacle else _JUMPED_OVER
+        if not is_obstacle:
+            remedy = _JUMPED_OVER
+        elif hold.thread:
+            remedy = _BUSY_THREAD
+        else:
+            remedy = _BUSY_PROCESS
         if not hold.thread and _runs_python(pid) and not _invitation_of(pid) and not open_block():
             remedy += "; if it polls, also use clock.follow(processes=True)"
         return hold._replace(owner=hold.owner or name_process(pid), reason="is computing", remedy=remedy)
@@ -129,9 +134,11 @@ def is_own_program(pid: int) -> bool:
 
 def name_process(pid: int) -> str:
     """The id and the command of a process, which may be unknown or gone."""
-    words = [os.path.basename(word) if word.startswith("/") else word for word in _arguments_of(pid)] if pid else []
+    arguments = _arguments_of(pid) if pid else []
+    words = [os.path.basename(word) if word.startswith("/") else word for word in arguments]
     command = " ".join(" ".join(words).split())
-    command = command if len(command) <= 60 else f"{command[:57]}..."
+    if len(command) > 60:
+        command = f"{command[:57]}..."
     return f"process {pid} ({command})" if command else "a thread or process"
 
 

@@ -53,7 +53,9 @@ def read_thread(pid: int, thread_id: int) -> tuple[str, float] | None:
     if b"futex" in function:
         # The fourth argument of the system call is the timeout. Many systems show it only to ancestors.
         timeout = process_table.read_file(path, "syscall").split()[4:5]
-        return LOCK if not timeout else PASSIVE if timeout == [b"0x0"] else TIMED, cpu
+        if not timeout:
+            return LOCK, cpu
+        return PASSIVE if timeout == [b"0x0"] else TIMED, cpu
     if b"sigtimedwait" in function:
         return SIGNAL if real_sleep.has_timeout(pid, thread_id) is False else BLOCKED, cpu
     if any(name in function for name in _FILE_LOCKS):

@@ -23,7 +23,8 @@ def find_holders(clocks: list[object]) -> list[object]:
     found = gc.get_referrers(*clocks)
     # Each search visits the whole heap, so leave out the namespaces of modules and of our replacements.
     containers = [each for each in found if type(each) is tuple or (type(each) is dict and "__name__" not in each)]
-    found += _referrers(containers) if containers else []
+    if containers:
+        found += _referrers(containers)
     constructors = [vars(each).get("__init__") for each in _all_classes()]
     found += [each for each in constructors if type(each) is FunctionType and _has_factories(each)]
     return [each for each in found if type(each) is staticmethod or _is_tested(each)]

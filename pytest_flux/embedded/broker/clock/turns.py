@@ -34,7 +34,11 @@ class Turn(NamedTuple):
 
 
 def _group_of(turn: Turn) -> int:
-    return 1 if turn.is_limit else 2 if turn.job else 3
+    if turn.is_limit:
+        return 1
+    if turn.job:
+        return 2
+    return 3
 
 
 def _rank_of(turn: Turn) -> tuple[int, list[tuple[float, str]], bool]:
