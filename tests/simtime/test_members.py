@@ -544,3 +544,35 @@ def test_clocks_that_were_imported_by_name_before_the_block(instance, monkeypatc
 def test_dates_as_strings(flux):
     assert time.ctime() == time.ctime(None) == time.asctime() == time.ctime(flux.clock.now().timestamp())
     assert time.asctime(time.gmtime(0)) == "Thu Jan  1 00:00:00 1970"
+
+
+@pytest.mark.slow
+def test_a_forked_child_does_not_declare_the_waits_of_its_parent(flux):
+    script = """
+        import os, queue, threading, time
+        records = queue.Queue()
+        threading.Thread(target=records.get, daemon=True).start()
+        time.sleep(1)
+        if os.fork() == 0:
+            time.sleep(5)
+            records.put("this notifies a thread that only the parent has")
+            os._exit(0)
+        time.sleep(60)
+        print("woken")
+    """
+    assert output_of(script, timeout=3600) == ["woken"]
+
+
+@pytest.mark.slow
+def test_a_forked_child_can_join_the_threads_of_its_parent(flux):
+    """In many versions of Python, a child of multiprocessing does that with the threads of a pool when it exits."""
+    script = """
+        import os, threading
+        thread = threading.Thread(target=threading.Event().wait, daemon=True)
+        thread.start()
+        if os.fork() == 0:
+            thread.join()
+            os._exit(0)
+        print(os.wait()[1])
+    """
+    assert output_of(script, timeout=3600) == ["0"]

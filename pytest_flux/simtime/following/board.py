@@ -109,7 +109,7 @@ class Table:
 
     def __init__(self, directory: str) -> None:
         self._path = f"{directory}/{os.getpid()}"
-        self._memory = _map_file(self._path, _TABLE_SIZE, os.O_CREAT)
+        self._memory: mmap.mmap | bytearray = _map_file(self._path, _TABLE_SIZE, os.O_CREAT)
 
     def declare(
         self,
@@ -143,6 +143,10 @@ class Table:
     def share_polls(self, busiest: polls.Polls) -> None:
         """See :meth:`Declaration.read_polls`."""
         self._memory[_POLLS:] = busiest.encode()
+
+    def detach(self) -> None:
+        """Stop writing to the file. A forked process must not overwrite the declaration of its parent."""
+        self._memory = bytearray(_TABLE_SIZE)
 
     def remove(self) -> None:
         """Remove the file, so that this process no longer counts as a member."""

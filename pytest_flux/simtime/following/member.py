@@ -77,6 +77,7 @@ class Member(Follower):
 
     def forget(self) -> None:
         """See Follower."""
+        self._table.detach()
         if self._connection is not None:
             self._connection.close()
 

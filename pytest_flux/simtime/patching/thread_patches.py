@@ -162,8 +162,9 @@ def _join_thread(self: threading.Thread, timeout: float | None, join: Callable[.
         return
     if other is not None and other.is_adopted:
         _join_adopted(self, other, timeout, join)
-    elif other is not None and current() is not None:
-        # Wait in virtual time until the thread is about to exit, and then in real time for the exit itself.
+    elif other is not None and current() is not None and Thread.is_alive(self):
+        # Wait in virtual time until the thread is about to exit, and then in real time for the exit itself. In a
+        # forked process, the threads of the parent are gone without having announced their exit.
         if not other.done.wait(timeout):
             return
         with waiting.real_time:
