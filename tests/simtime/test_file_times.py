@@ -8,6 +8,7 @@ import sys
 import time
 import warnings
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
@@ -206,3 +207,19 @@ def test_find_knows_a_virtual_time_from_an_archive(flux, tmp_path):
     unpatched.os.utime(tmp_path / "a", (time.time() - 7200,) * 2)
     script = "for age in +100 -100 +140 -140; do find a -mmin $age -printf '%f'$age' '; done"
     assert flux.run(script, cwd=tmp_path).stdout.split() == ["a+100", "a-140"]
+
+
+def test_functions_that_were_imported_from_os(instance, tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "tool", tool := ModuleType("tool"))
+    exec("from os import lstat, scandir, stat, utime; real_stat = stat", vars(tool))
+    path = tmp_path / "heartbeat"
+    with instance.clock.follow(processes=True):
+        path.touch()
+        tool.utime(path, (time.time() - 60,) * 2)
+        time.sleep(3600)
+        [entry] = tool.scandir(tmp_path)
+        ages = [time.time() - each.st_mtime for each in (tool.stat(path), entry.stat())]
+        assert ages == [pytest.approx(3660, abs=2)] * 2
+        assert tool.real_stat(path).st_mtime == pytest.approx(unpatched.time.time(), abs=600)
+        tool.lstat = "a fake"
+    assert (tool.stat is os.stat, tool.lstat) == (True, "a fake")

@@ -25,6 +25,7 @@ from pytest_flux.simtime.following.current import active_follower, current, foll
 from pytest_flux.simtime.following.interruption import allow_interruption
 from pytest_flux.simtime.patching import joining, pool_tasks
 from pytest_flux.simtime.patching.date_patches import complete_time_machine
+from pytest_flux.simtime.patching.imported_names import replacing_imported
 from pytest_flux.simtime.patching.mocked_clocks import without_mocks
 from pytest_flux.simtime.patching.replacements import Replacements
 from pytest_flux.simtime.patching.saved_clocks import find_holders, replace_saved
@@ -186,6 +187,7 @@ def invite_processes(driver: Driver, directory: str, timeout: float) -> Iterator
             replacements = Replacements(*joining.SHARING_PLACES)
             stack.callback(replacements.undo)
             replacements.apply()
+            stack.enter_context(replacing_imported(replacements))
         before = dict(os.environ)
         following.invite(os.environ, directory)
         _host.current().environ_changed(before, lambda: not os.path.isdir(directory))
@@ -220,7 +222,8 @@ def _replace_waits() -> Iterator[None]:
         holders = find_holders([each.__wrapped__ for each in clocks])
         replace_saved(holders, {id(each.__wrapped__): each for each in clocks})
         replacements.apply()
-        yield
+        with replacing_imported(replacements):
+            yield
     finally:
         replacements.undo()
         replace_saved(holders, restore_clocks())

@@ -50,6 +50,10 @@ class Replacements:
             else:
                 setattr(owner, name, value)
 
+    def changes_of(self, owner: object) -> list[tuple[str, object, object]]:
+        """The name, the original and the replacement of each attribute of ``owner`` that has been replaced."""
+        return [each[1:] for each in self._replaced if each[0] is owner]
+
     def _patch_module(self, name: str, module: ModuleType) -> None:
         for table in self._tables:
             try:
