@@ -6,6 +6,7 @@ import subprocess
 import sys
 import threading
 import time
+from unittest import mock
 
 import pytest
 
@@ -71,3 +72,16 @@ def test_a_thread_that_a_fake_never_starts_holds_nothing(flux_instance, monkeypa
             threading.Thread(target=time.sleep, args=[3600]).start()
             time.sleep(3600)
     assert flux_instance.clock.now().hour == hour
+
+
+@pytest.mark.slow
+@pytest.mark.flux(broker="embedded", clock="manual")
+@pytest.mark.parametrize("name", ["subprocess.run", "subprocess.Popen"])
+def test_the_fixture_runs_programs_despite_a_mock_of_subprocess(flux_instance, name):
+    with mock.patch(name), flux_instance.clock.follow():
+        assert flux_instance.run("echo before").stdout == "before\n"
+        with pytest.raises(subprocess.TimeoutExpired):
+            flux_instance.run("exec sleep 2h", timeout="1h")
+    with flux_instance.clock.follow(), mock.patch(name):
+        assert flux_instance.run("echo inside").stdout == "inside\n"
+    assert flux_instance.clock.now().hour == 1

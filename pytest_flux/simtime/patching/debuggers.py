@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _PROMPTS = {
     "interaction": ("pdb", "pudb", "IPython"),
     "do_wait_suspend": ("pydevd",),
-    "pytest_flux_add_facts": ("pytest_flux.plugin.features.verify",),
+    "pytest_flux_add_facts": ("pytest_flux.plugin.features.verify.hooks",),
 }
 """The functions in which debuggers wait for their user, or --flux-verify for Flux, and their modules' prefixes."""
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from types import BuiltinFunctionType
+from types import BuiltinFunctionType, FunctionType
 
 from pytest_flux.feature_support import waiting
 from pytest_flux.simtime import thresholds
@@ -26,7 +26,10 @@ if TYPE_CHECKING:
 
     from pytest_flux.simtime.patching.replacements import Place, Places
 
+# Higher layers, which we recognize in the stack. tests/simtime/logic/test_module_names.py checks the names.
+_INSTANCE = "pytest_flux.instance.flux_instance"
 _REACTOR = "pytest_flux.embedded.bindings.reactor"
+
 _READ, _WRITE = 1, 2  # selectors.EVENT_READ and EVENT_WRITE
 
 _ENV = 6
@@ -47,15 +50,20 @@ def _client_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
 
 
 def _subprocess_places(subprocess: Any) -> Iterator[Place]:  # noqa: ANN401
-    popen = subprocess.Popen
-    # A test may have replaced the class with a fake.
+    popen, private = subprocess.Popen, vars(unpatched).get("subprocess", subprocess)
+    if private is not subprocess and "_execute_child" not in vars(popen):
+        # The test has replaced the class with a fake. That of our private copy derives from the original.
+        popen = private.Popen.__base__
     if "_execute_child" in vars(popen):
         yield popen, "_execute_child", _replace_execute(popen._execute_child)
         yield popen, "_wait", _replace_wait(popen._wait, subprocess.TimeoutExpired)
         yield popen, "_communicate", _replace_communicate(popen._communicate)
-    if "subprocess" in vars(unpatched):
-        # Time must also move while the test waits for FluxInstance.run(), so let that use the class above.
-        yield unpatched.subprocess, "run", subprocess.run
+    if private is not subprocess:
+        # Time must also move while the test waits for FluxInstance.run(), so let that use the class above. The
+        # public run() would do so too, but the test may mock it, or the name `Popen`.
+        run = FunctionType(private.run.__code__, {**vars(private), "Popen": popen})
+        run.__kwdefaults__ = private.run.__kwdefaults__
+        yield private, "run", run
 
 
 def _starting_places(module: Any) -> Iterator[Place]:  # noqa: ANN401
@@ -110,7 +118,7 @@ def reject_overflow(seconds: float | None, call: str) -> None:
 
     # The timeout of FluxInstance.run() is the test's, and may well be a virtual year.
     modules = {frame.f_globals.get("__name__") for frame, _ in walk_stack(None)}
-    if "pytest_flux.instance.flux_instance" not in modules:
+    if _INSTANCE not in modules:
         raise OverflowError("timeout is too large")
 
 

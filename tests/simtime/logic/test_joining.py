@@ -163,7 +163,7 @@ def test_the_test_is_known_to_read_the_output_of_a_program(followed):
 
 
 def test_a_fake_popen_is_left_alone():
-    assert [name for _, name, _ in io_patches._subprocess_places(mock.Mock(Popen=object))] in ([], ["run"])
+    assert object not in [owner for owner, _, _ in io_patches._subprocess_places(mock.Mock(Popen=object))]
     assert len(list(io_patches._subprocess_places(subprocess))) >= 3
 
 
@@ -188,7 +188,9 @@ def test_a_block_restores_everything(instance, monkeypatch, tmp_path):
     assert (followers, patches.movers, here.followed, driver.is_over) == ([], [], None, True)
     assert [call[0] for call in calls.Mover.return_value.method_calls] == ["start", "stop"] * 3
     topics = [call[0][0] for call in calls.connect().__enter__().rpc.call_args_list]
-    assert (topics, calls.Members().close.called) == (["clock.dismiss", "clock.off-clock"], calls.leave_clock.called)
+    assert topics == ["clock.dismiss", "clock.off-clock"]
+    calls.Members().close.assert_called_once_with()
+    calls.leave_clock.assert_called_once_with()
 
 
 def test_gevent_is_rejected(instance, monkeypatch):
