@@ -104,7 +104,7 @@ def _run_clock(clock: InstanceClock, job: Job, deadline: float) -> None:
         return not time_left(deadline) or job.state == "INACTIVE"
 
     if not is_over():
-        clock.run_until(is_over)
+        clock._run_until(is_over, None, only_reads=True)
         if not time_left(deadline) and (cause := cause_of_delay(clock)) and job.state != "INACTIVE":
             raise ClockError(f"the clock runs in real time because {cause}")
 

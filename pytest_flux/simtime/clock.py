@@ -15,11 +15,12 @@ from pytest_flux.feature_support import waiting
 from pytest_flux.feature_support.conditions import is_true
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime import thresholds
+from pytest_flux.simtime.driving.lost_time import LostTime
 from pytest_flux.simtime.driving.stepping import TOO_LATE, Stepper
 from pytest_flux.simtime.errors import ClockError, MovingClock, clock_error
 from pytest_flux.simtime.holds import Hold
 from pytest_flux.simtime.patching.debuggers import despite_pauses
-from pytest_flux.system.unpatched import _thread, os
+from pytest_flux.system.unpatched import _thread, os, time
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta, timezone
@@ -120,9 +121,15 @@ class InstanceClock:
         Raises ClockError if ``predicate()`` is still false when nothing more is due, when ``limit`` has passed, or
         when such processes have kept time from jumping for the instance's timeout.
         """
+        return self._run_until(predicate, limit, only_reads=False)
+
+    def _run_until(self, predicate: Callable[[], object], limit: Delay | None, *, only_reads: bool) -> datetime:
+        """A predicate that ``only_reads`` cannot have changed the next event, which saves a look in each step."""
         seconds = math.inf if limit is None else seconds_of(limit)
         self._stepper = stepper = Stepper(self._look, self._mover(), seconds, self._timeout)
         while not is_true(predicate(), "run_until()"):
+            if not only_reads:
+                stepper.forget_state()
             reason = stepper.step()
             # In the mode "auto", time may have jumped since the last check.
             if reason and not is_true(predicate(), "run_until()"):
@@ -171,7 +178,9 @@ class InstanceClock:
         return None if current() is None else movers[0]
 
     def _look(self, payload: dict[str, Any]) -> dict[str, Any]:
-        return self._ask("look", payload)
+        state = self._ask("look", payload)
+        self._see(state)
+        return state
 
     def _see(self, answer: dict[str, Any]) -> datetime:
         self._seen = _moment(answer["now"])
@@ -186,7 +195,7 @@ class InstanceClock:
         try:
             while True:
                 with suppress(TimeoutError):
-                    return despite_pauses(partial(rpc.get, max(timeout, 0.0)))
+                    return despite_pauses(partial(_await_answer, rpc, max(timeout, 0.0)))
                 # The timeout does not include grace periods that have run out, or may be about to.
                 graced, text = self._describe_wait(flux)
                 timeout, extended = graced - extended, graced
@@ -283,6 +292,18 @@ def seconds_of(delay: Delay) -> float:
     if not 0 <= seconds < math.inf:
         raise ValueError(f"invalid duration {delay!r}: expected a finite number of seconds >= 0")
     return seconds
+
+
+def _await_answer(rpc: Rpc, timeout: float) -> dict[str, Any]:
+    """As ``rpc.get(timeout)``, but the wait for a CPU does not count."""
+    lost, start, left = LostTime(), time.monotonic(), timeout
+    while True:
+        try:
+            return rpc.get(min(left, thresholds.LOAD_POLL))
+        except TimeoutError:
+            left = timeout - lost.subtract_from(time.monotonic() - start)
+            if left <= 0:
+                raise
 
 
 def _withdraw(rpc: Rpc) -> None:

@@ -199,6 +199,14 @@ DEADLOCK = 0.5
 DEADLOCK_BESIDE_OTHERS = 10.0
 """The same if an unfollowed thread or a member could still end the wait."""
 
+# -- the load of the machine (lost_time.py)
+
+LOAD_POLL = 0.5
+"""The time between two measurements of the wait for a CPU. A shorter delay is not measured."""
+
+MOST_LOADED_TIMEOUTS = 10
+"""The wait for a CPU makes a timeout at most this many times as long."""
+
 # -- calls that block outside follow() (stalls.py)
 
 FIRST_STALL_CHECK = 2.0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+import time
 from datetime import date, datetime, timedelta, timezone
 from pathlib import Path
 
@@ -110,6 +111,34 @@ def test_rank_0_that_hangs(instance: FluxInstance) -> None:
     with pytest.raises(TimeoutError, match=r"clock\.advance: .*: rank 0 does not respond"):
         impatient.advance("1h")
     instance.brokers[0].cont()
+
+
+def test_the_condition_of_run_until_may_submit_jobs(instance: FluxInstance) -> None:
+    jobs = []
+
+    def submit_next() -> bool:
+        if jobs and jobs[-1].state != "INACTIVE":
+            return False
+        if len(jobs) == 3:
+            return True
+        jobs.append(instance.submit_mock("1h"))
+        return False
+
+    begin = instance.clock.now()
+    assert instance.clock.run_until(submit_next) - begin == timedelta(hours=3)
+
+
+def test_the_condition_of_run_until_sees_the_time_of_each_event(instance: FluxInstance) -> None:
+    pytest.importorskip("time_machine")
+    instance.submit_mock("1h")
+    for _ in range(10):
+        instance.submit_mock("1m")
+
+    def is_behind() -> bool:
+        return time.time() < instance.clock.now().timestamp()
+
+    with instance.clock.follow(), pytest.raises(ClockError, match="nothing more is due"):
+        instance.clock.run_until(is_behind)
 
 
 def test_mistakes(instance: FluxInstance) -> None:

@@ -166,6 +166,7 @@ class Mover:
         # While time certainly stands still, asking rank 0 would only take CPU time from the running threads.
         if not arbiter.is_running and step.force is over_none and any(each.kind != WAITING for each in threads):
             arbiter.note(threads)
+            self._slow_time.measure_hold()
             return arbiter.pause if driver.link.is_busy else LONGEST_PAUSE
         if self._members is not None and self._members.may_jump_locally and has_jumped:
             # A member may be moving time by itself.

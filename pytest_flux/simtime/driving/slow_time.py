@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from pytest_flux import _host
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.driving.crawl import Crawl
+from pytest_flux.simtime.driving.lost_time import LostTime
 from pytest_flux.simtime.errors import ClockError, NothingDue
 from pytest_flux.simtime.following.interruption import interrupt_thread
 from pytest_flux.simtime.following.threads import has_unfollowed_thread
@@ -39,6 +40,7 @@ class SlowTime:
         self._driver = driver
         self._arbiter = arbiter
         self._timeout = timeout
+        self._lost_in_hold, self._lost_in_crawl = LostTime(), LostTime()
         self._stuck_since: float | None = None
         # The real and the virtual time since which each jump has been short.
         self._crawling_since = time.monotonic(), driver.now
@@ -65,7 +67,8 @@ class SlowTime:
             self._crawling_since, self._short_jumps = (real, driver.now), 0
             return
         elapsed, passed = real - self._crawling_since[0], driver.now - self._crawling_since[1]
-        is_hopeless = elapsed > self._timeout and thresholds.MOST_TIMEOUTS * passed < due - driver.now < math.inf
+        counted = self._lost_in_crawl.subtract_from(elapsed, [driver.members.last_woken])
+        is_hopeless = counted > self._timeout and thresholds.MOST_TIMEOUTS * passed < due - driver.now < math.inf
         if self._short_jumps >= thresholds.CRAWLING_JUMPS and (is_hopeless or elapsed > thresholds.NOTICE):
             remedy = "use a longer polling interval"
             if not driver.is_stretching:
@@ -77,9 +80,14 @@ class SlowTime:
             else:
                 self._arbiter.explain_delay(text)
 
+    def measure_hold(self) -> float:
+        """The real seconds for which time has been held, without the wait for a CPU. Call this after each look."""
+        return self._lost_in_hold.subtract_from(self._arbiter.duration, (hold.pid for hold in self._arbiter.holds))
+
     def note_hold(self, due: float, deadline: float, horizon: float) -> None:
         """Record that time is held before the instance's next event, the earliest deadline and the end of a step."""
         driver, arbiter, self._stuck_since = self._driver, self._arbiter, None
+        held = self.measure_hold()
         if not arbiter.is_running:
             return
         self._deadlines += driver.now >= deadline
@@ -87,17 +95,20 @@ class SlowTime:
             # Deadlines that keep passing are only polls, so the test waits for its own.
             deadline = min(math.inf if (wait := driver.leader.open_wait) is None else wait.deadline, horizon)
         ahead = ((deadline if due == math.inf else due) - driver.now) / MICROSECONDS
-        is_spinning = self._is_spinning() and self._timeout < ahead < math.inf
+        is_spinning = self._is_spinning(held) and self._timeout < ahead < math.inf
         arbiter.explain_delay()
-        if is_spinning or self._is_hopeless(ahead):
+        if is_spinning or self._is_hopeless(held, ahead):
             cause = _SPINNING if is_spinning else explain(arbiter.holds)
             self._fail(f"the clock has run in real time for {self._timeout:g} s because {cause}")
 
-    def _is_hopeless(self, ahead: float) -> bool:
-        """Whether something idle has held time for the timeout, and more seconds than that are still ``ahead``."""
+    def _is_hopeless(self, held: float, ahead: float) -> bool:
+        """Whether something idle has held time for the timeout, and more seconds than that are still ``ahead``.
+
+        ``held`` is the duration of the holds, without the wait for a CPU.
+        """
         driver, arbiter = self._driver, self._arbiter
         idle = [hold for hold in arbiter.holds if hold.kind in (WAITING, FIRM)]
-        waited = arbiter.duration if any(hold.kind == FIRM for hold in idle) else arbiter.waited
+        waited = held if any(hold.kind == FIRM for hold in idle) else arbiter.waited
         if not idle or waited < self._timeout or ahead <= arbiter.duration:
             return False
         if ahead == math.inf:
@@ -109,7 +120,7 @@ class SlowTime:
         left = real_sleep.seconds_left(idle[0].pid) or 0.0
         return not thresholds.POLLING_SLEEP < left < self._timeout or waited > 2 * self._timeout
 
-    def _is_spinning(self) -> bool:
+    def _is_spinning(self, held: float) -> bool:
         """Whether only busy threads hold time, and have kept querying the instance for the whole timeout."""
         now = time.monotonic()
         if now - self._read_at > thresholds.SPINNING_GAP:
@@ -117,7 +128,7 @@ class SlowTime:
         if self._readings != self._driver.readings:
             self._readings, self._read_at = self._driver.readings, now
         are_threads = all(hold.pid == os.getpid() and hold.kind != WAITING for hold in self._arbiter.holds)
-        return are_threads and min(now - self._reading_since, self._arbiter.duration) > self._timeout
+        return are_threads and min(now - self._reading_since, held) > self._timeout
 
     def _has_real_timeout(self) -> bool:
         return any(wait.has_real_timeout for wait in self._driver.open_waits())

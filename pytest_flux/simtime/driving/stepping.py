@@ -14,6 +14,7 @@ from pytest_flux.feature_support import waiting
 from pytest_flux.findings import Finding
 from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.arbiter import JUMP, RUN, Arbiter, Force, over_all, over_none
+from pytest_flux.simtime.driving.lost_time import LostTime
 from pytest_flux.simtime.errors import NothingDue
 from pytest_flux.simtime.following.wait import MICROSECONDS, Step
 from pytest_flux.simtime.holds import Hold
@@ -51,12 +52,17 @@ class Stepper:
         self._own = self._arbiter = Arbiter()
         self._passive: list[int] = []
         self._steps = 0
+        self._lost = LostTime()
         self._budget = timeout * thresholds.SHARE_OF_THREADS
 
     @property
     def cause(self) -> str:
         """The holds for which the clock runs in real time; empty if it does not."""
         return explain(self._arbiter.holds) if self._arbiter.is_running else ""
+
+    def forget_state(self) -> None:
+        """Look again before the next step, because the caller may have changed the instance."""
+        self._state = None
 
     def step(self) -> str:
         """Move to the next deadline, or as far as the holds allow. Return the reason if that is the end."""
@@ -65,7 +71,8 @@ class Stepper:
         else:
             # Outside follow(), the test's own threads and programs hold nothing, so here they cannot hold forever.
             reason = self._step_with(mover, over_none if mover.driver.members else lambda hold: not hold.in_job)
-        if not reason and self._arbiter.duration > self._timeout:
+        held = self._lost.subtract_from(self._arbiter.duration, (hold.pid for hold in self._arbiter.holds))
+        if not reason and held > self._timeout:
             return f"the clock has run in real time for {self._timeout:g} s because {explain(self._arbiter.holds)}"
         return reason
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux.plugin.features.stuck.load import Sample, Thread, take_sample
+from pytest_flux.system.load import Sample, Thread, take_sample
 
 pytestmark = pytest.mark.skipif(not Path("/proc/self/schedstat").exists(), reason="needs the scheduler's counters")
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 
 from pytest_flux.simtime import arbiter
@@ -11,6 +13,7 @@ from pytest_flux.simtime.driving.link import Link
 from pytest_flux.simtime.driving.members import Members
 from pytest_flux.simtime.following import threads
 from pytest_flux.simtime.following.monotonic import CLOCKS, continued
+from pytest_flux.system import load
 from tests.simtime.logic.fakes import Instance, RealTime
 
 
@@ -26,6 +29,8 @@ def real(monkeypatch):
     real = RealTime()
     for module in (arbiter, members, mover, slow_time, stepping, threads):
         monkeypatch.setattr(module, "time", real)
+    # The load of the machine must not lengthen a timeout in this time.
+    monkeypatch.setattr(load, "take_sample", lambda *_: load.Sample(time.monotonic(), {}, {}, {}))
     return real
 
 

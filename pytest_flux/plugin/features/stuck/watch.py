@@ -6,7 +6,7 @@ test. So by default we only explain, and a failure needs ``stall_timeout``.
 
 A test whose virtual clock is on its way to the next event of a job is only slow, usually because it polls. It gets
 the same explanation, but more time. That time is limited too, because a job may sleep in an endless loop.
-The same goes for a test that is waiting for a CPU behind other programs (``load.py``).
+The same goes for a test that is waiting for a CPU behind other programs (``system/load.py``).
 
 Endless retries change jobs all the time. They get the explanation, too, but never fail the test.
 """
@@ -26,7 +26,7 @@ from pytest_flux.findings.text import report_sections
 from pytest_flux.instance.job_overview import list_submitted
 from pytest_flux.plugin.features.causes import errors, threads
 from pytest_flux.plugin.features.causes.search import Scene, find_causes
-from pytest_flux.plugin.features.stuck import load, location, progress
+from pytest_flux.plugin.features.stuck import location, progress
 from pytest_flux.plugin.features.stuck.explanation import describe, keeps_failing
 from pytest_flux.plugin.features.stuck.programs import Programs
 from pytest_flux.plugin.session import pytest_private
@@ -36,6 +36,7 @@ from pytest_flux.plugin.verdict.collection import is_verbose, register_of
 from pytest_flux.simtime.errors import was_moving_clock
 from pytest_flux.simtime.following import interruption
 from pytest_flux.simtime.patching.debuggers import is_in_debugger
+from pytest_flux.system import load
 from pytest_flux.system.unpatched import _thread, time
 
 if TYPE_CHECKING:
