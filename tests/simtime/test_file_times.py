@@ -223,3 +223,15 @@ def test_functions_that_were_imported_from_os(instance, tmp_path, monkeypatch):
         assert tool.real_stat(path).st_mtime == pytest.approx(unpatched.time.time(), abs=600)
         tool.lstat = "a fake"
     assert (tool.stat is os.stat, tool.lstat) == (True, "a fake")
+
+
+@gnu
+@pytest.mark.slow
+def test_find_sees_the_files_that_were_written_since_the_present_instant(flux, tmp_path):
+    (tmp_path / "old").touch()
+    today = time.localtime()
+    time.sleep(time.mktime((*today[:2], today.tm_mday + 1, 0, 0, 0, 0, 0, -1)) - time.time())
+    start = int(time.time())
+    (tmp_path / "new").touch()
+    tests = f"-newermt @{start} -daystart -mtime 0 ! -newermt now"
+    assert flux.run(f"find . -type f {tests}", cwd=tmp_path).stdout == "./new\n"

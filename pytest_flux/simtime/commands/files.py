@@ -103,6 +103,18 @@ def _newer_test(letter: str, moment: int, converter: Converter) -> list[str]:
     return ["(", name, _as_date(stamp), *alternatives, ")"] if alternatives else [name, _as_date(stamp)]
 
 
+def _parse_limit(text: str, now: int) -> int:
+    """Parse the date of ``-newermt``. Raises ValueError.
+
+    A script notes the time, writes files, and looks for the newer ones, all while the clock stands still. So these
+    files are newer than the present time if it is spelled out, but not newer than "now".
+    """
+    moment = parse_date(text, now)
+    if moment == now and parse_date(text, now + _SECOND) == moment:
+        return moment - 1
+    return moment
+
+
 def _with_default_action(words: list[str]) -> list[str]:
     """Add the ``-print`` that find leaves out because of our ``-exec``."""
     # Options such as -maxdepth belong in front of the parenthesis.
@@ -137,9 +149,11 @@ def _run_find(arguments: list[str], converter: Converter) -> NoReturn:
             # The tests that follow measure ages from the end of today.
             today, seconds = time.localtime(converter.now // _SECOND), converter.now // _SECOND
             origin = (seconds - today.tm_hour * 3600 - today.tm_min * 60 - today.tm_sec) * _SECOND + _UNITS["time"]
+            # A file that was written at the instant of midnight is of today.
+            origin -= 1
             words.append(word)
         elif re.fullmatch("-newer[acm]t", word) and rest:
-            words += _newer_test(word[-2], parse_date(rest.pop(0), converter.now), converter)
+            words += _newer_test(word[-2], _parse_limit(rest.pop(0), converter.now), converter)
         elif word == "-printf" and rest:
             words += [word, re.sub(_FIND_TIME, _mark_time, rest.pop(0))]
         else:
