@@ -209,7 +209,9 @@ def _installed(commands: Iterable[str], environ: Mapping[str, str], dry_run: boo
         # Call the first `flux` on PATH by its name: then it does not change PATH. A `flux` that is called by its path
         # adds its own directory to PATH.
         name = "flux" if command == first_on_path else command
-        answer = (_guess_environment(command, base) if dry_run else {}) or _ask_environment(command, name, base)
+        answer = _guess_environment(command, base) if dry_run else {}
+        if not answer:
+            answer = _ask_environment(command, name, base)
         broker = _search(_exec_path(answer), ("system", "embedded"))
         if broker is not None:
             changes: dict[str, str | None] = dict.fromkeys(environ.keys() - answer.keys())

@@ -95,7 +95,9 @@ class ForkServer:
 
     def start(self, spec: LaunchSpec, environ: Mapping[str, str], output: int, status: int, lifeline: int) -> int:
         """Start a session and return the process id of its front. ``lifeline`` may be -1. Raises LaunchError."""
-        descriptors = [output, status, *([lifeline] if lifeline >= 0 else [])]
+        descriptors = [output, status]
+        if lifeline >= 0:
+            descriptors.append(lifeline)
         request = marshal.dumps((tuple(spec), dict(environ), surroundings()))
         try:
             send_descriptors(self._socket, len(request).to_bytes(_LENGTH, "big"), descriptors)

@@ -43,10 +43,11 @@ def falls_back(spec: LaunchSpec, engine: Engine, environ: Mapping[str, str]) -> 
 def unmet_requirement(spec: LaunchSpec, engine: Engine, environ: Mapping[str, str]) -> str:
     """Explain why this engine and scheduler cannot honor the spec; '' if they can."""
     values = {key: value for key, _, value in (setting.partition("=") for setting in spec.conf)}
-    for key in values if spec.scheduler is not None else ():
-        # Whole tables come from a site's cluster file, which the user may try with either scheduler.
-        if "." in key and key.startswith(_TABLES_OF_OTHER[str(spec.scheduler)]):
-            return f"{key} has no effect with the scheduler {spec.scheduler!r}: remove one of the two"
+    if spec.scheduler is not None:
+        for key in values:
+            # Whole tables come from a site's cluster file, which the user may try with either scheduler.
+            if "." in key and key.startswith(_TABLES_OF_OTHER[str(spec.scheduler)]):
+                return f"{key} has no effect with the scheduler {spec.scheduler!r}: remove one of the two"
     if engine.kind == "embedded":
         return ""
     real = f"{engine.broker} is a real Flux"

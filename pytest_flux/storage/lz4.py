@@ -94,8 +94,10 @@ def _sequence(literals: bytes, distance: int = 0, length: int = 0) -> bytes:
 
 def _rest(length: int) -> bytes:
     """Encode the part of a length beyond 15. Empty for a length below 15, which fits into the token."""
+    if length < 15:
+        return b""
     more, last = divmod(length - 15, 255)
-    return b"\xff" * more + bytes([last]) if length >= 15 else b""
+    return b"\xff" * more + bytes([last])
 
 
 # The header of a frame without checksums, whose blocks have 64 KiB and are independent of each other. Its last byte

@@ -78,7 +78,9 @@ class ReplayOptions(NamedTuple):
                     f"job {job.name[:40]} of the trace was submitted before the one above it: sort the trace by "
                     "submit time, or replay it without csv=..."
                 )
-            begin, before = job.submit if math.isnan(begin) else begin, job.submit
+            if math.isnan(begin):
+                begin = job.submit
+            before = job.submit
             yield count - 1, self._scale(job, begin)
         self._check_length(count)
 

@@ -64,8 +64,10 @@ def collect(replay: Replay) -> dict[str, Any]:
 
 def _facts(replay: Replay) -> dict[str, str]:
     summary = replay.summary()
-    return {
-        **({"policy": replay.policy} if replay.policy else {}),
+    facts = {}
+    if replay.policy:
+        facts["policy"] = replay.policy
+    return facts | {
         "utilisation": f"{summary['utilisation']:.1%}",
         "makespan": f"{summary['makespan'] / 3600:,.1f} h",
         "mean wait": f"{summary['wait']:,.0f} s",

@@ -68,7 +68,9 @@ def _call_in_processes(function: bytes, arguments: Sequence[_Argument], count: i
                     break
                 running[process.stdout] = argument, process
                 _send(process, function + pickle.dumps(argument))
-            for answers in wait(list(running)) if running else ():
+            if not running:
+                break
+            for answers in wait(list(running)):
                 argument, process = running[answers]
                 answer = _receive(process)
                 del running[answers]

@@ -50,8 +50,8 @@ def replay(options: Options, context: Context) -> int:
             check_destination(name, options.get(name) or "", path)
     except ValueError as error:
         raise CommandError(f"--{error}") from None
-    for name in () if options.has("nodes") else _OF_SIMULATION:
-        if options.has(name):
+    for name in _OF_SIMULATION:
+        if options.has(name) and not options.has("nodes"):
             raise CommandError(f"--{name} describes a simulated cluster, and requires --nodes")
     if len(set(options.all("policy"))) > 1:
         raise CommandError("--policy was given more than once; run one replay for each policy")
