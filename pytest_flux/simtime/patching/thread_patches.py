@@ -99,6 +99,12 @@ def _has_begun(thread: threading.Thread) -> bool:
     return getattr(thread, "_ident", None) is not None
 
 
+def _is_gone(thread: threading.Thread) -> bool:
+    """Whether a thread has exited. In a forked process, so have the parent's threads, without announcing it."""
+    # A thread that is still starting does not count as alive.
+    return thread not in threading._limbo and not Thread.is_alive(thread)  # type: ignore[attr-defined]
+
+
 def _replace_start(original: Callable[..., None]) -> Callable[..., None]:
     return lambda self: _start_thread(self, original)
 
@@ -162,9 +168,8 @@ def _join_thread(self: threading.Thread, timeout: float | None, join: Callable[.
         return
     if other is not None and other.is_adopted:
         _join_adopted(self, other, timeout, join)
-    elif other is not None and current() is not None and Thread.is_alive(self):
-        # Wait in virtual time until the thread is about to exit, and then in real time for the exit itself. In a
-        # forked process, the threads of the parent are gone without having announced their exit.
+    elif other is not None and current() is not None and not _is_gone(self):
+        # Wait in virtual time until the thread is about to exit, and then in real time for the exit itself.
         if not other.done.wait(timeout):
             return
         with waiting.real_time:
