@@ -69,5 +69,5 @@ def _declared(node: object) -> list[list[pytest.Mark]]:
 
 
 def _unpack(pytestmark: Any) -> list[pytest.Mark]:  # noqa: ANN401 - a marker or a decorator, or a list of these
-    values = pytestmark if isinstance(pytestmark, list) else [pytestmark]
-    return [getattr(value, "mark", value) for value in values]
+    values: list[Any] = pytestmark if isinstance(pytestmark, list) else [pytestmark]
+    return [value.mark if isinstance(value, pytest.MarkDecorator) else value for value in values]
