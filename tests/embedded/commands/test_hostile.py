@@ -154,6 +154,9 @@ def test_closed_or_full_streams_cause_no_traceback(words: str, streams: str) -> 
     )
     assert "Traceback" not in done.stderr
     assert "Exception ignored" not in done.stderr
+    if "2>&-" in streams:
+        # Only the exit code is left: an uncaught exception gives 1, and an error during Python's exit gives 120.
+        assert done.returncode == 0
 
 
 @pytest.mark.parametrize("words", ["job id", "R decode", "hostlist -", "bulksubmit --dry-run true"])
