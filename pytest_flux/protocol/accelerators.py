@@ -41,16 +41,16 @@ def json_scanner(settings: Any) -> Callable[[str, int], tuple[Any, int]]:  # noq
         ).raw_decode
 
 
-def json_encoder(quote: Callable[[str], str]) -> Callable[[Any], str]:
-    """Return a compact ``json.dumps`` that quotes strings with ``quote``, and creates its C encoder only once."""
+def json_encoder(quote: Callable[[str], str], comma: str = ",", colon: str = ":") -> Callable[[Any], str]:
+    """Return a ``json.dumps`` that quotes strings with ``quote``, and creates its C encoder only once."""
     try:
         from _json import make_encoder
 
-        encode = make_encoder(None, _reject_type, quote, None, ":", ",", False, False, True)
+        encode = make_encoder(None, _reject_type, quote, None, colon, comma, False, False, True)
     except (ImportError, TypeError):
         from json import JSONEncoder
 
-        return JSONEncoder(separators=(",", ":"), ensure_ascii=quote is encode_basestring_ascii).encode
+        return JSONEncoder(separators=(comma, colon), ensure_ascii=quote is encode_basestring_ascii).encode
     return lambda value: "".join(encode(value, 0))
 
 

@@ -48,6 +48,8 @@ def parse_duration(text: str) -> float:
     if unit in _SECONDS and len(digits) < 20 and digits.isascii() and digits.replace(".", "", 1).isdigit():
         # Compiling the pattern would take a hundredth of an instance's start.
         return float(digits) * _SECONDS[unit]
+    if text == "inf":
+        return inf
     import re
 
     match = re.fullmatch(_DURATION, text)

@@ -127,6 +127,9 @@ compact_long = json_encoder(quote)
 compact_ascii = json_encoder(encode_basestring_ascii)
 """As :data:`compact`, but ASCII only, for places that refuse lone surrogates: arguments of programs, SQLite."""
 
+dumps = json_encoder(encode_basestring_ascii, ", ", ": ")
+"""The text that ``json.dumps`` gives by default, as Flux's Python commands print it."""
+
 
 def decode_json(data: bytes | memoryview | str, *, strict: bool = False, bounded: bool = False) -> Any:  # noqa: ANN401 - JSON
     """The value of JSON text. Raises ValueError or RecursionError if the text cannot be decoded.

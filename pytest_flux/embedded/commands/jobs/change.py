@@ -16,6 +16,7 @@ from pytest_flux.protocol.duration import format_duration, parse_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import parse_state
+from pytest_flux.protocol.json_value import dumps
 from pytest_flux.protocol.options import Option
 
 TYPE_CHECKING = False
@@ -120,9 +121,7 @@ def update(options: Options, context: Context) -> int:
     jobid = ids[0]
     updates = dict(_update(jobid, word) for word in settings)
     if options.has("dry-run"):
-        import json
-
-        print(json.dumps(updates))
+        print(dumps(updates))
         return 0
     with connect() as flux:
         begun = instance_time(flux)

@@ -17,6 +17,7 @@ from pytest_flux.pedantic.site_version import check_features
 from pytest_flux.protocol.accelerators import parse_format
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58, parse_fluid
+from pytest_flux.protocol.json_value import dumps
 from pytest_flux.protocol.options import Option
 
 TYPE_CHECKING = False
@@ -273,9 +274,7 @@ class _Listing:
             return 1
         if self._json:
             found = self._as_json(records, self._levels)
-            import json
-
-            print(json.dumps(found[0] if len(ids) == 1 else {"jobs": found}))
+            print(dumps(found[0] if len(ids) == 1 else {"jobs": found}))
             return 0
         fitted = self._format.fitted(records, header=self._header)
         if self._header:
