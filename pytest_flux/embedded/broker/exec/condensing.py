@@ -61,7 +61,8 @@ def _special_ranks(jobspec: dict[str, Any]) -> set[int] | None:
     environ = {name: str(value) for name, value in given.items()} if isinstance(given, dict) else {}
     prefer_stand_ins(environ, jobspec["tasks"][0]["command"][0], cwd)
     program = program_of(with_path_stand_in(jobspec["tasks"][0]["command"], environ, cwd))
-    for place in [""] if "/" in program else environ.get("PATH", os.defpath).split(os.pathsep):
+    places = [""] if "/" in program else environ.get("PATH", os.defpath).split(os.pathsep)
+    for place in places:
         path = os.path.join(cwd, place, program)
         try:
             if os.access(path, os.X_OK) and os.path.isfile(path):

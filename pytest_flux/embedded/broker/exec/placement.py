@@ -128,7 +128,9 @@ def slot_count(jobspec: dict[str, Any], resources: ResourceSet) -> int:
         return resources.nslots
 
     def walk(vertices: object, nodes: bool) -> int:
-        for vertex in vertices if isinstance(vertices, list) else []:
+        if not isinstance(vertices, list):
+            return 0
+        for vertex in vertices:
             if vertex.get("type") == "slot":
                 return int(vertex["count"]) * (len(resources) if nodes else 1)
             if found := walk(vertex.get("with"), nodes or vertex.get("type") == "node"):
@@ -231,8 +233,11 @@ def _remapped(taskmap: Taskmap, jobspec: dict[str, Any], options: dict[str, Any]
 
 
 def _cyclic(taskmap: Taskmap, value: str) -> Taskmap:
-    stride = int(value) if value.isascii() and value.isdigit() else 0 if value else 1
-    if stride <= 0:
+    if not value:
+        stride = 1
+    elif value.isascii() and value.isdigit() and int(value) > 0:
+        stride = int(value)
+    else:
         raise ShellFailure(f"invalid cyclic stride: {value}")
     left = [0] * taskmap.nnodes
     for block in taskmap.blocks:

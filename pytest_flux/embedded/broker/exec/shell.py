@@ -426,7 +426,9 @@ class Shell:
 
     def kill(self, signum: int) -> None:
         """Send a signal to all tasks. Do nothing if the shell has not yet been told to start them."""
-        for task in self.tasks if self._has_run else ():
+        if not self._has_run:
+            return
+        for task in self.tasks:
             task.kill(signum)
             if task.terminal is not None and signum in _FINAL:
                 task.terminal.forsake()

@@ -98,7 +98,8 @@ class ShellProcesses:
 
     def pids(self, *, spare: bool) -> list[int]:
         """The ids of the processes that are in use, or of the spare ones."""
-        return [process.pid for process in (self._free if spare else self._used) if process.pid]
+        processes = self._free if spare else self._used
+        return [process.pid for process in processes if process.pid]
 
     def give(self, process: ShellProcess) -> None:
         """Give the process of an ended job back to this pool, which keeps it for another job, or kills it."""

@@ -283,7 +283,9 @@ class ShellProcess:
             pass
         orphans = find_by_directory(self._job) if os.WIFSIGNALED(status) and self._job else []
         # A task can kill the process before its pid has been reported.
-        tasks = [*self._tasks, *(orphans if self._starting else ())]
+        tasks = list(self._tasks)
+        if self._starting:
+            tasks += orphans
         is_lost = self.ended is not _ignore and not all(map(has_exited, tasks))
         self.spares_tasks = is_lost and not pedantic.tolerate("tasks end with their shell")
         if not self.spares_tasks:
@@ -397,10 +399,11 @@ class _Server:
                 return
             name, *arguments = marshal.loads(bytes(self._data[_HEADER.size : end]))
             del self._data[:end]
-            mine = [self._descriptors.popleft() for _ in range(count)]
+            if count:
+                arguments.append([self._descriptors.popleft() for _ in range(count)])
             pid = errnum = 0
             try:
-                pid = getattr(self, f"_{name}")(*arguments, *((mine,) if mine else ()))
+                pid = getattr(self, f"_{name}")(*arguments)
             except (OSError, ValueError) as error:
                 errnum = (error.errno if isinstance(error, OSError) else None) or errno.EINVAL
             self._socket.sendall(_NOTICE.pack(_ANSWER, pid or 0, errnum))

@@ -176,6 +176,7 @@ class Staging:
                 text = f"could not lookup {key} in primary KVS namespace: {reason}"
             self._end(_failure(text))
             return
-        for line in lines if self._verbose > 1 else ():
-            self._log(TRACE, line, _PLUGIN)
+        if self._verbose > 1:
+            for line in lines:
+                self._log(TRACE, line, _PLUGIN)
         self._next(names)

@@ -262,11 +262,12 @@ class TaskSetup:
         if spectrum.is_selected(self._options):
             environ["OMPI_COMM_WORLD_RANK"] = str(rank)
         expanded = self._options.get("env-expand")
-        for name, value in expanded.items() if isinstance(expanded, dict) else ():
-            if isinstance(value, str) or not pedantic.is_enabled():
-                environ[name] = self._tags.render(str(value), node=self._shell, task=task)
-            else:
-                self.output.log(ERROR, f"{name} is not set, because its value is not a string", "env-expand")
+        if isinstance(expanded, dict):
+            for name, value in expanded.items():
+                if isinstance(value, str) or not pedantic.is_enabled():
+                    environ[name] = self._tags.render(str(value), node=self._shell, task=task)
+                else:
+                    self.output.log(ERROR, f"{name} is not set, because its value is not a string", "env-expand")
         if pmi >= 0:
             environ |= {"PMI_FD": str(pmi), "PMI_RANK": str(rank), "PMI_SIZE": str(self.pmi_size)}
             environ |= self._open_mpi_variables
@@ -367,7 +368,9 @@ def limits(options: dict[str, Any]) -> tuple[list[tuple[int, int]], list[str]]:
     """The soft limits to change for the tasks, and messages about those that cannot be set. Raises ShellFailure."""
     changes, warnings, mistakes = [], [], []
     wanted = options.get("rlimit")
-    for name, value in wanted.items() if isinstance(wanted, dict) else ():
+    if not isinstance(wanted, dict):
+        return [], []
+    for name, value in wanted.items():
         kind = KINDS.get(_ALIASES.get(name) or str(name))
         if kind is None or not isinstance(value, int) or isinstance(value, bool):
             mistakes.append((ERROR, f"invalid shell option rlimit.{name}={json.dumps(value)}", "rlimit"))

@@ -183,8 +183,10 @@ class Dependencies:
             note = "job never started"
         elif target.result == COMPLETED:
             self._release(target, {_FINISH, _SUCCESS})
+        elif target.ended_by_exception:
+            self._release(target, {_FINISH, _FAILURE, _EXCEPT})
         else:
-            self._release(target, {_FINISH, _FAILURE, *([_EXCEPT] if target.ended_by_exception else [])})
+            self._release(target, {_FINISH, _FAILURE})
         for after in self._waiting.pop(target.id, []):
             if not after.job.is_readonly:
                 text = f"dependency {after.description} {note}"

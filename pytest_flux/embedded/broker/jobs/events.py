@@ -497,7 +497,10 @@ class Journal:
         request.require_streaming("job-manager.events requires streaming RPC flag")
         wants = _event_filter(request)
         full = request.field("full", bool, False)
-        for job in [*(self._table.inactive.values() if full else ()), *self._table.active.values()]:
+        jobs = list(self._table.active.values())
+        if full:
+            jobs = [*self._table.inactive.values(), *jobs]
+        for job in jobs:
             request.respond(self._past(job, wants))
         request.respond({"id": -1, "events": []})
         self._listeners[request] = wants

@@ -138,7 +138,8 @@ class NodeCommand:
 
     def kill(self, signum: int, ranks: Set[int] | None = None) -> None:
         """Send a signal to the command on some or all ranks. A process that has not started yet gets it later."""
-        for rank in sorted(self.active if ranks is None else self.active & ranks):
+        targets = self.active if ranks is None else self.active & ranks
+        for rank in sorted(targets):
             self._signals[rank] = signum
             self._deliver_signal(rank)
 

@@ -236,9 +236,12 @@ class _Listing:
         self._stats = options.has("stats")
         self._stats_only = options.has("stats-only")
         self._color = color_is_on(options, context)
-        self._width = (
-            (integer(options, context, "width", 0) if options.get("width") else 0) if options.has("width") else -1
-        )
+        if options.get("width"):
+            self._width = integer(options, context, "width", 0)
+        elif options.has("width"):
+            self._width = 0
+        else:
+            self._width = -1
         self._levels = 0
         self._recurse_all = options.has("recurse-all")
         if options.has("recursive") or self._recurse_all:
@@ -253,8 +256,11 @@ class _Listing:
         if options.get("sort"):
             self._format.set_sort_keys(options.get("sort") or "")
         check_features(f"{{{field}}}" for field in self._format.fields)
-        fields = [*self._format.fields, *(("result", "annotations") if self._color else ())]
-        fields += ["annotations", "status", "userid"] if self._levels else []
+        fields = list(self._format.fields)
+        if self._color:
+            fields += ["result", "annotations"]
+        if self._levels:
+            fields += ["annotations", "status", "userid"]
         self._query.set_fields(fields, everything=self._json)
 
     def run(self, flux: Flux, ids: list[int]) -> int:
@@ -292,7 +298,9 @@ class _Listing:
 
     def _print(self, form: Format, records: list[JobRecord], path: str, levels: int) -> None:
         form.print(records, header=False, width=self._width, before=self._paint, after=self._unpaint)
-        for record in self._instances(records) if levels else ():
+        if not levels:
+            return
+        for record in self._instances(records):
             inner = f"{path}/{f58(record.id)}" if path else f58(record.id)
             print(f"\n{inner}:")
             self._descend(
@@ -327,10 +335,11 @@ class _Listing:
 
     def _as_json(self, records: list[JobRecord], levels: int) -> list[dict[str, Any]]:
         objects = {record.id: record.json() for record in records}
-        for record in self._instances(records) if levels else ():
-            self._descend(
-                record, lambda _, found, record=record: objects[record.id].update(jobs=[r.json() for r in found])
-            )
+        if levels:
+            for record in self._instances(records):
+                self._descend(
+                    record, lambda _, found, record=record: objects[record.id].update(jobs=[r.json() for r in found])
+                )
         return list(objects.values())
 
     def _paint(self, item: Any) -> None:  # noqa: ANN401
@@ -429,7 +438,8 @@ def _query_of(options: Options, context: Context, fields: Sequence[str]) -> Quer
     query.set_user(options)
     query.queues = queue_names(options)
     words = {word for text in options.all("filter") for word in text.split(",")}
-    words |= {"pending", "running", "inactive"} if options.has("a") else set()
+    if options.has("a"):
+        words |= {"pending", "running", "inactive"}
     query.set_outcomes(words or {"pending", "running"})
     query.set_fields([*fields, "name"])
     return query

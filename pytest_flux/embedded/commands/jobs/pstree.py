@@ -212,10 +212,18 @@ def pstree(options: Options, context: Context) -> int:
     tree.grow(root, None, ids=ids, running_only=skip_root and not ids)
     if tree.prefix is not None and not options.has("no-header"):
         print(tree.prefix.header())
-    connectors = _COMPACT if options.has("compact") else _ASCII if options.has("ascii") else _BOX
+    if options.has("compact"):
+        connectors = _COMPACT
+    elif options.has("ascii"):
+        connectors = _ASCII
+    else:
+        connectors = _BOX
     width = None if options.has("long") else _width()
-    for node in root.children if skip_root else [root]:
-        node.print(connectors, width)
+    if skip_root:
+        for node in root.children:
+            node.print(connectors, width)
+    else:
+        root.print(connectors, width)
     return 0
 
 

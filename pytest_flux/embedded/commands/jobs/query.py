@@ -101,9 +101,13 @@ class Query:
             parts.append({"name": [self.name]})
         if self.queues:
             parts.append({"queue": self.queues})
-        outcomes = [{"states": [self.states]}] if self.states else []
-        outcomes += [{"results": [self.results]}] if self.results else []
-        parts += outcomes if len(outcomes) < 2 else [{"or": outcomes}]
+        states, results = {"states": [self.states]}, {"results": [self.results]}
+        if self.states and self.results:
+            parts.append({"or": [states, results]})
+        elif self.states:
+            parts.append(states)
+        elif self.results:
+            parts.append(results)
         return {"and": parts}
 
     def truncate(self, records: list[JobRecord]) -> bool:

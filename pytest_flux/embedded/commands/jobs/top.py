@@ -77,7 +77,10 @@ class View:
         if self.queue is not None:
             stats = next((each for each in stats.get("queues", ()) if each["name"] == self.queue), stats)
         self.stats = stats
-        constraint = {"and": [{"states": [RUNNING]}, *([{"queue": [self.queue]}] if self.queue else [])]}
+        conditions: list[dict[str, object]] = [{"states": [RUNNING]}]
+        if self.queue:
+            conditions.append({"queue": [self.queue]})
+        constraint = {"and": conditions}
         found = self.flux.jobs.list(_ATTRIBUTES, constraint=constraint, max_entries=0)
         self.jobs = [JobRecord(values, self.now) for values in found if "t_run" in values]
         try:

@@ -407,12 +407,13 @@ def _per_resource(request: Request, numbers: dict[str, int | None]) -> Jobspec:
         raise ValueError("Per-resource options can't be used with per-task options. (See --help for details)")
     nodes, cores = numbers["nodes"], numbers["cores"]
     per = next((kind for kind in ("node", "core") if numbers[f"tasks-per-{kind}"] is not None), "")
+    tasks = numbers[f"tasks-per-{per}"] if per else None
     return make.per_resource(
         request.command,
         cores=cores,
         nodes=nodes,
         tasks_per=per,
-        tasks=numbers[f"tasks-per-{per}"] or 0 if per else 0,
+        tasks=tasks or 0,
         gpus_per_node=numbers["gpus-per-node"] or 0,
         exclusive=request.has("exclusive") or bool(nodes and cores is None),
         **_attributes(request),

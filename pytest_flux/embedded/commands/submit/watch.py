@@ -392,8 +392,10 @@ def _query_of(options: Options, context: Context) -> tuple[Query, bool]:
             raise CommandError(f"--since: invalid value '{text}'", 2) from None
         except CommandError as error:
             raise CommandError(str(error), 2) from None
-    words |= _ACTIVE if options.has("active") or every else set()
-    words |= {"inactive"} if every else set()
+    if options.has("active") or every:
+        words |= _ACTIVE
+    if every:
+        words.add("inactive")
     query.set_outcomes(words)
     query.filtered = bool(words)
     return query, every
