@@ -120,7 +120,9 @@ def _holding(
         require_engine(config, settings)
     make = _maker(config, provision.way)
     if request is None or provision.is_for_one_test:
-        held = pool.start_new(name, settings, "function", node.nodeid or (item.nodeid if item else name), item, make)
+        # The session has no node id.
+        test = name if item is None else item.nodeid
+        held = pool.start_new(name, settings, "function", node.nodeid or test, item, make)
     elif provision.way is Way.NEW:
         held = pool.start_new(name, settings, request.scope, node.nodeid or name, item, make)
     else:
@@ -245,19 +247,15 @@ def attach_to(uri: str, settings: Settings) -> FluxInstance:
     wanted = [name for name in non_defaults(settings) if name in DEFINING]
     if wanted:
         try:
-            mode = instance.getattr("clock.mode") if "clock.mode" in instance.client.lsattr() else None
-            modules = {module["name"] for module in ask(instance.client, "module.list")["mods"]}
-            scheduler = "fluxion" if QMANAGER in modules else "simple" if "sched-simple" in modules else None
-            role = "owner" if instance.getattr("security.owner") == str(os.getuid()) else "guest"
-            found = {"size": instance.lifecycle.client.size, "clock": mode, "scheduler": scheduler, "role": role}
-            if not set(wanted).isdisjoint(COUNTS):
-                found |= offered_counts(instance)
+            found = _settings_of(instance, with_counts=not set(wanted).isdisjoint(COUNTS))
         except OSError as error:
             raise InstanceError(f"instance at {uri}: {error}") from None
         if any(name not in found or getattr(settings, name) != found[name] for name in wanted):
             instance.kill()
             values = ", ".join(f"{name}={getattr(settings, name)!r}" for name in wanted)
-            has = f"size {found['size']}, {found['clock'] or 'no'} clock" + f", role {role}" * ("role" in wanted)
+            has = f"size {found['size']}, {found['clock'] or 'no'} clock"
+            if "role" in wanted:
+                has += f", role {found['role']}"
             has += "".join(f", {found[name]} {name}" for name in COUNTS if name in found)
             skip(f"{values} was requested, but the instance at {uri} differs ({has})", DETACH)
     if settings.pedantic:
@@ -267,6 +265,23 @@ def attach_to(uri: str, settings: Settings) -> FluxInstance:
             instance.kill()
             skip(f"pedantic=True, but the instance at {uri} was started without --pedantic", DETACH)
     return instance
+
+
+def _settings_of(instance: FluxInstance, *, with_counts: bool) -> dict[str, object]:
+    """The settings that can be read from a running instance. Raises OSError."""
+    mode = instance.getattr("clock.mode") if "clock.mode" in instance.client.lsattr() else None
+    modules = {module["name"] for module in ask(instance.client, "module.list")["mods"]}
+    scheduler = None
+    if QMANAGER in modules:
+        scheduler = "fluxion"
+    elif "sched-simple" in modules:
+        scheduler = "simple"
+    role = "owner" if instance.getattr("security.owner") == str(os.getuid()) else "guest"
+    size = instance.lifecycle.client.size
+    found: dict[str, object] = {"size": size, "clock": mode, "scheduler": scheduler, "role": role}
+    if with_counts:
+        found |= offered_counts(instance)
+    return found
 
 
 NAME = "flux_instance_factory"

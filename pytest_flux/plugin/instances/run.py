@@ -163,9 +163,10 @@ def pytest_flux_after_teardown(item: pytest.Item, failed: bool) -> None:
 
 
 def _finish_test(pool: Pool, item: pytest.Item, *, failed: bool) -> None:
-    for held in pool.used_by(item) if failed else ():
-        # The report must show the instance as it was before it is restored.
-        pool.announce_release(held, failed=True)
+    if failed:
+        for held in pool.used_by(item):
+            # The report must show the instance as it was before it is restored.
+            pool.announce_release(held, failed=True)
     # A forked process ends with this test, so it has no later report.
     is_last = is_forked(item.config)
     leaks = pool.after(item)
@@ -188,8 +189,9 @@ def pytest_flux_add_facts(phase: Phase) -> None:
 
 def pytest_flux_add_evidence(phase: Phase) -> None:
     """Mark the instances of a failed test for ``--flux-keep=failed``."""
-    for held in instances_for_report(phase) if phase.failed else ():
-        held.failed = True
+    if phase.failed:
+        for held in instances_for_report(phase):
+            held.failed = True
 
 
 def finish_loop(config: pytest.Config) -> None:

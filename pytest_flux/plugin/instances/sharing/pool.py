@@ -290,10 +290,11 @@ class Pool:
         if settings.role == "guest" and any(each.is_running and each.settings.role == "guest" for each in others):
             # A guest's `flux` finds its instance without any variable, so one command cannot serve two guests.
             return make_instance(settings, self.config, has_own_command=True)
-        for instance in self._ready if surroundings() == self._surroundings else ():
-            if instance.settings == settings:
-                self._ready.remove(instance)
-                return instance
+        if surroundings() == self._surroundings:
+            for instance in self._ready:
+                if instance.settings == settings:
+                    self._ready.remove(instance)
+                    return instance
         return make_instance(settings, self.config)
 
     def prestart(self, wanted: list[Settings]) -> None:
