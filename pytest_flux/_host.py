@@ -47,6 +47,10 @@ class Host:
     def add_finalizer(self, finalizer: Callable[[], None]) -> None:
         """Call ``finalizer`` at the end of the current test or fixture."""
 
+    def stand_in_directory(self) -> str | None:
+        """A directory with a short path for stand-ins that outlive a run directory; None if there is none."""
+        return None
+
     def start_another(self, size: int | None, given: Mapping[str, Any]) -> Any:
         """Serve a call such as ``flux_instance(size=4)``, and return a FluxInstance."""
         raise TypeError("only the instance of a fixture can start others; use pytest_flux.start(size=2)")

@@ -63,6 +63,41 @@ MOVED_TO_LIFECYCLE = frozenset(
 )
 """Earlier attributes of FluxInstance, which it forwards to its Lifecycle."""
 
+MOVED_FROM_LIFECYCLE = {
+    "await_killed": "run.await_killed",
+    "dead_brokers": "run.dead_brokers",
+    "expected_ends": "run.ends.expected",
+    "failed_brokers": "run.failed_brokers",
+    "fault_history": "use.fault_history",
+    "has_full_disk": "run.ends.has_full_disk",
+    "is_stopping": "run.is_stopping",
+    "killed": "run.ends.killed",
+    "log_since": "run.log_since",
+    "output": "run.output",
+    "release": "run.release",
+    "suspended": "run.ends.suspended",
+    "programs": "use.programs",  # TEMPORARY
+    "faults": "use.faults",  # TEMPORARY
+    "sandbox": "run.sandbox",  # TEMPORARY
+    "long_rundir": "run.long_rundir",  # TEMPORARY
+    "variables": "run.variables",  # TEMPORARY
+    "size": "run.size",  # TEMPORARY
+}
+"""Those of them that a part of the Lifecycle owns, with their paths."""
+
+
+def keep_names(cls: type, paths: "dict[str, str]") -> None:
+    """Give a class assignable properties that stand for the attributes at dotted ``paths``."""
+    for name, path in paths.items():
+        setattr(cls, name, _alias(path))
+
+
+def _alias(path: str) -> property:
+    from operator import attrgetter
+
+    owner, _, name = path.rpartition(".")
+    return property(attrgetter(path), lambda self, value: setattr(attrgetter(owner)(self), name, value))
+
 
 class MovedModules:
     """A finder and loader that makes an earlier name an alias of the same module object."""

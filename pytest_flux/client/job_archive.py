@@ -20,7 +20,7 @@ from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Collection, Iterator
     from typing import Any
 
     from pytest_flux.client.connection import Connection
@@ -31,6 +31,10 @@ if TYPE_CHECKING:
 
 _TIMEOUT = 10.0
 """Seconds that an exiting instance waits for each response before it gives up archiving its jobs."""
+
+
+_COST_OF_LOOKUP = 10
+"""A job's event log takes about as long to read as this many jobs of the journal."""
 
 
 def submit_times(flux: Connection) -> dict[int, float]:
@@ -49,6 +53,26 @@ def submit_times(flux: Connection) -> dict[int, float]:
     finally:
         rpc.cancel("job-manager.events-journal-cancel")
         rpc.abandon()
+    return times
+
+
+def newest_submit_times(flux: Connection, known: Collection[int], count: int) -> dict[int, float] | None:
+    """Return the submission times of the ``count`` jobs that have been added to the ``known`` ones.
+
+    Return None if :func:`submit_times` must be asked instead: because that is cheaper, or because jobs have been
+    purged, or submitted by another user.
+    """
+    if not 0 < count * _COST_OF_LOOKUP <= len(known):
+        return None
+    # One more id shows that there are no other new jobs.
+    latest = flux.rpc("job-manager.history.get", {"slice": f"[:{count + 1}]"}, nodeid=0).get()["jobs"]
+    if [jobid in known for jobid in latest] != [False] * count + [True]:
+        return None
+    times = {}
+    for jobid in latest[:count]:
+        if not (log := read_key(flux, jobid, "eventlog")):
+            return None
+        times[jobid] = decode_eventlog(log)[0]["timestamp"]
     return times
 
 

@@ -210,6 +210,8 @@ class Lasting(Fault):
 
     needs_jobs: ClassVar[bool] = True
     """False for a kind that also affects clients while the instance has no jobs."""
+    is_saved: ClassVar[bool] = False
+    """Whether a statedir saves the effect. Otherwise a restart of the instance ends the fault."""
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)

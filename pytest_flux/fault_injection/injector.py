@@ -22,17 +22,27 @@ from pytest_flux.fault_injection.target import Condition, Instance, has_clock, t
 from pytest_flux.fault_injection.watcher import Watcher
 from pytest_flux.feature_support import waiting
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.simtime.driving.patches import interrupt
 
 __all__ = ["Broken", "Faults", "History", "tell"]
 
 _SETTLE_TIMEOUT = 5.0
 """Seconds that a check waits for the effects of earlier requests. A job may take much longer to die."""
+_CLOCK_TIMEOUT = 0.5
+"""Seconds that a stop waits for the time of the instance. ``kill()`` must not wait for a broker that hangs."""
 
 
 def tell(history: History) -> str:
     """Format a history, with one line for each entry."""
     return "\n".join(f"{time:%Y-%m-%d %H:%M:%S} {what}" for time, what in history)
+
+
+class _Pause(NamedTuple):
+    """The virtual time at which the instance was stopped, if it is known, and whether we were following its jobs."""
+
+    time: float | None
+    follows_jobs: bool
 
 
 class Faults:
@@ -51,6 +61,9 @@ class Faults:
         self._lock = threading.RLock()
         self._watcher: Watcher | None = None
         self._error: BaseException | None = None
+        self._has_clock = has_clock(flux)
+        self._pause: _Pause | None = None
+        self._is_retired = False
 
     def __repr__(self) -> str:
         return f"<Faults of {self._flux!r}>"
@@ -125,27 +138,69 @@ class Faults:
         """Let the instance finish what the last statement of the test has started, without moving its clock."""
         # The instance may exit meanwhile.
         with suppress(OSError):
-            if has_clock(self._flux):
+            if self._has_clock:
                 self._flux.rpc("clock.next", {}, rank=0, timeout=_SETTLE_TIMEOUT)
             elif self._plan.journal is not None:
                 with self._lock:
                     self._plan.journal.wait_for_job_list(_SETTLE_TIMEOUT)
 
-    def close(self) -> None:
-        """Cause no more faults, and report those that never happened."""
+    def pause(self) -> None:
+        """Internal: cause no faults while the instance is stopped."""
+        self._stop_watcher()
+        if self._pause is None:
+            self._pause = _Pause(self._virtual_time(), follows_jobs=self._plan.journal is not None)
+        self._close_journal()
+
+    def resume(self, highest_jobid: float | None) -> None:
+        """Internal: continue with new brokers, which have the jobs up to ``highest_jobid``, or else the same ones."""
+        pause, self._pause = self._pause, None
+        if pause is None:
+            return
+        with self._editing_plan():
+            if pause.follows_jobs:
+                self._follow_jobs_if_any()
+            if highest_jobid is not None:
+                # A virtual clock may start at any time, but the delays of faults continue where they were.
+                time_lost = 0.0 if pause.time is None else time_of(self._flux) - pause.time
+                self._plan.continue_after_restart(highest_jobid, time_lost)
+
+    def _virtual_time(self) -> float | None:
+        if self._has_clock and self._flux.is_running and 0 not in self._flux.lifecycle.run.ends.suspended:
+            with waiting.real_time, suppress(OSError):
+                return float(self._flux.rpc("clock.now", rank=0, timeout=_CLOCK_TIMEOUT)["now"])
+        return None
+
+    def _stop_watcher(self) -> None:
         watcher, self._watcher = self._watcher, None
         if watcher is not None:
             watcher.close()
-        journal, self._plan.journal = self._plan.journal, None
-        if journal is not None:
+
+    def _close_journal(self) -> None:
+        if (journal := self._plan.journal) is not None:
             with waiting.real_time, suppress(OSError):
                 journal.read()
+            self._plan.note_jobs()
+            self._plan.journal = None
             journal.close()
-        texts = self.missed
+
+    def retire(self) -> None:
+        """Internal: :meth:`close` for good, so that nothing acts on a later run of the instance."""
+        self.close()
+        self._plan.abandon()
+        self._is_retired = True
+
+    def close(self) -> None:
+        """Cause no more faults, and report those that never happened."""
+        self._stop_watcher()
+        self._close_journal()
+        texts = []
+        for entry in self._plan.entries:
+            if entry.is_expected and not entry.is_reported and (text := entry.why_missed()):
+                texts.append(text)
+            entry.is_reported = True
         if self._error is not None:
             texts.append(f"a fault or condition raised {self._error!r}")
         self._error = None
-        self._plan.entries.clear()
         for text in texts:
             if not findings.report(findings.Finding("missed-fault", text)):
                 warnings.warn(text, stacklevel=1)
@@ -153,16 +208,17 @@ class Faults:
     @contextmanager
     def _editing_plan(self) -> Iterator[None]:
         """Change the plan at the present time of the test, and tell the watcher afterwards."""
+        if self._is_retired and self._flux.is_running:
+            raise RuntimeError("these faults have ended with an earlier run; use flux_instance.faults again")
         waiting.before_request("")
         try:
             with waiting.real_time, self._lock:
                 yield
         finally:
             plan = self._plan
-            if self._watcher is None and not plan.is_over and (plan.due or plan.wants_events or plan.journal):
-                self._watcher = Watcher(
-                    self._flux, plan, self._lock, self._record_error, has_clock=has_clock(self._flux)
-                )
+            has_work = not plan.is_over and (plan.due or plan.wants_events or plan.journal)
+            if self._watcher is None and has_work and self._flux.is_running:
+                self._watcher = Watcher(self._flux, plan, self._lock, self._record_error, has_clock=self._has_clock)
             if self._watcher is not None:
                 self._watcher.update()
 
@@ -184,7 +240,7 @@ class Faults:
             client = connect(self._flux.uri, self._flux.settings.timeout)
             try:
                 # In an instance that earlier tests have used, the plugin has purged their jobs.
-                self._plan.journal = Journal(client, count_purged=not self._flux.lifecycle.is_reused)
+                self._plan.journal = Journal(client, count_purged=not self._flux.lifecycle.run.is_reused)
             except BaseException:
                 client.close()
                 raise
@@ -197,7 +253,7 @@ class Faults:
 
     def _is_reachable(self) -> bool:
         """Whether rank 0 still responds. The test may have killed or suspended it."""
-        if not self._flux.is_running or 0 in self._flux.lifecycle.suspended:
+        if not self._flux.is_running or 0 in self._flux.lifecycle.run.ends.suspended:
             return False
         try:
             with waiting.real_time:

@@ -137,6 +137,13 @@ class Journal:
         job = self.find(wanted)
         return job is not None and job.has_started
 
+    def id_named_by(self, wanted: int | str) -> int | None:
+        """Return the id if ``wanted`` is the id of a job; None for a number or a name, which other jobs may get."""
+        if isinstance(wanted, int):
+            return wanted if wanted >= FIRST_ID else None
+        job = self.find(wanted)
+        return None if job is None or job.name == wanted else job.id
+
     def find(self, wanted: int | str) -> KnownJob | None:
         """Return the job with this number, id or name, or None if it has not been submitted yet.
 

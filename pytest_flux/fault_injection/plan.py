@@ -57,6 +57,10 @@ class Entry:
     place: str = ""
     idle_mark: int | None = None
     was_skipped: bool = False
+    # The ids of the jobs that the fault names by id, and of the one that it has hit, as of the last stop.
+    job_ids: tuple[int, ...] = ()
+    has_lost_job: bool = False
+    is_reported: bool = False
 
     def why_missed(self) -> str:
         """Why the test has run without this fault; empty if it has not."""
@@ -148,6 +152,36 @@ class Plan:
         for entry in list(self._lasting):
             self._end_fault(entry)
 
+    def note_jobs(self) -> None:
+        """Before the journal is closed, record the jobs that each fault depends on."""
+        for entry in self.entries:
+            ids = [self._jobs.id_named_by(wanted) for wanted in entry.fault.jobs]
+            if entry.job is not None:
+                ids.append(entry.job.id)
+            entry.job_ids = tuple(filter(None, ids))
+
+    def continue_after_restart(self, highest_jobid: float, time_lost: float) -> None:
+        """Adapt the plan to new brokers. They have the jobs up to ``highest_jobid``, and their clock has moved on."""
+        self.is_over = False
+        self._start += time_lost
+        self._timed = [(time + time_lost, number, action) for time, number, action in self._timed]
+        for entry in self.entries:
+            entry.has_lost_job |= any(jobid > highest_jobid for jobid in entry.job_ids)
+            if entry.obstacle:
+                # This prepares rank 0 for some kinds. If the fault has become impossible, its beginning reports that.
+                with suppress(ValueError, FluxError):
+                    entry.fault.validate(self._flux)
+        for entry in list(self._lasting):
+            assert isinstance(entry.fault, Lasting)
+            if not entry.fault.is_saved or (entry.has_lost_job and isinstance(entry.fault, OfJob)):
+                self._lasting.remove(entry)
+                self._add_to_history(entry, "ends")
+
+    def abandon(self) -> None:
+        """Forget all that is still to be done, because the instance has stopped for good."""
+        for planned in (self._timed, self._waiting, self._lasting, self.conditions):
+            planned.clear()
+
     def _schedule_action(self, time: float, action: Callable[[], None]) -> None:
         heapq.heappush(self._timed, (time, next(self._counter), action))
 
@@ -174,6 +208,8 @@ class Plan:
     def _find_obstacle(self, entry: Entry) -> str:
         """Return what the fault still waits for, if anything. Raises TooLate."""
         fault = entry.fault
+        if entry.has_lost_job:
+            raise TooLate("the instance was restarted without its job")
         if fault.after_job is not None and not self._jobs.has_started(_as_selector(fault.after_job)):
             return f"job {fault.after_job!r} never started"
         if fault.when is not None and not is_true(fault.when(self._flux), f"{type(fault).__name__}(when=)"):
@@ -212,8 +248,7 @@ class Plan:
             self.is_over = True
             for other in self.entries:
                 other.obstacle = other.obstacle and _EXPIRED
-            for planned in (self._timed, self._waiting, self._lasting, self.conditions):
-                planned.clear()
+            self.abandon()
         try:
             if not fault.is_redundant(self._flux, self._lasting_of_same_kind(entry)):
                 fault.begin(self._flux)

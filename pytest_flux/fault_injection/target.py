@@ -37,15 +37,25 @@ class Settings(Protocol):
     def has_fake_nodes(self) -> bool: ...  # noqa: D102
 
 
-class _Lifecycle(Protocol):
+class _Ends(Protocol):
     has_full_disk: bool
 
-    @property
-    def is_reused(self) -> bool: ...
     @property
     def killed(self) -> Collection[int]: ...
     @property
     def suspended(self) -> Collection[int]: ...
+
+
+class _Run(Protocol):
+    @property
+    def is_reused(self) -> bool: ...
+    @property
+    def ends(self) -> _Ends: ...
+
+
+class _Lifecycle(Protocol):
+    @property
+    def run(self) -> _Run: ...
     def close_connection(self) -> None: ...
 
 

@@ -19,6 +19,7 @@ from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import missing_attribute, naming, naming_rank
 from pytest_flux.instance.flux_instance import RESTART_NAMES
+from pytest_flux.instance.history.sources import LostJobs
 from pytest_flux.instance.job import OTHER_NAMES, Job, JobLookupError, JobTimeout, StalledJobTimeout
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from pytest_flux.client.job_follow import JobOutput, JobResult
     from pytest_flux.client.jobs import HasJobspec, JobId
     from pytest_flux.client.timeouts import Timeout
+    from pytest_flux.instance.connections import Connections
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.submission import Command, SubmitKeywords
     from pytest_flux.protocol.literals import AwaitedState, JobState, JobStatus
@@ -114,7 +116,8 @@ class AsyncJob(Hinting):
 
     async def _here_or_in_thread(self, wait: Callable[[], Awaitable[_T]], block: Callable[[Job, float], _T]) -> _T:
         """Await ``wait``. If the job is purged, nested or another user's, call ``block`` with the twin instead."""
-        if self._job._enclosing is None:
+        # After a restart, the id of a lost job may belong to another one.
+        if self._job._enclosing is None and not isinstance(self._job._source, LostJobs):
             try:
                 return await wait()
             except FluxError as error:
@@ -299,6 +302,8 @@ class AsyncFluxInstance(Hinting):
     def __init__(self, instance: FluxInstance) -> None:
         self.instance = instance
         self._client: AsyncFlux | None = None
+        # The blocking connections to the process of rank 0 that ``_client`` belongs to.
+        self._beside: Connections | None = None
 
     def __repr__(self) -> str:
         return f"<AsyncFluxInstance of {self.instance!r}>"
@@ -315,6 +320,11 @@ class AsyncFluxInstance(Hinting):
 
     async def client(self) -> AsyncFlux:
         """The connection to rank 0: requests, streams, events and jobs."""
+        connections = self.instance.lifecycle.run.connections
+        if self._beside is not connections:
+            # The instance, or its rank 0, has been restarted.
+            self.close()
+            self._beside = connections
         if self._client is None:
             client = AsyncFlux(find_spared_uri(self.instance._endpoint))
             await client.open()
@@ -365,7 +375,7 @@ class AsyncFluxInstance(Hinting):
 
     def job(self, jobid: JobId) -> AsyncJob:
         """Return the job with the given id, in any encoding (RFC 19)."""
-        return AsyncJob(jobid._job if isinstance(jobid, AsyncJob) else self.instance.job(jobid), self)
+        return AsyncJob(self.instance.job(jobid._job if isinstance(jobid, AsyncJob) else jobid), self)
 
     def close(self) -> None:
         """Close the connection. This does not need a running event loop."""

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.system_instance import is_default
 from pytest_flux.environment import login_node
+from pytest_flux.instance.broker_run import BrokerRun
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
+from pytest_flux.instance.history.epochs import Epoch
 from pytest_flux.instance.lifecycle import Lifecycle
-from pytest_flux.instance.log import InstanceLog, LogText
+from pytest_flux.instance.log import InstanceLog, LogText, tail
 from pytest_flux.instance.settings import COUNTS, Settings
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.resource_set import ResourceSet
@@ -25,77 +27,36 @@ _INTERVAL = 0.01
 _LOG_TIMEOUT = 2.0
 
 
-class AttachedLifecycle(Lifecycle):
-    """The instance at ``uri``. ``start`` waits until it runs; ``stop`` only closes our connections.
+class AttachedRun(BrokerRun):
+    """Our connection to the instance at ``uri``. It has no session, so it signals and observes no process."""
 
-    ``log`` is the file with the instance's output, if known. Operations that would harm the instance are refused
-    unless it ``is_ours``. There is no session, so the inherited methods neither signal nor observe any process.
-    """
-
-    def __init__(self, uri: str, settings: Settings, *, log: str | None = None, is_ours: bool = False) -> None:
-        super().__init__(settings, output=InstanceLog(log))
+    def __init__(self, get_settings: Callable[[], Settings], output: InstanceLog, uri: str, *, is_ours: bool) -> None:
+        super().__init__(get_settings, output)
         self._uri = uri
-        self.is_ours = is_ours
+        self._is_ours = is_ours
         self.is_reused = True
 
-    def begin(self) -> None:
-        """Do nothing: the instance has already been started."""
-
-    def start(self) -> None:
-        """Wait until the instance runs. Raises InstanceError."""
-        deadline = time.monotonic() + self.settings.timeout
-        while True:
-            try:
-                self.client.rpc("state-machine.wait").get(max(deadline - time.monotonic(), 0))
-                break
-            except (FluxError, OSError) as error:
-                self._close_connections()
-                # Retry: an instance that is starting does not report when it accepts clients.
-                if (
-                    not self._may_be_starting
-                    or isinstance(error, (FluxError, TimeoutError))
-                    or time.monotonic() > deadline
-                ):
-                    raise InstanceError(f"instance at {self.uri}: {error}\n{self.log_tail()}") from None
-            time.sleep(_INTERVAL)
-        self.size = self.client.size
-        self.record_jobs(skip_existing=True)
-
     def variables(self) -> dict[str, str]:
-        """See Lifecycle. A test that asks for the guest role gets no FLUX_URI on a real login node either."""
-        is_new = self._variables is None
+        """See BrokerRun. A test that asks for the guest role gets no FLUX_URI on a real login node either."""
+        earlier = self._variables
         variables = super().variables()
-        if is_new and self.settings.role == "guest" and is_default(self.client):
+        if variables is not earlier and self._get_settings().role == "guest" and is_default(self.client):
             variables.update({login_node.SYSTEM_URI: self.uri, login_node.IS_REAL: "1"})
         return variables
 
     def engine(self) -> str | None:
-        """See Lifecycle."""
-        return super().engine() if self.is_ours else None
-
-    @property
-    def _may_be_starting(self) -> bool:
-        """Whether another process may still be starting the instance."""
-        return self.is_ours
-
-    def finish_stop(self) -> None:
-        """Close our copy of the log."""
-        self._end()
-
-    @property
-    def can_be_restored(self) -> bool:
-        """False: the instance belongs to others, or others use it at the same time."""
-        return False
+        """See BrokerRun."""
+        return super().engine() if self._is_ours else None
 
     @property
     def is_running(self) -> bool:
         """Whether we are connected to the instance."""
-        return bool(self._clients)
+        return bool(self.connections)
 
     @property
     def rundir(self) -> str:
         """The directory of the instance's sockets."""
-        return os.path.dirname(self._uri.removeprefix("local://")) if self.is_ours else self.client.getattr("rundir")
+        return os.path.dirname(self._uri.removeprefix("local://")) if self._is_ours else self.client.getattr("rundir")
 
     @property
     def uri(self) -> str:
@@ -103,20 +64,11 @@ class AttachedLifecycle(Lifecycle):
         return self._uri
 
     @property
-    def brokers(self) -> Sequence[BrokerHandle]:
-        """The brokers, by rank. Raises InstanceError if the instance is not ours."""
-        if not self.is_ours:
-            raise InstanceError(
-                f"brokers of {self.uri}: this instance was not started for tests, so its brokers cannot be controlled"
-            )
-        return super().brokers
-
-    @property
     def log(self) -> LogText:
         """The output of the instance if we know its file, else the log that rank 0 has in memory."""
         if self.output.path is not None or not self.is_running:
             return super().log
-        return LogText("\n".join(self._dmesg(0.0, self.settings.timeout)))
+        return LogText("\n".join(self._dmesg(0.0, self.timeout)))
 
     def log_since(self, position: int, started: float) -> str:
         """The output since ``position`` in the log file; if there is no file, the log of rank 0 since ``started``."""
@@ -138,6 +90,80 @@ class AttachedLifecycle(Lifecycle):
                 continue
             if entry.timestamp >= first:
                 yield format_stderr(entry, local=True)
+
+
+class AttachedLifecycle(Lifecycle):
+    """The instance at ``uri``. ``start`` waits until it runs; ``stop`` only closes our connections.
+
+    ``log`` is the file with the instance's output, if known. Operations that would harm the instance are refused
+    unless it ``is_ours``.
+    """
+
+    def __init__(self, uri: str, settings: Settings, *, log: str | None = None, is_ours: bool = False) -> None:
+        self._uri = uri
+        self.is_ours = is_ours
+        super().__init__(settings, output=InstanceLog(log))
+
+    def _make_run(self, output: InstanceLog) -> BrokerRun:
+        return AttachedRun(lambda: self.settings, output, self._uri, is_ours=self.is_ours)
+
+    def begin(self) -> None:
+        """Do nothing: the instance has already been started."""
+
+    def start(self) -> None:
+        """Wait until the instance runs. Raises InstanceError."""
+        if self.run.is_over:
+            self.run.disconnect()
+            # The log stays closed, which tells the plugin that a lease has been given up.
+            self.run = self._make_run(self.run.output)
+        deadline = time.monotonic() + self.settings.timeout
+        while True:
+            try:
+                self.client.rpc("state-machine.wait").get(max(deadline - time.monotonic(), 0))
+                break
+            except (FluxError, OSError) as error:
+                self.run.disconnect()
+                # Retry: an instance that is starting does not report when it accepts clients.
+                if (
+                    not self._may_be_starting
+                    or isinstance(error, (FluxError, TimeoutError))
+                    or time.monotonic() > deadline
+                ):
+                    self._disconnect()
+                    raise InstanceError(f"instance at {self.uri}: {error}\n{tail(self.run.log)}") from None
+            time.sleep(_INTERVAL)
+        self.run.size = self.client.size
+        self._enter_run(None)
+        self.use.resume_programs()
+
+    @property
+    def _may_be_starting(self) -> bool:
+        """Whether another process may still be starting the instance."""
+        return self.is_ours
+
+    def finish_stop(self) -> None:
+        """Close our copy of the log."""
+        self._end()
+
+    def move_to(self, uri: str, log: str | None) -> None:
+        """After a stop, prepare to attach to another instance."""
+        self._uri = uri
+        self.run = self._make_run(InstanceLog(log))
+        self.epoch = Epoch()
+
+    @property
+    def can_be_restored(self) -> bool:
+        """False: the instance belongs to others, or others use it at the same time."""
+        return False
+
+    @property
+    def brokers(self) -> Sequence[BrokerHandle]:
+        """The brokers, by rank. Raises InstanceError if the instance is not ours."""
+        if not self.is_ours:
+            raise InstanceError(
+                f"brokers of {self.uri}: this instance was not started for tests, so its brokers cannot be controlled"
+            )
+        return super().brokers
 
 
 def offered_counts(instance: FluxInstance) -> dict[str, int]:

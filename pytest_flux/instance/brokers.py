@@ -9,14 +9,15 @@ from pytest_flux.client.hints import Hinting
 from pytest_flux.client.jobs import signal_number
 from pytest_flux.feature_support import waiting
 from pytest_flux.feature_support.embedded_need import needs_embedded
+from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.log import LogText, by_writer
-from pytest_flux.launcher.engine import find_engine
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system import process_table
-from pytest_flux.system.unpatched import os, signal
+from pytest_flux.system.unpatched import signal
 
 if TYPE_CHECKING:
     from pytest_flux.client.timeouts import Timeout
+    from pytest_flux.instance.broker_run import BrokerRun
     from pytest_flux.instance.settings import Settings
 
 
@@ -39,17 +40,7 @@ class Supervised(Protocol):
     """The part of an instance's Lifecycle that a BrokerHandle uses."""
 
     settings: Settings
-    expected_ends: set[int]
-    killed: set[int]
-    suspended: set[int]
-
-    @property
-    def rundir(self) -> str:
-        """The directory with the socket of the launcher's control service."""
-
-    @property
-    def log(self) -> LogText:
-        """The output of the brokers and the launcher."""
+    run: BrokerRun
 
     @property
     def can_be_restored(self) -> bool:
@@ -57,9 +48,6 @@ class Supervised(Protocol):
 
     def patience(self, timeout: Timeout | None) -> float:
         """Return ``timeout`` in seconds, or the instance's default."""
-
-    def dead_brokers(self) -> dict[int, int]:
-        """Return the exit codes of the brokers that have exited, by rank."""
 
 
 class BrokerHandle(Hinting):
@@ -78,7 +66,7 @@ class BrokerHandle(Hinting):
     def _ask(self, topic: str, payload: dict[str, Any], timeout: Timeout | None = None) -> dict[str, Any]:
         from pytest_flux.client.connection import Connection
 
-        uri = f"local://{self._lifecycle.rundir}/start"
+        uri = f"local://{self._lifecycle.run.rundir}/start"
         waiting.before_request("")
         seconds = self._lifecycle.patience(timeout)
         with waiting.real_time, Connection(uri, timeout=max(seconds, _GREETING_TIMEOUT)) as connection:
@@ -86,7 +74,7 @@ class BrokerHandle(Hinting):
 
     def _ended_with(self, error: OSError) -> int:
         """Return the exit code if the end of the session has caused ``error``. Otherwise raise ``error``."""
-        code = self._lifecycle.dead_brokers().get(self.rank)
+        code = self._lifecycle.run.dead_brokers().get(self.rank)
         if code is None or isinstance(error, (FluxError, TimeoutError)):
             raise error
         return code
@@ -96,6 +84,9 @@ class BrokerHandle(Hinting):
         """The process id; -1 if the broker is not running."""
         try:
             return int(self._ask("start.status", {})["procs"][self.rank]["pid"])
+        except InstanceError:
+            # The instance has been stopped.
+            return -1
         except OSError as error:
             self._ended_with(error)
             return -1
@@ -117,32 +108,29 @@ class BrokerHandle(Hinting):
     def kill(self, signum: int | str = signal.SIGKILL) -> None:
         """Kill the broker. If the instance then ends with an error, the error is not reported."""
         signum = signal_number(signum)
-        self._lifecycle.expected_ends.add(self.rank)
-        if signum == signal.SIGKILL:
-            self._lifecycle.killed.add(self.rank)
-            self._lifecycle.suspended.discard(self.rank)
+        self._lifecycle.run.ends.note_kill(self.rank, is_certain=signum == signal.SIGKILL)
         self.send_signal(signum)
 
     def stop(self) -> None:
         """Suspend the broker with SIGSTOP, so that it stops responding."""
         self.send_signal(signal.SIGSTOP)
-        self._lifecycle.suspended.add(self.rank)
+        self._lifecycle.run.ends.suspended.add(self.rank)
 
     def cont(self) -> None:
         """Resume a suspended broker (SIGCONT)."""
         self.send_signal(signal.SIGCONT)
-        self._lifecycle.suspended.discard(self.rank)
+        self._lifecycle.run.ends.suspended.discard(self.rank)
 
     def start(self) -> None:
         """Start the broker again after :meth:`kill`. Raises FluxError EEXIST if it is running.
 
         A real broker can rejoin its instance only with ``personality="system"``; otherwise the error is ENOTSUP.
         """
-        if not self._can_rejoin() and (self.rank in self._lifecycle.killed or not self.is_running):
+        if not self._can_rejoin() and (self.rank in self._lifecycle.run.ends.killed or not self.is_running):
             text = 'a real broker that was bootstrapped over PMI cannot rejoin its instance: use personality="system"'
             refusal = FluxError(errno.ENOTSUP, f"cannot restart broker {self.rank}: {text}")
             raise needs_embedded("restarting a broker", refusal)
-        if self.rank in self._lifecycle.killed:
+        if self.rank in self._lifecycle.run.ends.killed:
             # Wait for the end of the killed broker: until then, it cannot be started again.
             self.wait()
         try:
@@ -151,14 +139,14 @@ class BrokerHandle(Hinting):
             if error.errnum != errno.EEXIST:
                 raise
             raise FluxError(errno.EEXIST, f"broker {self.rank} is already running (pid {self.pid})") from None
-        self._lifecycle.killed.discard(self.rank)
+        self._lifecycle.run.note_restart(self.rank)
 
     def _can_rejoin(self) -> bool:
         """Whether a new broker process would be admitted. Over PMI, each real one has a key that only it knows."""
-        settings = self._lifecycle.settings
-        if settings.personality == "system" or not self._lifecycle.can_be_restored:
+        lifecycle = self._lifecycle
+        if lifecycle.settings.personality == "system" or not lifecycle.can_be_restored:
             return True
-        return find_engine(settings.broker, os.environ, dry_run=True).kind == "embedded"
+        return lifecycle.run.engine() == "embedded"
 
     def wait(self, timeout: Timeout | None = None) -> int:
         """Wait for the broker to exit and return its exit code (128 + n for signal n). Raises TimeoutError."""
@@ -170,7 +158,7 @@ class BrokerHandle(Hinting):
     @property
     def log(self) -> LogText:
         """The lines that the broker has logged to standard error so far."""
-        return LogText("\n".join(by_writer(self._lifecycle.log).get(f"rank {self.rank}", [])))
+        return LogText("\n".join(by_writer(self._lifecycle.run.log).get(f"rank {self.rank}", [])))
 
 
 class Brokers(list[BrokerHandle]):

@@ -42,7 +42,7 @@ class _Block:
         self.original = {name: before.get(name) for name, _ in before.items() ^ inside.items()}
         self.assigned = {name: inside.get(name) for name in self.original}
         self._lifecycles = set() if lifecycle is None else {lifecycle}
-        self._programs = {program for each in self._lifecycles for program in each.programs}
+        self._programs = {program for each in self._lifecycles for program in each.use.programs}
 
     def must_not_see(self, uri: str | None) -> bool:
         """Whether this FLUX_URI would give the code of an abandoned block more than it had."""
@@ -64,7 +64,7 @@ class _Block:
             program.remove_from(os.environ)
         for lifecycle in self._lifecycles:
             lifecycle.update_command()
-            for program in lifecycle.programs:
+            for program in lifecycle.use.programs:
                 program.add_to(os.environ)
 
 
@@ -89,7 +89,7 @@ class _Blocks:
     def entering(self, lifecycle: Lifecycle, make_environ: Callable[[], dict[str, str]]) -> Iterator[None]:
         """Set ``os.environ`` to the result of ``make_environ``, which derives it from the present one."""
         # This may wait for the instance, so do it before other threads have to wait for us.
-        lifecycle.variables()
+        lifecycle.run.variables()
         with ExitStack() as stack:
             with self._lock:
                 before, inside = dict(os.environ), make_environ()

@@ -33,7 +33,7 @@ from pytest_flux.instance.errors import (
 from pytest_flux.instance.events import Events
 from pytest_flux.instance.job import Job, JobList, JobTimeout
 from pytest_flux.instance.lifecycle import Lifecycle
-from pytest_flux.instance.log import InstanceLog, LogText
+from pytest_flux.instance.log import InstanceLog, LogText, tail
 from pytest_flux.instance.settings import NAMES, Settings, describe, wrap_words
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.literals import OverlayStatus
@@ -188,17 +188,19 @@ class FluxInstance(Hinting):
     @property
     def size(self) -> int:
         """The number of brokers."""
-        return self.lifecycle.size
+        return self.lifecycle.run.size
 
     # -- start and stop
 
     def start(self) -> None:
-        """Start the instance and wait until it is running. Raises InstanceError."""
+        """Start the instance unless it is running, and wait until it is. Raises InstanceError.
+
+        After a stop, a fixture's instance gets its stand-ins, planned faults and conditions back.
+        """
         if not self.lifecycle.is_of_fixture:
             self.lifecycle.findings.withheld = ("job-limit",)
         self.lifecycle.start()
         _host.current().instance_started(self)
-        self.lifecycle.after_start()
 
     def stop(self) -> None:
         """Shut the instance down in an orderly way. Raises InstanceError if it exits with an error.
@@ -211,10 +213,10 @@ class FluxInstance(Hinting):
         """``caller`` is None if an exception is being handled, which an error of a fault must not replace."""
         was_running = self.lifecycle.is_running
         try:
-            if caller is not None and self.lifecycle.faults is not None:
-                self.lifecycle.faults.check(caught_in=caller)
+            if caller is not None and self.lifecycle.use.faults is not None:
+                self.lifecycle.use.faults.check(caught_in=caller)
         finally:
-            programs = list(self.lifecycle.programs)
+            programs = list(self.lifecycle.use.programs)
             try:
                 if was_running:
                     self.lifecycle.before_orderly_stop()
@@ -263,12 +265,12 @@ class FluxInstance(Hinting):
     @property
     def directory(self) -> str | None:
         """The directory that was created for the instance and may be kept, or None."""
-        return self.lifecycle.directory
+        return self.lifecycle.run.directory
 
     @property
     def statedir(self) -> str | None:
         """The directory with the instance's state, or None if the state is lost when rank 0 exits."""
-        return self.lifecycle.statedir
+        return self.lifecycle.run.statedir
 
     @property
     def is_running(self) -> bool:
@@ -283,7 +285,7 @@ class FluxInstance(Hinting):
     @property
     def rundir(self) -> str:
         """The directory that contains the instance's sockets. A path from ``rundir=`` is returned as given."""
-        path, given = self.lifecycle.long_rundir, self.settings.rundir
+        path, given = self.lifecycle.run.long_rundir, self.settings.rundir
         return path if given is None or self.lifecycle.pid is None else os.fspath(given)
 
     @property
@@ -299,7 +301,7 @@ class FluxInstance(Hinting):
     @property
     def client(self) -> Flux:
         """A connection to rank 0, created on first use. Each thread and each forked process has its own."""
-        return self.lifecycle.client if self._is_owner else self.lifecycle.user_client
+        return self.lifecycle.client if self._is_owner else self.lifecycle.run.user_client
 
     @property
     def owner(self) -> FluxInstance:
@@ -311,16 +313,16 @@ class FluxInstance(Hinting):
     @property
     def _endpoint(self) -> str:
         """The URI for programs and connections that have the rights of this object."""
-        return find_spared_uri(self.lifecycle.owner_uri) if self._is_owner else self.uri
+        return find_spared_uri(self.lifecycle.run.owner_uri) if self._is_owner else self.uri
 
     @property
     def log(self) -> LogText:
         """The output of the brokers and the launcher so far."""
-        return self.lifecycle.log
+        return self.lifecycle.run.log
 
     def log_tail(self) -> str:
         """The last log lines of each rank and of the launcher."""
-        return self.lifecycle.log_tail()
+        return tail(self.log)
 
     # -- programs
 
@@ -339,7 +341,7 @@ class FluxInstance(Hinting):
 
         # `wrap` may contain `env NAME=VALUE`. Then NAME has that value in the brokers, so programs get it as well.
         wrapped = [word.partition("=")[0] for word in wrap_words(self.settings) if "=" in word]
-        return self.lifecycle.job_environ(enter(environ, self._endpoint, self.lifecycle.variables(), wrapped))
+        return self.lifecycle.job_environ(enter(environ, self._endpoint, self.lifecycle.run.variables(), wrapped))
 
     @contextlib.contextmanager
     def environ(self) -> Iterator[None]:
@@ -364,7 +366,7 @@ class FluxInstance(Hinting):
         """
         from pytest_flux.sandbox.access import path_for_test
 
-        return path_for_test(self.lifecycle.sandbox, os.fspath(path))
+        return path_for_test(self.lifecycle.run.sandbox, os.fspath(path))
 
     def program(
         self,
@@ -396,7 +398,7 @@ class FluxInstance(Hinting):
         from pytest_flux.instance.programs.program import Program
 
         before, program = dict(os.environ), Program(self, name, function, how)
-        _host.current().environ_changed(before, lambda: program not in self.lifecycle.programs)
+        _host.current().environ_changed(before, lambda: program not in self.lifecycle.use.programs)
         return program
 
     @overload
@@ -452,7 +454,7 @@ class FluxInstance(Hinting):
         if options["text"] and options.get("encoding") is None and options.get("errors") is None:
             options["errors"] = "replace"
         try:
-            if (sandbox := self.lifecycle.sandbox) is None:
+            if (sandbox := self.lifecycle.run.sandbox) is None:
                 done = self._run_program(argv, options)
             else:
                 from pytest_flux.sandbox.access import run_inside
@@ -555,11 +557,11 @@ class FluxInstance(Hinting):
     @property
     def faults(self) -> Faults:
         """The fault injector, as in ``flux_instance.faults.add(drain(rank=2, at="3m"))``."""
-        if self.lifecycle.faults is None:
+        if self.lifecycle.use.faults is None:
             from pytest_flux.fault_injection.injector import Faults
 
-            self.lifecycle.faults = Faults(self.owner)
-        return self.lifecycle.faults
+            self.lifecycle.use.faults = Faults(self.owner)
+        return self.lifecycle.use.faults
 
     @property
     def kvs(self) -> Kvs:
@@ -642,14 +644,22 @@ class FluxInstance(Hinting):
         return self.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flag_names)
 
     def job(self, jobid: JobId) -> Job:
-        """Return the job with the given id, in any encoding (RFC 19). A guest cannot read another user's job."""
+        """Return the job with the given id, in any encoding (RFC 19). A guest cannot read another user's job.
+
+        For a Job of another instance, such as the one that has written a dump, return the job with its id here.
+        """
         from pytest_flux.client.jobs import job_id
 
         if isinstance(jobid, Job):
-            return jobid
-        if not self._is_owner and self.uri != self.lifecycle.owner_uri and self._is_of_other_user(job_id(jobid)):
+            if jobid._enclosing is not None:
+                assert isinstance(jobid._enclosing, Job)
+                enclosing = self.job(jobid._enclosing)
+                return jobid if enclosing is jobid._enclosing else enclosing._inner(jobid.id)
+            if jobid._home in (None, self.lifecycle):
+                return jobid
+        if not self._is_owner and self.uri != self.lifecycle.run.owner_uri and self._is_of_other_user(job_id(jobid)):
             job = Job(job_id(jobid), lambda: self.client, self.settings.timeout)
-            job._source.has_ascii_ids = self.lifecycle.history.has_ascii_ids
+            job._first_source.has_ascii_ids = self.lifecycle.history.has_ascii_ids
             return job
         return self._own_job(job_id(jobid))
 
@@ -665,6 +675,7 @@ class FluxInstance(Hinting):
         """A job that is controlled with the owner's rights, which for the user's own jobs are the user's."""
         history = self.lifecycle.history
         job = Job(jobid, history.connect, self.settings.timeout, history)
+        job._home, job._epoch = self.lifecycle, self.lifecycle.epoch.of(jobid)
         job._stall_watch = self._stall_watch
         return job
 
@@ -673,9 +684,12 @@ class FluxInstance(Hinting):
         """Every job submitted since the test started, by any program, in order. Purged jobs are included.
 
         In a reused instance, this omits the jobs of class, module, package and session fixtures. To check those, read
-        the list inside the fixture.
+        the list inside the fixture. A restart of the instance starts a new list, as it does for :attr:`rejections`.
         """
-        return JobList(self.lifecycle.history.jobs(self._own_job))
+        jobs = JobList(self.lifecycle.history.jobs(self._own_job))
+        if not jobs:
+            self.lifecycle.on_no_jobs()
+        return jobs
 
     @property
     def rejections(self) -> list[Rejection]:
@@ -709,7 +723,7 @@ class FluxInstance(Hinting):
             else:
                 wait()
         except (ConnectionError, JobTimeout) as error:
-            if history := self.lifecycle.fault_history:
+            if history := self.lifecycle.use.fault_history:
                 note = f"the last fault: {history[-1][1]}"
                 if isinstance(error, JobTimeout):
                     raise JobTimeout(f"{error}\n{note}") from None

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext, suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Literal, SupportsIndex, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, Protocol, SupportsIndex, TypeVar, overload
 
 from pytest_flux import _host
 from pytest_flux.client.handle import own_time
@@ -17,7 +17,7 @@ from pytest_flux.feature_support import waiting
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import named
 from pytest_flux.instance.history.details import JobDetails
-from pytest_flux.instance.history.sources import JobSource
+from pytest_flux.instance.history.sources import JobSource, LostJobs, NestedJobs
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.client.job_follow import JobOutput, JobResult
     from pytest_flux.client.timeouts import Timeout
+    from pytest_flux.instance.history.epochs import Epoch
     from pytest_flux.instance.history.summary import Summary
     from pytest_flux.protocol.literals import AwaitedState, JobState, JobStatus
     from pytest_flux.simtime.driving.stalls import StallWatch
@@ -72,6 +73,15 @@ OTHER_NAMES = {
 """Names that other libraries use for the attributes of a job."""
 
 
+class Home(Protocol):
+    """The Lifecycle of a job's instance. Both attributes are replaced over time."""
+
+    @property
+    def epoch(self) -> Epoch: ...  # noqa: D102
+    @property
+    def history(self) -> JobSource: ...  # noqa: D102
+
+
 class Job(JobDetails):
     """A job of the instance. Timeouts are seconds, durations such as ``"90s"``, or timedeltas.
 
@@ -82,15 +92,32 @@ class Job(JobDetails):
     _polled_uri = ""
     _stall_watch: Callable[[], StallWatch | None] | None = None
     _polled: tuple[object, JobResult | None] = None, None
+    # If the job belongs to the outermost instance: that instance, and the epoch that has given out the id.
+    _home: Home | None = None
+    _epoch: Epoch | None = None
 
     def __init__(
         self, jobid: int, connect: Callable[[], Flux], timeout: float, source: JobSource | None = None
     ) -> None:
         self.id = jobid
-        # This function returns the connection of the current thread, so call it for each operation.
-        self._connect = connect
         self._timeout = timeout
-        self._source = source or JobSource(connect)
+        self._first_source = source or JobSource(connect)
+        self._connect = connect
+
+    @property
+    def _source(self) -> JobSource:
+        if self._home is None:
+            return self._first_source
+        if self._home.epoch.of(self.id) is self._epoch:
+            return self._home.history
+        return LostJobs(self._first_source)
+
+    @property
+    def _issuer(self) -> object:
+        """The object within which the id is unique."""
+        if self._enclosing is not None:
+            return self._enclosing
+        return self._epoch or self._connect
 
     def __repr__(self) -> str:
         return f"<Job {self.f58}>"
@@ -104,8 +131,7 @@ class Job(JobDetails):
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Job):
             return NotImplemented
-        # Two instances may have jobs with the same id. So also compare ``_connect``, which differs between instances.
-        return (self.id, self._connect) == (other.id, other._connect)
+        return self.id == other.id and self._issuer == other._issuer
 
     def __hash__(self) -> int:
         return hash(self.id)
@@ -134,22 +160,26 @@ class Job(JobDetails):
     @property
     def jobs(self) -> JobList:
         """The jobs submitted inside this batch job or allocation so far, also after it has finished."""
-        ids = named(f"job {self.f58}", self._source.nested(self.id).ids) if self._current().is_instance else []
+        ids = named(f"job {self.f58}", self._nested().ids) if self._current().is_instance else []
         return JobList(map(self._inner, ids))
 
+    def _nested(self) -> NestedJobs:
+        return self._source.nested(self.id, lambda: self._source)
+
     def _inner(self, jobid: int) -> Job:
-        source = self._source.nested(self.id)
+        source = self._nested()
         job = Job(jobid, source.connect, self._timeout, source)
         job._enclosing = self
         return job
 
     def _sibling(self, jobid: int) -> Self:
-        job = type(self)(jobid, self._connect, self._timeout, self._source)
-        job._enclosing = self._enclosing
+        job = type(self)(jobid, self._connect, self._timeout, self._first_source)
+        job._enclosing, job._home = self._enclosing, self._home
+        job._epoch = self._epoch and self._epoch.of(jobid)
         return job
 
     def _now(self) -> float:
-        return own_time(self._connect()) or time.time()
+        return own_time(self._source.connect()) or time.time()
 
     def _lookup(self, *keys: str) -> dict[str, Any]:
         return self._name(lambda flux: flux.jobs.lookup(self.id, *keys))
@@ -294,7 +324,7 @@ class Job(JobDetails):
     def _is_clock_stopped(self) -> bool:
         """Whether the job is active on a manual clock that nothing is moving."""
         with suppress(OSError):
-            return bool(clock_state(self._connect())["is_stopped"]) and self.state != "INACTIVE"
+            return bool(clock_state(self._source.connect())["is_stopped"]) and self.state != "INACTIVE"
         return False
 
     def _name(self, ask: Callable[[Flux], _T]) -> _T:

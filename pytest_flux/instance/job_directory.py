@@ -26,7 +26,7 @@ def resolve_cwd(cwd: str, lifecycle: Lifecycle) -> str:
     theirs = _directory_of_brokers(lifecycle)
     if theirs == ours:
         return cwd
-    sandbox = lifecycle.sandbox
+    sandbox = lifecycle.run.sandbox
     exists = os.path.isdir if sandbox is None else sandbox.has_directory
     # Keep "..", whose meaning depends on links.
     path = os.path.join(ours, *(part for part in cwd.split("/") if part not in ("", ".")))

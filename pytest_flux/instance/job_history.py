@@ -20,7 +20,8 @@ from pytest_flux.instance.history.sources import JobSource, in_order
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.protocol import job_spool
 from pytest_flux.protocol.duration import parse_starttime
-from pytest_flux.system.unpatched import os, shutil, time
+from pytest_flux.system.directories import discard_tree
+from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
@@ -31,7 +32,10 @@ _UNWATCHED = "PYTEST_FLUX_UNWATCHED"
 
 
 class History(JobSource):
-    """The jobs that were submitted to a test's instance since the test started."""
+    """The jobs that were submitted to a test's instance since the test or the brokers started, whichever came last.
+
+    Call :meth:`begin` only once: each test, and each run of the brokers, gets a new History.
+    """
 
     def __init__(self, connect: Callable[[], Flux], list_stand_ins: Callable[[], list[str]] = list) -> None:
         super().__init__(connect)
@@ -46,13 +50,12 @@ class History(JobSource):
         self._environ: Mapping[str, str] = os.environ
         self._own_spools = ""
         self._listed: tuple[Flux | None, dict[int, Job]] = (None, {})
-        # Lets the plugin explain an empty list of jobs.
-        self.on_empty: Callable[[], None] = lambda: None
 
-    def begin(self, uri: str, engine: str | None, *, exclusive: bool) -> None:
+    def begin(self, uri: str, engine: str | None, *, exclusive: bool, earlier: History | None = None) -> None:
         """Start keeping purged jobs. ``engine`` is None if the instance was not started for tests."""
-        self.close()
-        self._start, self._engine, self.is_foreign = None, engine, engine is None
+        self._engine, self.is_foreign = engine, engine is None
+        # The programs of wide fixtures still submit with the mark of the earlier history.
+        self._own = None if earlier is None else earlier._own
         self._environ = dict(os.environ)
         if self.is_foreign and self._own is None and is_guest(self.connect()):
             self._own = OwnJobs()
@@ -77,7 +80,7 @@ class History(JobSource):
         """See JobSource."""
         super().close()
         if self._own_spools and self.spools is not None:
-            shutil.rmtree(self._own_spools, ignore_errors=True)
+            discard_tree(self._own_spools)
         self.spools, self._listed = None, (None, {})
 
     def rejections(self) -> list[rejection_log.Rejection] | None:
@@ -101,12 +104,10 @@ class History(JobSource):
     def jobs(self, make: Callable[[int], Job]) -> list[Job]:
         """Return a Job for each of :meth:`ids`. Earlier ones are reused, because they remember finished jobs."""
         ids, (flux, earlier) = self.ids(), self._listed
-        # The instance may have been restarted, and give the same ids to other jobs.
+        # Rank 0 may have been restarted, and give the same ids to other jobs.
         known = earlier if flux is self._listed_by else {}
         listed = {jobid: known.get(jobid) or make(jobid) for jobid in ids}
         self._listed = self._listed_by, listed
-        if not listed:
-            self.on_empty()
         return list(listed.values())
 
     def add_to(self, environ: dict[str, str]) -> None:

@@ -165,13 +165,14 @@ def _with_sandbox(settings: Settings, spec: LaunchSpec, environ: Mapping[str, st
     # ``environ`` no longer names the enclosing instance.
     uris = [_host.current().inherited_uri(), *(os.environ.get(name, "") for name in ("FLUX_URI", SYSTEM_URI))]
     enclosing = [uri.removeprefix("local://") for uri in uris if uri.startswith("local:///")]
+    commands = [environ.get(_COMMANDS), _host.current().stand_in_directory()]
     try:
         policy = make_policy(
             parse_directories(settings.sandbox),
             environ,
             copied=settings.sandbox_copy,
             own=filter(None, (spec.rundir, attributes.get("statedir"))),
-            inputs=filter(None, (spec.recovery_target, attributes.get("content.restore"), environ.get(_COMMANDS))),
+            inputs=filter(None, (spec.recovery_target, attributes.get("content.restore"), *commands)),
             sockets=[*system_sockets(environ), *enclosing],
         )
     except SandboxError as error:

@@ -6,6 +6,8 @@ and the clock, from its environment. ``embedded/commands/of_run.py`` handles the
 
 A file in our package would need no cleanup, but could not name the Python to run, and a shell in between would
 change the environment of jobs.
+
+Stand-ins must outlive a run directory too, so they share the cleanup of the command (``programs/place.py``).
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from contextlib import suppress
 
 from pytest_flux.embedded.flux_script import install_script
 from pytest_flux.environment.login_node import SYSTEM_URI
+from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
 from pytest_flux.instance.ownership import mark
 from pytest_flux.launcher import forkserver
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
@@ -24,6 +27,7 @@ from pytest_flux.system.unpatched import _thread, os, tempfile
 PREFIX = "pytest-flux-bin-"
 """The start of the name of the directory that contains ``bin/flux``."""
 
+_STAND_INS = "programs"
 _PREAMBLE = "from pytest_flux.embedded.commands.of_run import find_instance\nfind_instance({link!a})\n"
 
 
@@ -43,16 +47,12 @@ class RunCommand:
         self._system_uri: str | None = None
         self._lock = _thread.allocate_lock()
         self._directories: list[Rundir] = []
+        self._stand_ins: str | None = None
         self._sweeper = Sweeper(may_fork=False)
         # A forked child that survives us must not keep the sweeper waiting.
         os.register_at_fork(after_in_child=self._sweeper.close)
         try:
-            path = tempfile.mkdtemp(prefix=PREFIX, dir=parent)
-            status = os.stat(path)
-            self._directories.append(Rundir(path, True, os.path.realpath(path), (status.st_dev, status.st_ino)))
-            self._sweeper.remove(self._directories[0])
-            forkserver.remember(self._directories[0])
-            mark(path, self._pid, kept=False)
+            path = self._make_directory(parent)
             # Tools derive the prefix of Flux from the path of its command.
             self.directory = f"{path}/bin"
             os.mkdir(self.directory)
@@ -62,6 +62,27 @@ class RunCommand:
         except BaseException:
             self.close()
             raise
+
+    def _make_directory(self, parent: str) -> str:
+        path = tempfile.mkdtemp(prefix=PREFIX, dir=parent)
+        status = os.stat(path)
+        directory = Rundir(path, True, os.path.realpath(path), (status.st_dev, status.st_ino))
+        self._directories.append(directory)
+        self._sweeper.remove(directory)
+        forkserver.remember(directory)
+        mark(path, self._pid, kept=False)
+        return path
+
+    def stand_in_directory(self) -> str | None:
+        """The directory for stand-ins, which is created on first use and removed with the command; None on errors."""
+        with self._lock, suppress(OSError):
+            if self._stand_ins is None and self._pid == os.getpid():
+                parent = self._directories[0].path
+                if len(os.fsencode(f"{parent}/{_STAND_INS}")) > MAX_RUNDIR:
+                    parent = self._make_directory("/tmp")
+                os.mkdir(f"{parent}/{_STAND_INS}")
+                self._stand_ins = f"{parent}/{_STAND_INS}"
+        return self._stand_ins
 
     def exists(self) -> bool:
         """Whether the command is still there. A test, or a site's cleanup, may empty the temporary directory."""

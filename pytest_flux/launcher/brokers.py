@@ -331,6 +331,11 @@ class Brokers:
         self._stopping.request(signum, self._witness)
         self._cancel_bootstrap()
 
+    def lift_timeouts(self) -> None:
+        """Let the shutdown take any time, because the owner of the session has a deadline of its own."""
+        self._stopping.lift_timeout()
+        self._reaper.lift_timeout()
+
     def _cancel_bootstrap(self) -> None:
         """During a stop, let nobody wait for a dead broker in the PMI barrier, where real brokers block signals."""
         if self._stopping.signum and any(broker.pid < 0 and broker.exit_code for broker in self._brokers):

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 
 from pytest_flux.launcher import forkserver
 from pytest_flux.launcher.rundir import link_target
+from pytest_flux.launcher.signal_pipe import OWNER_HAS_DEADLINE
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.system.current_process import is_readable
 from pytest_flux.system.unpatched import os, signal, time
@@ -102,8 +104,14 @@ class DetachedSession:
             problem = self._problem or f"the instance exited with code {self.exit_code} during startup"
             raise LaunchError(problem)
 
-    def terminate(self) -> None:
-        """Begin an orderly shutdown without waiting for it."""
+    def terminate(self, *, has_deadline: bool = False) -> None:
+        """Begin an orderly shutdown without waiting for it.
+
+        If the caller ``has_deadline``, after which it calls :meth:`kill`, the exit timeout does not apply.
+        """
+        if has_deadline and self._lifeline >= 0 and self.poll() is None:
+            with suppress(BrokenPipeError):
+                os.write(self._lifeline, OWNER_HAS_DEADLINE)
         self._signal(signal.SIGTERM)
 
     def _signal(self, signum: int) -> None:
@@ -127,6 +135,8 @@ class DetachedSession:
         try:
             return self.wait(_KILL_LIMIT)
         except TimeoutError:
+            # We close the pipe, so no report can arrive any more.
+            self.exit_code = _KILLED
             return _KILLED
         finally:
             self.release()

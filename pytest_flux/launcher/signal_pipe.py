@@ -17,6 +17,9 @@ STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 #: group.
 COPY_INTERVAL = 0.1
 
+#: The only message on a lifeline: its holder is about to stop the session, and kills it if that takes too long.
+OWNER_HAS_DEADLINE = b"deadline\n"
+
 
 class Links(NamedTuple):
     """The descriptors that the supervisor gets from the front.

@@ -136,6 +136,11 @@ class Stopping:
             # killed, signal the other ranks immediately.
             self._reactor.call_later(_FOLLOW_GRACE if code >= 0 else 0, self._forward)
 
+    def lift_timeout(self) -> None:
+        """Never kill the brokers for being slow."""
+        self._timeout = math.inf
+        self._wait()
+
     def close(self) -> None:
         """Cancel timers and requests."""
         for timer in (self._job_timer, self._shell_timer):
@@ -214,7 +219,8 @@ class Stopping:
     def _wait(self, delay: float = 0) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._reactor.call_later(delay + self._timeout, self._time_out)
+        if math.isfinite(self._timeout):
+            self._timer = self._reactor.call_later(delay + self._timeout, self._time_out)
 
     def _time_out(self) -> None:
         name, ranks = signal.Signals(self.signum).name, _encode(self._brokers.running())
@@ -251,6 +257,11 @@ class ExitReaper:
         elif not leaving:
             self.cancel()
         self._leaving = leaving
+
+    def lift_timeout(self) -> None:
+        """Never expire."""
+        self._timeout = math.inf
+        self.cancel()
 
     def cancel(self) -> None:
         """Stop the timer."""

@@ -38,7 +38,7 @@ from pytest_flux.launcher.descendants import end_descendants, end_orphans, kill_
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
 from pytest_flux.launcher.rundir import Rundir, prepare_rundir, remove_leftovers, required_sockets, with_short_path
-from pytest_flux.launcher.signal_pipe import STOP_SIGNALS, Debounce, Links
+from pytest_flux.launcher.signal_pipe import OWNER_HAS_DEADLINE, STOP_SIGNALS, Debounce, Links
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.stderr import report
 from pytest_flux.reactor.reactor import Reactor
@@ -186,13 +186,19 @@ class Supervisor:
             self._abort()
 
     def _has_lost_owner(self) -> bool:
-        """Whether the process that started us has ended. Always False if it gave us no lifeline."""
+        """Read the lifeline. Return whether the process that started us has ended; False if it gave us none."""
         if self._links.lifeline is None:
             return False
         try:
-            return is_readable(self._links.lifeline) and not os.read(self._links.lifeline, 4096)
+            while is_readable(self._links.lifeline):
+                data = os.read(self._links.lifeline, 4096)
+                if data != OWNER_HAS_DEADLINE:
+                    return not data
+                if self._brokers is not None:
+                    self._brokers.lift_timeouts()
         except OSError:
             return True
+        return False
 
     def _abort(self) -> None:
         """Kill everything immediately, because the front, or the owner of the lifeline, is gone."""

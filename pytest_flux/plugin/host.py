@@ -67,6 +67,12 @@ class SessionHost(_host.Host):
 
         current.add_finalizer(self._config, finalizer)
 
+    def stand_in_directory(self) -> str | None:
+        from pytest_flux.plugin.instances.sharing.command import command_of
+
+        command = command_of(self._config)
+        return None if command is None else command.stand_in_directory()
+
     def start_another(self, size: int | None, given: Mapping[str, Any]) -> FluxInstance:
         from pytest_flux.plugin.instances import run
 

@@ -123,7 +123,7 @@ class Recorder:
 
     def watch(self, lifecycle: Lifecycle) -> None:
         """Record the submissions to an embedded instance from now on, until it stops."""
-        path = f"{scratch.directory_of(lifecycle.long_rundir)}/{SUBMISSIONS}"
+        path = f"{scratch.directory_of(lifecycle.run.long_rundir)}/{SUBMISSIONS}"
         if path in self._logs:
             with self._logs.pop(path)[1] as file:
                 self._read(file)

@@ -98,7 +98,7 @@ def test_only_a_missing_service_means_a_real_broker(errnum, text):
 
 def test_the_end_of_a_loss_waits_for_the_node():
     flux = Instance()
-    flux.settings, flux.lifecycle = Settings(), SimpleNamespace(killed={2})
+    flux.settings, flux.lifecycle = Settings(), SimpleNamespace(run=SimpleNamespace(ends=SimpleNamespace(killed={2})))
     flux.brokers = [mock.Mock(is_running=rank == 0) for rank in range(3)]
     lose(rank="0-1").end(flux, [])
     assert [broker.start.call_count for broker in flux.brokers] == [0, 1, 0]

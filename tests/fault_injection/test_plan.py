@@ -23,7 +23,7 @@ def flux():
     flux = mock.MagicMock(uri=Instance.uri, is_running=True)
     flux.clock.mode = "manual"
     flux.clock.now.return_value = datetime.fromtimestamp(0, timezone.utc)
-    flux.lifecycle.suspended = set()
+    flux.lifecycle.run.ends.suspended = set()
     return flux
 
 
@@ -221,7 +221,9 @@ def test_without_a_clock_a_check_waits_for_job_list(flux, parts, monkeypatch):
     assert parts.Journal().wait_for_job_list.call_count == 1
 
 
-@pytest.mark.parametrize("state", [{"is_running": False}, {"lifecycle.suspended": {0}}, {"rpc.side_effect": OSError}])
+@pytest.mark.parametrize(
+    "state", [{"is_running": False}, {"lifecycle.run.ends.suspended": {0}}, {"rpc.side_effect": OSError}]
+)
 def test_conditions_are_not_called_without_rank_0(flux, parts, state):
     faults, condition = Faults(flux), mock.Mock()
     faults.always(condition)

@@ -95,4 +95,4 @@ def test_an_instance_does_not_inherit_the_scheduler_of_a_block(monkeypatch):
         first.environ(),
         pytest_flux.start(broker="embedded") as second,
     ):
-        assert second.lifecycle.variables()["PYTEST_FLUX_SCHEDULER"] == "simple"
+        assert second.lifecycle.run.variables()["PYTEST_FLUX_SCHEDULER"] == "simple"

@@ -122,10 +122,10 @@ def test_pytest_shows_the_warning_before_the_recovery(install, pytester, option,
     install("0.78.0")
     pytester.makepyfile("""
         import os
-        from pytest_flux.instance import lifecycle
+        from pytest_flux.instance import broker_run
 
         def test_it(flux_instance_factory, tmp_path):
-            lifecycle.DetachedSession = lambda *arguments, **keywords: os._exit(42)
+            broker_run.DetachedSession = lambda *arguments, **keywords: os._exit(42)
             (dump := tmp_path / "dump.tar").touch()
             flux_instance_factory(recovery=dump, attrs={"cron.directory": str(tmp_path)})
     """)

@@ -317,7 +317,7 @@ def test_own_link_to_an_original_is_writable(tmp_path):
 def test_removed_sandboxes_are_forgotten(tmp_path):
     with pytest_flux.start(broker="embedded", sandbox=True) as site:
         site.path("/tmp")
-        directory = site.lifecycle.sandbox.directory
+        directory = site.lifecycle.run.sandbox.directory
         assert directory in link_guard.guard_links.__self__._sandboxes
     (tmp_path / "any").touch()
     assert directory not in link_guard.guard_links.__self__._sandboxes
@@ -327,7 +327,7 @@ def test_removed_sandboxes_are_forgotten(tmp_path):
 def test_links_in_tmp_path_stay_guarded_until_the_test_ends(real, tmp_path, monkeypatch):
     with pytest_flux.start(broker="embedded", sandbox_copy=real / "project") as site:
         site.run(["ln", "-s", str(real / "project"), str(tmp_path / "latest")], check=True)
-        work, directory = site.path(tmp_path), site.lifecycle.sandbox.directory
+        work, directory = site.path(tmp_path), site.lifecycle.run.sandbox.directory
     with pytest.raises(PermissionError, match="leads out of the sandbox"):
         (work / "latest/restart").write_text("lost")
     monkeypatch.setattr(_host.current(), "current_test", lambda: "the next test")

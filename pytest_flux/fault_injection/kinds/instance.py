@@ -93,13 +93,13 @@ class fill_disk(Lasting):  # noqa: N801
     def begin(self, flux: Instance) -> None:
         """Let the content store fail as on a full disk."""
         self.ask_embedded(flux, "content-backing.fill", {"full": True})
-        flux.lifecycle.has_full_disk = True
+        flux.lifecycle.run.ends.has_full_disk = True
 
     def end(self, flux: Instance, others: Sequence[fill_disk]) -> None:
         """Let the content store write to the disk again."""
         if not others:
             self.ask_embedded(flux, "content-backing.fill", {"full": False})
-            flux.lifecycle.has_full_disk = False
+            flux.lifecycle.run.ends.has_full_disk = False
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)

@@ -79,6 +79,7 @@ class hold(OfJob, Lasting):  # noqa: N801
     """A submitted job is held: it does not start, even if resources are free. Jobs that have started are not held."""
 
     ends_job = False
+    is_saved = True
 
     def can_hit(self, job: KnownJob) -> bool:
         """Whether the job is waiting. Raises TooLate if it has started."""

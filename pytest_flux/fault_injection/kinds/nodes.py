@@ -159,7 +159,8 @@ class lose(OfNodes):  # noqa: N801
         for rank in sorted(ranks):
             if not flux.brokers[rank].is_running:
                 flux.brokers[rank].start()
-                flux.rpc("resource.monitor-waitup", {"up": len(flux.brokers) - len(flux.lifecycle.killed)}, rank=0)
+                up = len(flux.brokers) - len(flux.lifecycle.run.ends.killed)
+                flux.rpc("resource.monitor-waitup", {"up": up}, rank=0)
 
 
 def _switch_fake_nodes(flux: Instance, ranks: set[int], *, on: bool) -> None:
@@ -171,6 +172,8 @@ def _switch_fake_nodes(flux: Instance, ranks: set[int], *, on: bool) -> None:
 @dataclass(frozen=True, kw_only=True, repr=False)
 class drain(OfNodes):  # noqa: N801
     """Nodes are drained: their jobs continue, but no new jobs start on them. Select them as for :class:`lose`."""
+
+    is_saved = True
 
     def begin(self, flux: Instance) -> None:
         """Drain the nodes. Those that are drained already keep their reason."""

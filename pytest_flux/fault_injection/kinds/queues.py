@@ -26,6 +26,7 @@ class OfQueues(Lasting):
 
     switch: ClassVar[str]
     reason_key: ClassVar[str]
+    is_saved = True
 
     def validate(self, flux: Instance) -> None:
         """Raise FluxError if the instance has no job manager."""

@@ -63,11 +63,15 @@ class JobDetails(Hinting):
     """The base class of Job. Its attributes reflect the defaults of the job's queue, and `flux update`."""
 
     id: int
-    _source: JobSource
     # The batch job or allocation in which this job was submitted.
     _enclosing: JobDetails | None = None
     # The facts about a finished job, which cannot change any more.
     _final: _Current | None = None
+
+    @property
+    def _source(self) -> JobSource:
+        """The source that answers for the job."""
+        raise NotImplementedError
 
     def _lookup(self, *keys: str) -> dict[str, Any]:
         """Return values from the job's KVS directory."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from functools import cache
+from functools import cache, cached_property
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.job_follow import JobFailed, JobResult
@@ -109,10 +109,8 @@ class _Search:
         self._ignore = ignore
         outermost = lineage(job)[0]
         self._source = outermost._source
+        self._outermost = outermost.id
         self._rejections = self._source.rejections()
-        if self._rejections is not None and outermost.id not in self._source.ids():
-            # A fixture of a wider scope ran the job, and each test starts a new record.
-            self._rejections = None
         self._stand_ins = set(self._source.stand_ins())
         # `flux run` copies the errors of a step to the script's output.
         self._seen: set[str] = set()
@@ -124,6 +122,12 @@ class _Search:
         self.doubts: list[Finding] = []
         self.gaps: list[str] = []
 
+    @cached_property
+    def _has_record(self) -> bool:
+        """Whether the job's rejections have been recorded. Ask only if it matters, because this lists all jobs."""
+        # If a fixture of a wider scope has run the job, the record of this test lacks them.
+        return self._rejections is not None and self._outermost in self._source.ids()
+
     def ignores(self, fact: str, before: int = sys.maxsize) -> bool:
         """Whether the test expects a problem. The match must start ``before`` this index."""
         return any((match := pattern.search(fact)) and match.start() < before for pattern in self._ignore)
@@ -134,7 +138,7 @@ class _Search:
         has_finished = result.state == "INACTIVE"
         started = times.t_run or times.t_submit
         for rejection in self._rejections or ():
-            if rejection.jobid == job.id and not self.ignores(str(rejection)):
+            if rejection.jobid == job.id and self._has_record and not self.ignores(str(rejection)):
                 yield job, Finding("rejected-submission", str(rejection), job=job.id, when=started)
         if times.t_run is not None:
             for finding in (*self._printed_errors(job, has_finished=has_finished), *self._failed_commands(job)):
@@ -213,7 +217,7 @@ class _Search:
         return bool(is_own)
 
     def _error_in(self, job: JobDetails, line: str, error: ShellError | None) -> Finding | None:
-        if self._rejections is None and _SUBMISSION_ERROR.fullmatch(line):
+        if _SUBMISSION_ERROR.fullmatch(line) and not self._has_record:
             return Finding("rejected-submission", f"job {job} printed `{line}`")
         if _UNKNOWN_SUBCOMMAND.fullmatch(line):
             return Finding("shell-error", f"job {job} printed `{line}`")

@@ -14,7 +14,14 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, TypeVar
 
 from pytest_flux.client.control_connection import connect
-from pytest_flux.client.job_archive import archived_flux, end_of_run, nested_uri, read_key, submit_times
+from pytest_flux.client.job_archive import (
+    archived_flux,
+    end_of_run,
+    nested_uri,
+    newest_submit_times,
+    read_key,
+    submit_times,
+)
 from pytest_flux.client.releases import require_journal
 from pytest_flux.client.uri import local_uri
 from pytest_flux.feature_support import waiting
@@ -24,6 +31,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_event, decode_eventlog
 from pytest_flux.protocol.fluid import f58, f58plain
 from pytest_flux.protocol.job_spool import decode_spool, spool_path
+from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import open, os
@@ -36,6 +44,16 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 _PROBE_TIMEOUT = 2.0
+
+
+class _Totals(NamedTuple):
+    """The job manager's figures, which change whenever a job is added or purged."""
+
+    max_jobid: int
+    jobs: int
+
+
+_NO_JOBS = _Totals(-1, 0)
 
 
 class JobSource:
@@ -52,7 +70,7 @@ class JobSource:
         # The jobs that had been purged at the last listing. Asking the instance for them would be in vain.
         self._gone: dict[int, job_archive.Record] = {}
         self._nested: dict[int, NestedJobs] = {}
-        self._times: tuple[object, dict[int, float]] = (None, {})
+        self._times: tuple[_Totals, dict[int, float]] = (_NO_JOBS, {})
         # The directory in which nested instances record their jobs, in case they are killed.
         self.spools: str | None = None
         self.find_sandbox: Callable[[], Sandbox | None] = lambda: None
@@ -146,45 +164,65 @@ class JobSource:
     def _submit_times(self) -> dict[int, float]:
         flux = self.connect()
         if flux is not self._listed_by:
-            # The instance may have been restarted, and give the same ids to other jobs.
-            self._listed_by, self._times = flux, (None, {})
+            # Rank 0 may have been restarted, and give the same ids to other jobs.
+            self._listed_by, self._times = flux, (_NO_JOBS, {})
         stats = flux.rpc("job-manager.stats-get", nodeid=0).get()
-        # Tests index ``jobs`` in loops, so list the jobs again only if one was added or purged.
-        version = (stats["max_jobid"], stats["active_jobs"] + stats["inactive_jobs"])
-        if version != self._times[0]:
-            self._times = (version, submit_times(flux))
+        # Tests read ``jobs`` in loops, so read only what has changed.
+        totals = _Totals(stats["max_jobid"], stats["active_jobs"] + stats["inactive_jobs"])
+        earlier, known = self._times
+        if totals != earlier:
+            added = newest_submit_times(flux, known, totals.jobs - earlier.jobs)
+            self._times = (totals, submit_times(flux) if added is None else known | added)
         times = self._times[1]
         self._gone = {jobid: each for jobid, each in self._purged.records(set(times)).items() if jobid not in times}
         return _times_of(self._gone) | times
 
-    def nested(self, jobid: int) -> NestedJobs:
-        """Return the source of the jobs that run inside a job."""
-        return self._nested.get(jobid) or self._nested.setdefault(jobid, NestedJobs(self, jobid))
+    def nested(self, jobid: int, find_parent: Callable[[], JobSource] | None = None) -> NestedJobs:
+        """Return the source of the jobs that run inside a job. ``find_parent`` returns the successor of this one."""
+        if jobid not in self._nested:
+            self._nested.setdefault(jobid, NestedJobs(find_parent or (lambda: self), jobid))
+        return self._nested[jobid]
 
     def close(self) -> None:
         """Stop recording, and close the connections to nested instances."""
         self._purged.close()
         self._purged, self._gone = PurgedJobs(), {}
-        self._listed_by, self._times = None, (None, {})
+        self._listed_by, self._times = None, (_NO_JOBS, {})
         while self._nested:
             self._nested.popitem()[1].close()
 
 
-class NestedJobs(JobSource):
-    """The jobs of the instance that runs, or ran, inside the job ``jobid`` of ``parent``."""
+class LostJobs(JobSource):
+    """The jobs of ``earlier`` that a restart has lost. Other jobs may have their ids now, so it answers nothing."""
 
-    def __init__(self, parent: JobSource, jobid: int) -> None:
+    def __init__(self, earlier: JobSource) -> None:
+        super().__init__(self._refuse)
+        self.has_ascii_ids = earlier.has_ascii_ids
+
+    def _refuse(self) -> Flux:
+        raise FluxError(errno.ENOENT, "the instance has been restarted without this job; to keep jobs, set statedir=")
+
+
+class NestedJobs(JobSource):
+    """The jobs of the instance that runs, or ran, inside the job ``jobid`` of the source from ``find_parent``."""
+
+    def __init__(self, find_parent: Callable[[], JobSource], jobid: int) -> None:
         super().__init__(self._connect)
+        parent = find_parent()
         self.is_foreign = parent.is_foreign
         self.has_ascii_ids = parent.has_ascii_ids
         self.spools = parent.spools
         self.find_sandbox = parent.find_sandbox
         self.watches_scripts = parent.watches_scripts
-        self._parent = parent
+        self._find_parent = find_parent
         self._jobid = jobid
         self._uri: str | None = None
         self._clients: dict[int, Flux] = {}
         self._archive: dict[int, job_archive.Record] | None = None
+
+    @property
+    def _parent(self) -> JobSource:
+        return self._find_parent()
 
     def ids(self) -> list[int]:
         """See JobSource."""

@@ -65,13 +65,22 @@ class Launch:
 
 
 class Launches:
-    """The launches of one program, whose calls are appended to ``calls``. Not thread-safe."""
+    """The launches of one program in one run, whose calls are appended to ``calls``. Not thread-safe."""
 
-    def __init__(self, calls: list[Call], find_job: Callable[[int], Job]) -> None:
+    def __init__(self, calls: list[Call], find_job: Callable[[int], Job], first_number: int = 0) -> None:
         self._calls = calls
+        self._first_number = first_number
         self._find_job = find_job
         self._launches: dict[object, Launch] = {}
         self._runs: Counter[object] = Counter()
+
+    @property
+    def _next_number(self) -> int:
+        return self._first_number + len(self._launches)
+
+    def successor(self) -> Launches:
+        """Return the launches for the next run of the brokers, which continue the numbers."""
+        return Launches(self._calls, self._find_job, self._next_number)
 
     def join(self, argv: list[str], cwd: str, env: dict[str, str], origin: Origin) -> Launch:
         """Return the launch that a new process belongs to."""
@@ -85,7 +94,7 @@ class Launches:
         if launch is None:
             call = Call(argv, cwd, env, self._innermost_job(origin.jobs))
             size = 1 if origin.rank is None else _count_tasks(call, rank)
-            launch = self._launches[key] = Launch(call, len(self._launches), rank, size)
+            launch = self._launches[key] = Launch(call, self._next_number, rank, size)
             self._calls.append(call)
         elif rank < launch.lowest_rank:
             launch.lowest_rank, launch.call.env = rank, env

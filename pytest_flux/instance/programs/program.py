@@ -11,10 +11,10 @@ A stand-in for a path is started by the job shell instead (``embedded/broker/exe
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, MutableMapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.client.hints import Hinting
-from pytest_flux.environment import scratch
 from pytest_flux.feature_support import clock_socket, stand_in
 from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.instance.programs.call import Call
@@ -28,55 +28,46 @@ from pytest_flux.instance.programs.executable import (
 )
 from pytest_flux.instance.programs.launches import Launch, Launches
 from pytest_flux.instance.programs.missing_path import find_missing_path
-from pytest_flux.instance.programs.origin import Origins
+from pytest_flux.instance.programs.origin import Origin, Origins
 from pytest_flux.instance.programs.outcome import Behaviour, Outcome, Plan
+from pytest_flux.instance.programs.place import Place, is_usable, link_into, make_lasting_place, make_place_in
 from pytest_flux.instance.programs.server import Request, Server
 from pytest_flux.instance.programs.stdin import Input
 from pytest_flux.instance.programs.waits import sharing_waits
 from pytest_flux.sandbox.access import install_stand_in
 from pytest_flux.simtime.inspection.job_pipes import is_shell
 from pytest_flux.simtime.thresholds import LONGEST_KILL
-from pytest_flux.system.directories import discard_tree, make_socket_directory
+from pytest_flux.system.directories import discard_tree
 from pytest_flux.system.process_table import parent_of
-from pytest_flux.system.unpatched import _thread, os, tempfile, time
+from pytest_flux.system.unpatched import _thread, os
 
 if TYPE_CHECKING:
     from pytest_flux._host import Host
     from pytest_flux.findings.log import FindingLog
+    from pytest_flux.instance.broker_run import BrokerRun
     from pytest_flux.instance.job import Job
-    from pytest_flux.instance.job_history import History
     from pytest_flux.instance.settings import Settings
-    from pytest_flux.sandbox.view import Sandbox
 
 __all__ = ["Call", "Program"]
 
 
+class _Use(Protocol):
+    programs: list[Program]
+
+
 class _Lifecycle(Protocol):
     settings: Settings
-    history: History
+    run: BrokerRun
     findings: FindingLog
-    programs: list[Program]
+
+    @property
+    def use(self) -> _Use: ...
 
     @property
     def fixture_host(self) -> Host: ...
 
     @property
-    def uri(self) -> str: ...
-
-    @property
-    def rundir(self) -> str: ...
-
-    @property
     def can_be_restored(self) -> bool: ...
-
-    @property
-    def sandbox(self) -> Sandbox | None: ...
-
-    def engine(self) -> str | None: ...
-
-    def variables(self) -> dict[str, str]: ...
-
-    def close_connection(self) -> None: ...
 
 
 class _Instance(Protocol):
@@ -84,6 +75,25 @@ class _Instance(Protocol):
     def lifecycle(self) -> _Lifecycle: ...
 
     def job(self, jobid: int, /) -> Job: ...
+
+
+class _OfRun:
+    """What a stand-in knows about one run of the brokers. Job ids and sockets mean something else in the next."""
+
+    def __init__(self, run: BrokerRun, launches: Launches) -> None:
+        self.run = run
+        self.launches = launches
+        self._clock = run.variables().get(clock_socket.VARIABLE, "")
+        self._origins = Origins(run.uri, run.rundir, run.timeout)
+
+    @property
+    def clock(self) -> str:
+        """The socket of the virtual clock; empty if there is none."""
+        return "" if self.run.is_over else self._clock
+
+    def origin_of(self, request: Request) -> Origin:
+        """The job and task of a process. While the instance is stopped, the test may still run ``Program.path``."""
+        return Origin() if self.run.is_over else self._origins.find(request.env, request.pid)
 
 
 class Program(Hinting):
@@ -109,80 +119,134 @@ class Program(Hinting):
         self.calls = []
         self._behaviour = Behaviour(self.name, function, keywords)
         self._lifecycle = lifecycle = instance.lifecycle
-        if "/" in self.name and lifecycle.engine() != "embedded":
+        if "/" in self.name and lifecycle.run.engine() != "embedded":
             error = ValueError(
                 f"program({self.name!r}): only embedded brokers that were started for tests can intercept a path; "
                 f"set broker='embedded', or use program({os.path.basename(self.name)!r}) and pass its .path to the "
                 "code that needs a path"
             )
             raise needs_embedded(f"program({self.name!r})", error)
-        self._clock = lifecycle.variables().get(clock_socket.VARIABLE, "")
         self._process = os.getpid()
         self._lock = _thread.allocate_lock()
-        self._origins = Origins(lifecycle.uri, lifecycle.rundir, lifecycle.settings.timeout)
-        self._launches = Launches(self.calls, instance.job)
+        self._of_run = _OfRun(lifecycle.run, Launches(self.calls, instance.job))
         self._inputs: list[Input] = []
         self._most_tasks = 0
         self._has_reported_path = False
         self._errors: list[BaseException] = []
         self._server: Server | None = None
-        if lifecycle.history.is_foreign:
-            self._directory = make_socket_directory()
-            address = f"{self._directory}/socket"
-        else:
-            # Job shells look for these directories, newest first. In a shared instance, a job may be another test's.
-            prefix = f"program-{time.monotonic_ns():016x}-" if lifecycle.can_be_restored else "shared-"
-            # The rundir is removed even if pytest is killed. It has room for socket names of ten characters.
-            self._directory = tempfile.mkdtemp(prefix=prefix, dir=scratch.directory_of(lifecycle.rundir))
-            address = f"{lifecycle.rundir}/p{self._directory[-8:]}"
-            scratch.record(lifecycle.rundir, address)
-        # The link to a long rundir may be gone by the time that we clean up.
-        self._location = os.path.realpath(self._directory)
-        self.path = os.path.join(self._directory, "bin", file_name(self.name))
+        self._link: str | None = None
+        self._is_offered = False
+        self._install()
         try:
-            sandbox = lifecycle.sandbox
-            write_executable(self.path, address, self._behaviour.special_ranks, sandbox.python if sandbox else None)
-            if "/" in self.name:
-                os.symlink(self.name, self.path + stand_in.REPLACES_SUFFIX)
-                if sandbox is not None:
-                    install_stand_in(sandbox, self.name, self.path)
-            self._server = Server(address, self._answer_request, lifecycle.findings.add)
-            self.add_to(os.environ)
+            self._offer()
         except BaseException:
             self.close()
             raise
-        lifecycle.programs.append(self)
+        lifecycle.use.programs.append(self)
         lifecycle.fixture_host.add_finalizer(self._finish)
+
+    def _install(self) -> None:
+        """Write the files, and listen for calls."""
+        lifecycle, run = self._lifecycle, self._lifecycle.run
+        if run.pid is not None and (parent := lifecycle.fixture_host.stand_in_directory()):
+            # Its file system may be full, or unable to hold sockets.
+            with suppress(OSError):
+                if is_usable(parent, run):
+                    self._install_at(make_lasting_place(parent))
+                    return
+        self._install_at(make_place_in(run, is_exclusive=lifecycle.can_be_restored))
+
+    def _install_at(self, place: Place) -> None:
+        self._place = place
+        # The link to a long rundir may be gone by the time that we clean up.
+        self._location = os.path.realpath(place.directory)
+        self.path = os.path.join(place.directory, "bin", file_name(self.name))
+        try:
+            self._write_files()
+            self._server = Server(place.address, self._answer_request, self._lifecycle.findings.add)
+        except BaseException:
+            self._uninstall()
+            raise
+
+    def _write_files(self) -> None:
+        sandbox = self._lifecycle.run.sandbox
+        self._python = None if sandbox is None else sandbox.python
+        write_executable(self.path, self._place.address, self._behaviour.special_ranks, self._python)
+        if "/" in self.name:
+            os.symlink(self.name, self.path + stand_in.REPLACES_SUFFIX)
+
+    def _uninstall(self) -> None:
+        server, self._server = self._server, None
+        if server is not None:
+            server.close()
+        discard_tree(self._location)
+
+    def _offer(self) -> None:
+        """Make the present run, and the subprocesses of the test, find the program."""
+        run = self._lifecycle.run
+        self._link = link_into(run, self._place)
+        if "/" in self.name and (sandbox := run.sandbox) is not None:
+            install_stand_in(sandbox, self.name, self.path)
+        self._is_offered = True
+        self.add_to(os.environ)
 
     def __repr__(self) -> str:
         return f"<Program {self.name}, {len(self.calls)} call{'s' * (len(self.calls) != 1)}>"
 
     def add_to(self, environ: MutableMapping[str, str]) -> None:
-        """Internal: put the program at the front of PATH in ``environ``."""
-        add_to_path(environ, os.path.dirname(self.path))
-        replace_function(environ, self.path)
+        """Internal: put the program at the front of PATH in ``environ``, unless the instance is stopped."""
+        if self._is_offered:
+            add_to_path(environ, os.path.dirname(self.path))
+            replace_function(environ, self.path)
 
     def remove_from(self, environ: MutableMapping[str, str]) -> None:
         """Internal: undo :meth:`add_to`."""
         remove_from_path(environ, os.path.dirname(self.path))
 
     def _finish(self) -> None:
-        if self in self._lifecycle.programs:
-            self._lifecycle.programs.remove(self)
+        if self in self._lifecycle.use.programs:
+            self._lifecycle.use.programs.remove(self)
             self.close()
         self.check()
 
-    def close(self) -> None:
-        """Internal: remove the program."""
+    def pause(self) -> None:
+        """Internal: withdraw the program, because the instance stops."""
+        self._is_offered = False
         self.remove_from(os.environ)
         # In a forked child, the program still belongs to the parent.
+        if self._process != os.getpid():
+            return
+        if self._link is not None:
+            with suppress(OSError):
+                os.unlink(self._link)
+            self._link = None
+        if not self._place.is_lasting:
+            self._uninstall()
+        self._abandon_inputs()
+
+    def resume(self) -> None:
+        """Internal: offer the program again, because the instance has started."""
+        if self._is_offered:
+            return
+        sandbox = self._lifecycle.run.sandbox
+        if self._server is None or not os.path.lexists(self.path):
+            self._uninstall()
+            self._install()
+        elif sandbox is not None and sandbox.python != self._python:
+            discard_tree(os.path.dirname(self.path))
+            self._write_files()
+        self._offer()
+
+    def close(self) -> None:
+        """Internal: remove the program."""
+        self.pause()
         if self._process == os.getpid():
-            server, self._server = self._server, None
-            if server is not None:
-                server.close()
-            while self._inputs:
-                self._inputs.pop().abandon()
-            discard_tree(self._location)
+            self._uninstall()
+            self._abandon_inputs()
+
+    def _abandon_inputs(self) -> None:
+        while self._inputs:
+            self._inputs.pop().abandon()
 
     def check(self) -> None:
         """Internal: raise the first exception of the test's functions, which ran in another thread."""
@@ -202,32 +266,37 @@ class Program(Hinting):
         self._inputs.append(stdin)
         is_recorded = False
         try:
-            launch, rank = self._join_launch(request)
+            launch, rank, socket = self._join_launch(request)
             if self._behaviour.reads_stdin:
                 stdin.wait_for_end()
             with launch.lock:
                 is_recorded = launch.offer_input(rank, stdin)
                 if launch.plan is None:
                     self._report_missing_path(launch.call)
-                    with sharing_waits(request, self._clock):
+                    with sharing_waits(request, socket):
                         launch.plan = self._make_plan(launch)
                 outcome = launch.outcome_of(rank)
                 # The clock stands still while a job is killed, so a program that its handler starts needs real time.
-                or_real = bool(self._clock) and 0 < outcome.takes <= LONGEST_KILL and launch.is_being_killed()
+                or_real = bool(socket) and 0 < outcome.takes <= LONGEST_KILL and launch.is_being_killed()
         finally:
             stdin.release(is_recorded=is_recorded)
-            self._lifecycle.close_connection()
+            self._lifecycle.run.connections.close_own()
         alarm = clock_socket.alarm_request(outcome.takes, request.pid, request.env, or_real=or_real, works=True)
         # A task that takes no time is due now, and waits for its turn. Otherwise it would race with the first poll.
-        clock = self._clock if self._clock and (outcome.takes or is_shell(parent_of(request.pid))) else ""
+        clock = socket if socket and (outcome.takes or is_shell(parent_of(request.pid))) else ""
         return (clock, alarm, *outcome[:-1], dict(outcome.writes))
 
-    def _join_launch(self, request: Request) -> tuple[Launch, int]:
+    def _join_launch(self, request: Request) -> tuple[Launch, int, str]:
+        """Return the launch of a process, its rank, and the socket of its clock."""
         with self._lock:
-            origin = self._origins.find(request.env, request.pid)
-            launch = self._launches.join([self.name, *request.argv[1:]], request.cwd, request.env, origin)
+            run = self._lifecycle.run
+            # A job that has waited during a restart may start before start() has returned.
+            if run is not self._of_run.run and run.is_running:
+                self._of_run = _OfRun(run, self._of_run.launches.successor())
+            origin = self._of_run.origin_of(request)
+            launch = self._of_run.launches.join([self.name, *request.argv[1:]], request.cwd, request.env, origin)
             self._most_tasks = max(self._most_tasks, launch.size)
-            return launch, origin.rank or 0
+            return launch, origin.rank or 0, self._of_run.clock
 
     def _report_missing_path(self, call: Call) -> None:
         with self._lock:

@@ -12,6 +12,7 @@ from pytest_flux.environment.user_debugger import exempt_thread
 from pytest_flux.feature_support import stand_in
 from pytest_flux.findings import Finding
 from pytest_flux.findings.shortage import shortage_of
+from pytest_flux.instance.errors import InstanceError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, bind, receive_descriptors, socket, socketpair
@@ -85,8 +86,8 @@ class Server:
             self._accepting.release()
 
     def _answer_connection(self, connection: socket) -> None:
-        # A stand-in can be killed at any moment, even halfway through its request.
-        with closing(connection), suppress(EOFError):
+        # A stand-in can be killed at any moment, even halfway through its request, and so can its instance.
+        with closing(connection), suppress(EOFError, InstanceError):
             try:
                 connection.sendall(stand_in.ANSWER + marshal.dumps(self._answer(_receive_request(connection))))
             except FluxError:

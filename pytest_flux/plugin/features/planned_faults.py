@@ -87,5 +87,5 @@ def pytest_flux_after_call(item: pytest.Item) -> None:
     """After the test function has passed, raise the error of a fault or condition, unless the test has caught it."""
     code = getattr(getattr(item, "function", None), "__code__", None)
     for held in run.of_fixtures(item):
-        if (faults := held.instance.lifecycle.faults) is not None:
+        if (faults := held.instance.lifecycle.use.faults) is not None:
             faults.check(caught_in=code)

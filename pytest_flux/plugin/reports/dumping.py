@@ -166,7 +166,7 @@ def _write(instance: FluxInstance, path: str) -> list[str]:
 
     Raises FluxError, ProtocolError, OSError.
     """
-    if instance.is_running and 0 not in instance.lifecycle.dead_brokers():
+    if instance.is_running and 0 not in instance.lifecycle.run.dead_brokers():
         try:
             if instance.is_suspended:
                 raise FluxError(errno.ETIMEDOUT, "it is suspended")

@@ -117,10 +117,10 @@ def _start_of(item: pytest.Item, held: Held) -> float:
 
 def _faults(held: Held) -> Iterator[tuple[str, str]]:
     """Yield a section with the faults that were caused on purpose in an instance, if there were any."""
-    if held.instance.lifecycle.fault_history:
+    if held.instance.lifecycle.use.fault_history:
         from pytest_flux.fault_injection.injector import tell
 
-        yield f"flux: faults ({held.name})", tell(held.instance.lifecycle.fault_history)
+        yield f"flux: faults ({held.name})", tell(held.instance.lifecycle.use.fault_history)
 
 
 def _jobs_if_any(
@@ -131,8 +131,8 @@ def _jobs_if_any(
     With ``failed``, also detect whether another program has suspended rank 0. That takes time.
     """
     instance = held.instance
-    is_suspended = instance.is_suspended if failed else bool(instance.lifecycle.suspended)
-    if instance.is_running and not instance.lifecycle.dead_brokers() and not is_suspended:
+    is_suspended = instance.is_suspended if failed else bool(instance.lifecycle.run.ends.suspended)
+    if instance.is_running and not instance.lifecycle.run.dead_brokers() and not is_suspended:
         yield from _quietly(lambda: list(_jobs(item, held, phase)), [])
 
 
@@ -140,7 +140,7 @@ def _logs(held: Held, since: float) -> Iterator[tuple[str, str]]:
     """The engine, and the output of brokers and launcher since the test began."""
     instance, name = held.instance, held.name
     yield f"flux: broker ({name})", _engine(instance)
-    writers = by_writer(_quietly(lambda: instance.lifecycle.log_since(held.mark, since), ""))
+    writers = by_writer(_quietly(lambda: instance.lifecycle.run.log_since(held.mark, since), ""))
     trace = [line for line in writers.get(LAUNCHER, []) if _PMI in line]
     for writer, lines in without_boots(writers).items():
         if writer == LAUNCHER:

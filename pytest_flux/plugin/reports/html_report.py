@@ -83,7 +83,7 @@ class _Use:
     def is_answering(self) -> bool:
         """Whether rank 0 can answer requests."""
         instance = self.instance
-        return instance.is_running and 0 not in instance.lifecycle.dead_brokers() and not instance.is_suspended
+        return instance.is_running and 0 not in instance.lifecycle.run.dead_brokers() and not instance.is_suspended
 
     def note_time(self) -> None:
         """Update ``now``, and the end of the latest test."""
@@ -104,7 +104,9 @@ class _Use:
         """Add new jobs, and update known ones."""
         self.jobs.update({job["number"]: job for job in asked["jobs"]})
         self.stories.update(asked["stories"])
-        self.faults.update({(time.timestamp(), what): None for time, what in self.instance.lifecycle.fault_history})
+        self.faults.update(
+            {(time.timestamp(), what): None for time, what in self.instance.lifecycle.use.fault_history}
+        )
 
 
 class Recorder:
@@ -158,7 +160,7 @@ class Recorder:
             # No test has used the instance: its tests were skipped, or their set-up failed.
             return
         self._uses.remove(use)
-        self._collected.append(_with_output(use, _collect(use), use.instance.lifecycle.output))
+        self._collected.append(_with_output(use, _collect(use), use.instance.lifecycle.run.output))
 
     def pytest_flux_before_orderly_stop(self, instance: FluxInstance) -> None:
         """Collect the data of an instance that the test or its fixture stops."""
@@ -169,7 +171,7 @@ class Recorder:
             if held.instance is instance:
                 use = self.use(held, item)
                 self._uses.remove(use)
-                self._stopped.append((use, _collect(use), instance.lifecycle.output))
+                self._stopped.append((use, _collect(use), instance.lifecycle.run.output))
 
     def _finish_stopped(self) -> list[str]:
         """Complete the data of the instances that the test has stopped, and return their keys."""
@@ -342,7 +344,7 @@ def _collect(use: _Use) -> dict[str, Any]:
     """The data about an instance for the page, without its output."""
     instance = use.instance
     asked: dict[str, Any] = {"size": instance.size, "hosts": [], "overlay": [], "jobs": [], "stories": {}, "log": []}
-    dead = instance.lifecycle.dead_brokers()
+    dead = instance.lifecycle.run.dead_brokers()
     if not use.is_answering():
         asked["notes"] = ["rank 0 is not running, so jobs, overlay and times are unavailable"]
         about = {"size": str(instance.size)}

@@ -49,7 +49,7 @@ def test_existing_jobs_are_left_out(flux, tmp_path, has_own_time, expected):
 def test_spools_are_removed_by_their_only_user(flux, tmp_path, exclusive):
     history, spools = begin(flux, tmp_path, "embedded", exclusive=exclusive), tmp_path / job_spool.DIRECTORY
     assert (variables_of(history), spools.is_dir()) == ({job_spool.VARIABLE: str(spools)}, True)
-    history.begin("", None, exclusive=False)
+    history.close()
     assert (spools.is_dir(), history.spools, job_history.PurgedRoots.called) == (not exclusive, None, False)
 
 

@@ -14,9 +14,9 @@ from pytest_flux.instance.programs import program
 @pytest.fixture
 def instance():
     """An instance that was not started for tests, so that a stand-in makes a directory of its own."""
-    instance = mock.Mock(**{"lifecycle.variables.return_value": {}, "lifecycle.settings.timeout": 60})
-    instance.lifecycle.configure_mock(programs=[], uri="local:///missing/local-0", rundir="/missing", sandbox=None)
-    return instance
+    run = mock.Mock(uri="local:///missing/local-0", rundir="/missing", sandbox=None, pid=None, is_over=False)
+    run.configure_mock(**{"variables.return_value": {}, "engine.return_value": None})
+    return mock.Mock(**{"lifecycle.run": run, "lifecycle.use.programs": [], "lifecycle.settings.timeout": 60})
 
 
 def test_the_finalizer_removes_it_and_raises_the_error_of_its_function(instance):
@@ -31,8 +31,9 @@ def test_the_finalizer_removes_it_and_raises_the_error_of_its_function(instance)
         with pytest.raises(BrokenPipeError):
             pipe.write(b"x")
     assert [*texts, repr(solver)] == ["<Program solver, 0 calls>", "<Program solver, 1 call>"]
-    assert (instance.lifecycle.programs, os.environ["PATH"], os.path.exists(solver._directory)) == ([], path, False)
-    instance.lifecycle.close_connection.assert_called_once()
+    assert (instance.lifecycle.use.programs, os.environ["PATH"]) == ([], path)
+    assert not os.path.exists(solver._place.directory)
+    instance.lifecycle.run.connections.close_own.assert_called_once()
 
 
 def test_a_failed_start_removes_its_directory(instance, monkeypatch):

@@ -80,7 +80,7 @@ def test_session_obeys_conftests_and_reports_dead_brokers(run, pytester):
 
     def test_kills():
         os.kill(int(flux("exec -r1 flux getattr broker.pid")), 9)
-        while not instances[0].lifecycle.dead_brokers():
+        while not instances[0].lifecycle.run.dead_brokers():
             time.sleep(0.01)
 
     def test_later():

@@ -180,7 +180,7 @@ def test_calling_the_fixture_starts_another_instance(run):
             assert (flux_instance.size, other.client.size) == (1, 2)
 
         def test_stopped():
-            assert not other.lifecycle._clients
+            assert not other.lifecycle.run.connections
             with pytest.raises(TypeError, match="pytest_flux.start"):
                 pytest_flux.FluxInstance()(size=2)
     """

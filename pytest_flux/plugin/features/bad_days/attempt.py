@@ -111,4 +111,4 @@ class Attempt:
                 stats = flux.owner.rpc("job-list.job-stats", {}, timeout=_TIMEOUT)
                 listed = flux.lifecycle.client.jobs.list(["userid"], timeout=_TIMEOUT)
                 self.jobs = sum(job["userid"] not in SIMULATED_USERIDS for job in listed) + stats["inactive_purged"]
-            self.is_hit = bool(flux.lifecycle.fault_history)
+            self.is_hit = bool(flux.lifecycle.use.fault_history)

@@ -84,7 +84,7 @@ def find(instance: FluxInstance, state: dict[str, Any], *, is_moving: bool) -> I
         yield Finding("clock-held", f"time cannot jump because {state['text']}", is_guess=not is_due)
     if is_due:
         yield from state.get("crawls", ())
-    stand_ins = {program.name for program in instance.lifecycle.programs}
+    stand_ins = {program.name for program in instance.lifecycle.use.programs}
     for job in started(some_jobs(instance)):
         program = os.path.basename(job.command[0])
         if _PYTHON.fullmatch(program) and program not in stand_ins and following.VARIABLE not in job.env:

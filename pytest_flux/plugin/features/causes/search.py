@@ -135,7 +135,7 @@ def _of_instance(scene: Scene, instance: FluxInstance, clock_state: dict[str, An
 def find_bypassed(instances: Collection[FluxInstance]) -> Iterator[Finding]:
     """The findings that concern a passing test too."""
     for instance in instances:
-        if instance.lifecycle.programs:
+        if instance.lifecycle.use.programs:
             yield from filter(is_notice, _ask(instance, stand_ins.find_bypassed(instance)))
 
 

@@ -183,7 +183,7 @@ class EnvironOfSession:
         """Report the test during which brokers have died."""
         __tracebackhide__ = True
         result = yield
-        codes = {} if self._instance is None or self._has_died else self._instance.lifecycle.failed_brokers()
+        codes = {} if self._instance is None or self._has_died else self._instance.lifecycle.run.failed_brokers()
         if died := ", ".join(f"rank {rank} with exit code {code}" for rank, code in codes.items() if code):
             self._has_died = True
             pytest.fail(f"flux: brokers of {_OPTION} have exited, and are not restarted: {died}", pytrace=False)

@@ -55,7 +55,7 @@ class Progress(NamedTuple):
 def open_connection(instance: FluxInstance) -> Flux:
     """Connect separately, because the test may use or close the instance's own connections. Raises OSError."""
     uri = instance.uri
-    if 0 in instance.lifecycle.suspended or (uri.startswith("local://") and not _is_served(uri)):
+    if 0 in instance.lifecycle.run.ends.suspended or (uri.startswith("local://") and not _is_served(uri)):
         raise ConnectionError("rank 0 is suspended or has exited")
     return connect(uri, _TIMEOUT, is_observer=True)
 

@@ -26,7 +26,7 @@ _REMEDY = "to check its jobs, let the fixture return the instance's `jobs` or `w
 def pytest_flux_provided(held: Held) -> None:
     """Watch the lists of an instance."""
     if held.request is not None and held.scope != "function":
-        held.instance.lifecycle.history.on_empty = partial(_report, held.request.config, held)
+        held.instance.lifecycle.on_no_jobs = partial(_report, held.request.config, held)
 
 
 def _report(config: pytest.Config, held: Held) -> None:

@@ -116,6 +116,6 @@ def _state_of(held: Held, *, is_at_baseline: bool) -> State | None:
     lifecycle = held.instance.lifecycle
     with suppress(Exception):
         # This waits for every broker. With restore=False, an earlier test may have left one hanging in any way.
-        if lifecycle.can_be_restored and not (held.keeps_state or lifecycle.suspended):
+        if lifecycle.can_be_restored and not (held.keeps_state or lifecycle.run.ends.suspended):
             return Baseline(held.instance).state
     return None

@@ -259,7 +259,7 @@ class Baseline:
         # The original state, and the state after the set-up of each fixture of wide scope that has not ended yet. The
         # last state is the baseline.
         self._states = [self._ask() if path is None else _load(path)]
-        self._dead = instance.lifecycle.dead_brokers()
+        self._dead = instance.lifecycle.run.dead_brokers()
         self.is_due = False
         # The states of the fixtures that have ended since the last check.
         self._ended: list[State] = []
@@ -342,9 +342,9 @@ class Baseline:
             self._cancel_before_repair(verdict.leaks)
         with suppress(FluxError, OSError):
             self._instance.lifecycle.forget_faults(repair=True)
-        self._instance.lifecycle.await_killed(_KILL_TIMEOUT)
+        self._instance.lifecycle.run.await_killed(_KILL_TIMEOUT)
         dead = {
-            rank: code for rank, code in self._instance.lifecycle.dead_brokers().items() if rank not in self._dead
+            rank: code for rank, code in self._instance.lifecycle.run.dead_brokers().items() if rank not in self._dead
         }
         if dead:
             verdict.leaks = [f"broker {rank} exited with code {dead[rank]}" for rank in sorted(dead)]
@@ -361,7 +361,7 @@ class Baseline:
     def _cancel_before_repair(self, leaks: list[str]) -> None:
         """Cancel the test's pending jobs, which would start when a fault such as a drain ends."""
         lifecycle = self._instance.lifecycle
-        if not lifecycle.fault_history or lifecycle.suspended or lifecycle.dead_brokers():
+        if not lifecycle.use.fault_history or lifecycle.run.ends.suspended or lifecycle.run.dead_brokers():
             return
         client, known = lifecycle.client, self.state.facts.jobs
         active = client.rpc("job-manager.list", {"max_entries": 0}, nodeid=0).get(_KILL_TIMEOUT)["jobs"]
@@ -372,7 +372,7 @@ class Baseline:
             leaks += _describe_active([job])
 
     def _resume(self, leaks: list[str]) -> None:
-        for rank in sorted(self._instance.lifecycle.suspended):
+        for rank in sorted(self._instance.lifecycle.run.ends.suspended):
             leaks.append(f"broker {rank}, which was stopped (SIGSTOP)")
             self._instance.brokers[rank].cont()
 

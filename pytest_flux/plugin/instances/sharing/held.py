@@ -49,9 +49,9 @@ class _Life(NamedTuple):
 
 
 def _life_of(lifecycle: Lifecycle) -> _Life:
-    is_stopped = lifecycle.output.is_closed
+    is_stopped = lifecycle.run.output.is_closed
     is_dead = is_stopped or (lifecycle.pid is not None and not lifecycle.is_leader_alive())
-    return _Life(lifecycle.output, is_stopped, None if is_dead else frozenset(lifecycle.dead_brokers()))
+    return _Life(lifecycle.run.output, is_stopped, None if is_dead else frozenset(lifecycle.run.dead_brokers()))
 
 
 class Held:
@@ -92,8 +92,8 @@ class Held:
         self.lost_jobs: dict[int, str] = {}
         # If the instance has a virtual clock: the time at which the current test began.
         self.since = None if self.instance.settings.clock is None else 0.0
-        self._mark = (self.instance.lifecycle.output, 0)
-        self._life = _Life(self.instance.lifecycle.output, False, frozenset())
+        self._mark = (self.instance.lifecycle.run.output, 0)
+        self._life = _Life(self.instance.lifecycle.run.output, False, frozenset())
         # The fixtures, apart from the holder, that have stopped or restarted the instance or its brokers.
         self._stoppers: list[str | None] = []
 
@@ -124,17 +124,17 @@ class Held:
     def mark(self) -> int:
         """The position in the log at which the current test began, or 0 if the instance was restarted since then."""
         log, position = self._mark
-        return position if log is self.instance.lifecycle.output else 0
+        return position if log is self.instance.lifecycle.run.output else 0
 
     def mark_log(self) -> None:
         """Leave the log so far out of reports."""
-        log = self.instance.lifecycle.output
+        log = self.instance.lifecycle.run.output
         self._mark = (log, log.position())
 
     def begin_records(self) -> None:
         """Leave the log and the jobs so far out of the reports of the test that begins."""
         lifecycle = self.instance.lifecycle
-        if self.is_stopped or 0 in lifecycle.dead_brokers():
+        if self.is_stopped or 0 in lifecycle.run.dead_brokers():
             # Keep the end of the log: it is the only evidence if the test has expected a running instance.
             return
         self.mark_log()
@@ -154,7 +154,7 @@ class Held:
     @property
     def is_stopped(self) -> bool:
         """Whether ``stop()`` or ``kill()`` has been called since the last start."""
-        return self.instance.lifecycle.output.is_closed
+        return self.instance.lifecycle.run.output.is_closed
 
     @property
     def is_finished(self) -> bool:
@@ -181,7 +181,7 @@ class Held:
         """Find out whether a test or a teardown has stopped or restarted the instance."""
         if self.keeps_state:
             return
-        log = self.instance.lifecycle.output
+        log = self.instance.lifecycle.run.output
         # The baseline notices changes of single brokers, but a finished instance has none.
         is_revived = self.is_finished and self.is_alive()
         self.is_spent |= is_revived or (log, log.is_closed) != (self._life.log, self._life.is_stopped)
@@ -193,7 +193,7 @@ class Held:
         lifecycle = self.instance.lifecycle
         life = _life_of(lifecycle)
         # Leave a crash to the check after the test, which reports it.
-        if request is None or any(lifecycle.failed_brokers().values()):
+        if request is None or any(lifecycle.run.failed_brokers().values()):
             self.notice_stop()
             self._life = life
         elif life != self._life:

@@ -39,7 +39,7 @@ def is_idle(lifecycle: Lifecycle) -> bool:
     if lifecycle.pid is None:
         # The instance has ended, or is not ours to stop.
         return True
-    if names_paths(lifecycle.settings) or lifecycle.suspended:
+    if names_paths(lifecycle.settings) or lifecycle.run.ends.suspended:
         return False
     try:
         # Look at the processes last: a job that finishes meanwhile may leave a daemon.

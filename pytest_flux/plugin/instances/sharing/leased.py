@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pytest_flux.instance.attached import AttachedLifecycle
-from pytest_flux.instance.log import InstanceLog
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,10 +31,9 @@ class SharedLifecycle(AttachedLifecycle):
 
     def renew(self) -> None:
         """Lease a new instance, or one that others have started meanwhile."""
-        self.kill()
+        super().renew()
         self.lease = self._take(self.settings)
-        self._uri = self.lease.record.uri
-        self._reset(InstanceLog(self.lease.record.log))
+        self.move_to(self.lease.record.uri, self.lease.record.log)
 
     def _end(self) -> str | None:
         kept = super()._end()

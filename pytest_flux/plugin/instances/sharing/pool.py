@@ -408,7 +408,7 @@ class Pool:
         try:
             if must_stop:
                 # A kill could lose what the instance has not yet written to its statedir.
-                lifecycle.stop()
+                lifecycle.stop(is_patient=True)
             elif isinstance(lifecycle, KeptLifecycle):
                 lifecycle.discard()
             else:
@@ -619,7 +619,7 @@ class Pool:
             self._kill(held)
             self._call_stopped(instance, held.nodeid, None)
         elif died:
-            instance.lifecycle.begin_stop()
+            instance.lifecycle.begin_teardown()
             self._finish(held)
         else:
             # Record the instance first, so that it is killed at the end of the run if we are interrupted here.
@@ -628,7 +628,7 @@ class Pool:
                 # An error of the shutdown must be known before the files of a passing test are discarded.
                 must_wait = (self._saves_files and held.needs_stop) or not is_idle(instance.lifecycle)
             finally:
-                instance.lifecycle.begin_stop()
+                instance.lifecycle.begin_teardown()
             if must_wait:
                 instance.lifecycle.await_stop()
 
@@ -638,6 +638,7 @@ class Pool:
 
     def _kill(self, held: Held) -> None:
         held.instance.keep = self._is_kept(held)
+        held.instance.lifecycle.end_use()
         held.instance.kill()
         self._settle_files(held)
 
@@ -694,7 +695,7 @@ class Pool:
         """Shut down the instance that the tests ran inside, if there is one. Raises InstanceError."""
         held, self.enclosing = self.enclosing, None
         if held is not None:
-            held.instance.lifecycle.begin_stop()
+            held.instance.lifecycle.begin_teardown()
             self._finish(held)
 
     def everything(self) -> list[Held]:

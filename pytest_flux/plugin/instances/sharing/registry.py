@@ -181,7 +181,7 @@ class Store:
             # Kill the instance: it has no record, so nobody would find it.
             lifecycle.kill()
             raise
-        lifecycle.release()
+        lifecycle.run.release()
         log.close()
         return Record(path)
 

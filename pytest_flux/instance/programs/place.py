@@ -1,0 +1,76 @@
+"""Where a stand-in keeps its files and its socket.
+
+A job that waits during a restart keeps its PATH, and a test keeps ``Program.path``. So the stand-ins of a fixture's
+own instance lie outside its rundir, in a directory that is removed even if pytest is killed
+(``instance/run_command.py``). All others lie in the rundir, if that is ours.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from pytest_flux.environment import scratch
+from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.system.directories import make_socket_directory
+from pytest_flux.system.unpatched import os, tempfile, time
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.broker_run import BrokerRun
+
+_LISTED_PREFIX = "program-"
+"""Job shells look for directories with this prefix among the instance's scratch files, newest first."""
+
+
+class Place(NamedTuple):
+    """A new directory, the path for a socket, and whether both outlive a stop of the instance."""
+
+    directory: str
+    address: str
+    is_lasting: bool
+
+
+def is_usable(parent: str, run: BrokerRun) -> bool:
+    """Whether a directory serves the jobs of a run as well as the rundir would."""
+    sandbox = run.sandbox
+    if sandbox is not None and not sandbox.has_directory(parent):
+        return False
+    return _allows_programs(parent) or not _allows_programs(run.rundir)
+
+
+def _allows_programs(directory: str) -> bool:
+    return not os.statvfs(directory).f_flag & getattr(os, "ST_NOEXEC", 0)
+
+
+def make_lasting_place(parent: str) -> Place:
+    """Create a place in ``parent``, which has room for socket names of ten characters."""
+    directory = tempfile.mkdtemp(prefix=_listed_name(), dir=parent)
+    return Place(directory, f"{parent}/p{directory[-8:]}", is_lasting=True)
+
+
+def make_place_in(run: BrokerRun, *, is_exclusive: bool) -> Place:
+    """Create a place among the files of a run, or beside an instance that was not started for tests."""
+    if run.engine() is None:
+        directory = make_socket_directory()
+        return Place(directory, f"{directory}/socket", is_lasting=True)
+    # In a shared instance, a job may be another test's, so job shells must not find the directory by themselves.
+    prefix = _listed_name() if is_exclusive else "shared-"
+    # The rundir has room for socket names of ten characters.
+    directory = tempfile.mkdtemp(prefix=prefix, dir=scratch.directory_of(run.rundir))
+    address = f"{run.rundir}/p{directory[-8:]}"
+    scratch.record(run.rundir, address)
+    # If another process has started the brokers, a stop only disconnects from them.
+    return Place(directory, address, is_lasting=run.pid is None)
+
+
+def _listed_name() -> str:
+    return f"{_LISTED_PREFIX}{time.monotonic_ns():016x}-"
+
+
+def link_into(run: BrokerRun, place: Place) -> str | None:
+    """Let the job shells of our own brokers find a lasting place. Return the new link, if one is needed."""
+    if run.pid is None or not place.is_lasting:
+        return None
+    # The link to a long rundir may be gone by the time that we clean up.
+    link = f"{os.path.realpath(scratch.directory_of(run.rundir))}/{os.path.basename(place.directory)}"
+    os.symlink(place.directory, link)
+    return link

@@ -1,0 +1,59 @@
+"""What a test or fixture has added to an instance: stand-ins, faults and conditions. They outlive a restart."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from pytest_flux.fault_injection.injector import Faults, History
+    from pytest_flux.instance.programs.program import Program
+
+
+class Use:
+    """The stand-ins, oldest first, and the fault injector, which is created on first use."""
+
+    def __init__(self) -> None:
+        self.programs: list[Program] = []
+        self.faults: Faults | None = None
+
+    @property
+    def fault_history(self) -> History:
+        """The faults that have happened since :meth:`forget_faults` was called."""
+        return [] if self.faults is None else self.faults.history
+
+    def forget_faults(self, *, repair: bool = False) -> None:
+        """Cause no more faults. With ``repair``, end the faults that still have an effect, such as drained nodes."""
+        faults, self.faults = self.faults, None
+        if faults is not None:
+            faults.close()
+            if repair:
+                faults.end()
+
+    def retire_faults(self) -> None:
+        """Cause no more faults, and keep the injector from acting on a later run."""
+        faults, self.faults = self.faults, None
+        if faults is not None:
+            faults.retire()
+
+    def pause(self) -> None:
+        """Cause no faults, and take the stand-ins off PATH, while the instance is stopped."""
+        if self.faults is not None:
+            self.faults.pause()
+        for program in self.programs:
+            program.pause()
+
+    def resume_programs(self) -> None:
+        """Offer the stand-ins to a new run."""
+        for program in self.programs:
+            program.resume()
+
+    def resume_faults(self, highest_jobid: float | None) -> None:
+        """Continue the faults. See ``Faults.resume``."""
+        if self.faults is not None:
+            self.faults.resume(highest_jobid)
+
+    def end(self) -> None:
+        """Report the faults that never happened, and remove the stand-ins."""
+        self.retire_faults()
+        while self.programs:
+            self.programs.pop().close()
