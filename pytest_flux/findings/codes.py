@@ -147,6 +147,12 @@ CODES = {
         "None of the test's instances has a value that its ``flux`` marker sets. A test's markers do not apply if a "
         "class, module, package or session fixture calls ``flux_instance_factory``.",
     ),
+    "fresh-ignored": Code(
+        NOTICE,
+        "markers that had no effect",
+        "A test with ``fresh=True`` has received the instance of ``--flux-uri`` or ``--flux-attach``, not a private "
+        "one. As an error, this stops the test before its function runs.",
+    ),
     "missed-fault": Code(
         NOTICE,
         "planned faults that never happened",

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from pytest_flux import findings
 from pytest_flux.client.releases import ask
 from pytest_flux.instance import environ_blocks
 from pytest_flux.instance.attached import attached_instance, offered_counts
@@ -130,6 +131,9 @@ def _holding(
     held.request, held.keywords = request, keywords
     pool.add_finalizer(environ_blocks.make_finalizer(held.instance.lifecycle, partial(_is_user_uri, pool)))
     try:
+        if provision.way is Way.ATTACHED and wanted.is_fresh and not wanted.is_harmful:
+            fact = f"fresh=True has no effect: the test uses the existing instance at {held.instance.uri}"
+            findings.report(findings.Finding("fresh-ignored", fact, f"for a private instance, {DETACH}"))
         with config.hook.pytest_flux_holding(config=config, held=held) or contextlib.nullcontext():
             config.hook.pytest_flux_provided(held=held)
             yield held.instance

@@ -5,8 +5,9 @@ import tempfile
 
 import pytest
 
-from pytest_flux import Settings
+from pytest_flux import Settings, start
 from pytest_flux.plugin.instances.provision import Request, Run, Skip, decide
+from tests.findings.support import avoids, produces
 
 COLUMNS = {
     "reused": ({}, Run()),
@@ -152,3 +153,26 @@ def test_each_package_has_its_own_instance(run, pytester):
     uses = [line.partition("USES")[2].split() for line in result.outlines if "USES" in line]
     assert len({(package, uri) for package, uri, _ in uses}) == len({uri for _, uri, _ in uses}) == 4
     assert len({of_root for _, _, of_root in uses}) == 1
+
+
+@pytest.mark.slow
+@produces("fresh-ignored")
+@avoids("fresh-ignored")
+def test_a_filter_can_stop_a_fresh_test_before_it_uses_an_existing_instance(run):
+    source = """
+        import pytest
+
+        def test_plain(flux_instance): pass
+
+        @pytest.mark.flux(fresh=True)
+        def test_noticed(flux_instance): pass
+
+        @pytest.mark.flux(fresh=True, findings="error:fresh-ignored")
+        def test_stopped(flux_instance): flux_instance.kvs.put("damage", "1")
+    """
+    with start(broker="embedded") as flux:
+        result = run(source, f"--flux-uri={flux.uri}", "--flux-scope=module", "--flux-findings=error")
+        assert "damage" not in flux.kvs
+    result.assert_outcomes(passed=2, errors=1)
+    result.stdout.fnmatch_lines(["*test_noticed*fresh=True has no effect*"])
+    result.stdout.no_fnmatch_line("*test_plain*")
