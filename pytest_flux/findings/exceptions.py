@@ -16,7 +16,8 @@ _LONGEST = 300
 def describe(error: BaseException) -> str:
     """An exception and the place at which it was raised, in one line."""
     text = " ".join("".join(format_exception_only(error)).split())[:_LONGEST]
-    for frame, number in list(walk_tb(error.__traceback__))[-1:]:
+    if calls := list(walk_tb(error.__traceback__)):
+        frame, number = calls[-1]
         text += f" ({frame.f_code.co_filename}:{number} in {frame.f_code.co_name})"
     return text
 

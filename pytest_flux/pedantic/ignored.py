@@ -191,8 +191,12 @@ def check_hosts(constraint: object, hosts: Collection[str]) -> None:
     terms = [constraint]
     while terms:
         term = terms.pop()
-        for operator, values in term.items() if isinstance(term, dict) else ():
-            for value in values if isinstance(values, list) else ():
+        if not isinstance(term, dict):
+            continue
+        for operator, values in term.items():
+            if not isinstance(values, list):
+                continue
+            for value in values:
                 if not isinstance(value, str):
                     terms.append(value)
                 elif operator == "hostlist" or (operator == "properties" and value.removeprefix("^") in hosts):

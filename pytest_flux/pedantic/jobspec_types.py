@@ -57,7 +57,9 @@ def mistakes_for_plugins(system: Mapping[str, Any]) -> Iterator[str]:
     if isinstance(options, dict) and not options.get("coprocess", True):
         yield "attributes.system.shell.options.coprocess names no process"
     files = system.get("files")
-    for name, file in files.items() if isinstance(files, dict) else ():
+    if not isinstance(files, dict):
+        return
+    for name, file in files.items():
         if isinstance(file, dict) and type(mode := file.get("mode", 0)) is int and not mode & _FILE_TYPE:
             yield f"attributes.system.files.{name[:80]} needs a mode that includes the file type, such as 0o100644"
         # Without an encoding, the data may be any JSON (RFC 37).

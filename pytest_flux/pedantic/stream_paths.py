@@ -69,7 +69,8 @@ def opened_by_command(command: Sequence[str]) -> Iterator[str]:
         if program in _SHELLS or program.startswith(_INTERPRETERS):
             for argument in command[position + 1 :]:
                 yield from _opened_by_text(argument, is_shell=program in _SHELLS)
-                yield from _ARGUMENT.findall(argument) if _ARGUMENT.fullmatch(argument) else ()
+                if found := _ARGUMENT.fullmatch(argument):
+                    yield found[1]
             return
         if found := _ARGUMENT.fullmatch(word):
             yield found[1]

@@ -57,7 +57,8 @@ def run_inside(
     options: dict[str, Any],
 ) -> subprocess.CompletedProcess[str]:
     """Call ``run`` with arguments for ``subprocess.run`` that start the program in the sandbox."""
-    words = [os.fsdecode(word) for word in ([argv] if isinstance(argv, (str, bytes, os.PathLike)) else argv)]
+    given = [argv] if isinstance(argv, (str, bytes, os.PathLike)) else argv
+    words = [os.fsdecode(word) for word in given]
     if options.get("shell"):
         words[:0] = ["/bin/sh", "-c"]
     words[0] = os.fsdecode(options.get("executable") or words[0])
@@ -82,7 +83,9 @@ def run_inside(
 
 def _check_program(sandbox: Sandbox, name: str, cwd: str, search_path: Sequence[str]) -> None:
     number = errno.ENOENT
-    for directory in [""] if "/" in name else search_path:
+    if "/" in name:
+        search_path = [""]
+    for directory in search_path:
         path = sandbox.locate(os.path.join(cwd, directory, name))
         if os.path.isfile(path) and os.access(path, os.X_OK):
             return

@@ -53,8 +53,11 @@ def _contains(directory: str, path: str) -> bool:
 
 def parse_directories(value: object) -> tuple[str, ...]:
     """Return the directories that a value of ``sandbox=`` names. Raises SandboxError."""
+    if value is True:
+        return ()
+    values = value if isinstance(value, tuple) else (value,)
     directories = []
-    for each in () if value is True else value if isinstance(value, tuple) else (value,):
+    for each in values:
         if not isinstance(each, (str, os.PathLike)):
             raise SandboxError("expected the path of a directory, a tuple of paths, True or False")
         path = os.path.expanduser(os.fsdecode(each))

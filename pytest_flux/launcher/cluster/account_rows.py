@@ -32,9 +32,12 @@ def tables_of_rows(where: str, rows: list[Any]) -> tuple[dict[str, Any], tuple[s
         raise LaunchError(f"{where}: {len(rows)} rows exceed the limit of {most_rows(kind)}")
     identity, *columns = RECORDS[kind]._fields
     new_limits, misspelled = _unknown_limits(where, rows, columns)
+    required = [identity]
+    if kind == BANKS:
+        required += _REQUIRED
     table: dict[str, Any] = {}
     for index, row in enumerate(rows):
-        for key in (identity, *(_REQUIRED if kind == BANKS else ())):
+        for key in required:
             if key not in row:
                 raise LaunchError(f"{where}: [{index}].{key}: the key is missing; expected {_COMMANDS}")
         name = row[identity]

@@ -38,8 +38,9 @@ def missing_banks(site: Site, conf: tuple[str, ...]) -> tuple[str, ...]:
 
 def with_banks(site: Site, config: dict[str, Any]) -> dict[str, Any]:
     """Check and complete the banks in ``config``, which was derived from ``site``. Raises LaunchError."""
-    for wrong in _MISSPELLED.keys() & config.keys():
-        raise error_at(site, (wrong,), f"unknown table: did you mean {_MISSPELLED[wrong]!r}?")
+    for wrong, right in _MISSPELLED.items():
+        if wrong in config:
+            raise error_at(site, (wrong,), f"unknown table: did you mean {right!r}?")
     try:
         # An empty table is a mistake too, but ``config`` lacks those.
         if decode_accounts(site.config) is None:

@@ -135,7 +135,8 @@ def read_documents(path: str, size: SiteSize | None = None) -> list[Document]:
         return [Document(path, 1, "", False, {}, (f"{path} is unused, because it is empty",))]
     is_json = path.endswith(".json") or bool(re.compile(r"(\[\s*)?\{|commands:").match(text, _skip_gap(text, 0)))
     size.add_text(path, text, is_json=is_json)
-    for document in _json_documents(path, text) if is_json else [_toml_document(path, text)]:
+    parsed = _json_documents(path, text) if is_json else [_toml_document(path, text)]
+    for document in parsed:
         is_config = not document.is_resource_set and not document.is_rows
         size.add_document(f"{path}:{document.line}", document.value if is_config else {})
         documents.append(document)

@@ -53,6 +53,8 @@ class SiteSize:
                 if any(isinstance(item, dict) and len(item) > limits.MAX_SITE_KEYS for item in containers):
                     raise LaunchError(f"{where}: {name[:80]} has a table of more than {limits.MAX_SITE_KEYS} keys")
                 self._add(where, "values", sum(map(len, containers)), limits.MAX_SITE_VALUES)
-                level = [item for each in containers for item in (each.values() if isinstance(each, dict) else each)]
+                level = []
+                for each in containers:
+                    level += each.values() if isinstance(each, dict) else each
                 length = sum(len(item) for item in level if isinstance(item, str))
                 self._add(where, "characters in strings: write hosts as ranges", length, limits.MAX_SITE_TOML)

@@ -64,4 +64,6 @@ def _describe_last(instance: FluxInstance, since: float, *, has_clock: bool) -> 
 def _new_files(directory: str, since: float) -> str:
     times = {name: os.lstat(f"{directory}/{name}").st_mtime for name in os.listdir(directory)}
     names = sorted((name for name in times if times[name] >= since), key=lambda name: (-times[name], name))
-    return ", ".join(names[:_MOST_FILES]) + ", ..." * (len(names) > _MOST_FILES)
+    if len(names) > _MOST_FILES:
+        names[_MOST_FILES:] = ["..."]
+    return ", ".join(names)

@@ -96,7 +96,22 @@ def _starts(job: Job, name: str) -> bool:
 
 def _examine(instance: FluxInstance, job: Job, name: str, words: list[str], *, is_called: bool) -> Finding | None:
     never = f"{name} was never called, although job {job} names it"
-    for each in () if is_called else (job, *job.jobs):
+    if not is_called and (finding := _examine_commands(job, name, never)):
+        return finding
+    paths = (os.path.join(job.cwd or "", path) for path in _candidates(name, words, is_called=is_called))
+    real = next((path for path in paths if _is_real_program(path) and not _is_hidden(instance, path)), None)
+    if real is None and not is_called and _must_have_run(job, name, words):
+        real = "the real program"
+    if real is not None:
+        fact = f"job {job} may have run the real {name}" if is_called else f"{never}; it may have run {real}"
+        remedy = "a direct call by path, or after a change of PATH, misses a stand-in: use its .path or `flux run`"
+        return Finding("stand-in-bypassed", fact, only_tasks(name) if "/" in name else remedy, job.id, is_guess=True)
+    return None
+
+
+def _examine_commands(job: Job, name: str, never: str) -> Finding | None:
+    """Look for a stand-in that was never called among the commands of a job and its steps."""
+    for each in (job, *job.jobs):
         command = each.command[0]
         if command == name and each.status == "FAILED":
             return Finding("stand-in-bypassed", f"{never}; {find_problems(each)[0].fact}", job=job.id)
@@ -107,14 +122,6 @@ def _examine(instance: FluxInstance, job: Job, name: str, words: list[str], *, i
         ):
             cause = f"the command of job {each} is {command}: to replace it, call flux_instance.program({command!r})"
             return Finding("stand-in-bypassed", never, cause, job.id)
-    paths = (os.path.join(job.cwd or "", path) for path in _candidates(name, words, is_called=is_called))
-    real = next((path for path in paths if _is_real_program(path) and not _is_hidden(instance, path)), None)
-    if real is None and not is_called and _must_have_run(job, name, words):
-        real = "the real program"
-    if real is not None:
-        fact = f"job {job} may have run the real {name}" if is_called else f"{never}; it may have run {real}"
-        remedy = "a direct call by path, or after a change of PATH, misses a stand-in: use its .path or `flux run`"
-        return Finding("stand-in-bypassed", fact, only_tasks(name) if "/" in name else remedy, job.id, is_guess=True)
     return None
 
 
@@ -140,7 +147,9 @@ def _candidates(name: str, words: list[str], *, is_called: bool) -> Iterator[str
     # If other jobs have called the stand-in, an argument is likely to be the command of a step.
     used = _commands(words) if is_called else {word for word in words if not _ASSIGNMENT.match(word)}
     yield from sorted(word for word in used if "/" in word and os.path.basename(word) == os.path.basename(name))
-    for before, word in pairwise(words) if name in used and "/" not in name else ():
+    if name not in used or "/" in name:
+        return
+    for before, word in pairwise(words):
         if word.startswith("PATH="):
             # The stand-ins are at the front of the previous value.
             added = re.split(r"\$\{?PATH", word.removeprefix("PATH="))[0]

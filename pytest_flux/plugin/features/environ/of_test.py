@@ -77,7 +77,9 @@ class EnvironOfTests:
 
     def _offer_all(self) -> None:
         item = current.current_item(self._config)
-        for held in () if item is None else run.of_fixtures(item):
+        if item is None:
+            return
+        for held in run.of_fixtures(item):
             self.pytest_flux_provided(held)
 
     def pytest_flux_after_start(self, instance: FluxInstance) -> None:
@@ -102,8 +104,12 @@ class EnvironOfTests:
             return
         # A test may request a wide fixture while it runs. The block then belongs to the caller.
         requests = list(takewhile(lambda request: request.scope == "function", state.requests))
-        owner = requests[-1] if requests else state.item if state.is_called else None
-        if owner is None:
+        owner: pytest.FixtureRequest | pytest.Item
+        if requests:
+            owner = requests[-1]
+        elif state.is_called and state.item is not None:
+            owner = state.item
+        else:
             return
         is_alive = held.instance.is_running and held.is_alive()
         if is_alive or held.keeps_state:

@@ -204,7 +204,8 @@ class Fallback:
             replaceable = self._replaceable(phase.item)
             if replaceable and (need or replaceable.intersection(lost)):
                 self._need, self._state.is_hidden = need or fake_nodes.NEED, True
-                is_of_sites = all(each.settings.has_fake_nodes for each in (replaceable if need else lost))
+                concerned = replaceable if need else lost
+                is_of_sites = all(each.settings.has_fake_nodes for each in concerned)
                 self._remedy = fake_nodes.EMBED_SITES if is_of_sites else _REMEDY
                 self._abandoned = AbandonedRun(phase.item), StaleConnections(phase.item, replaceable)
         phase.is_abandoned = self._abandoned is not None

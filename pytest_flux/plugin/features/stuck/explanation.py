@@ -41,7 +41,9 @@ def describe(instance: FluxInstance, *, is_verbose: bool) -> list[str]:
         return [f"the instance does not respond: {error}"]
     stories = [shorten(each, is_verbose=is_verbose) for each in stories]
     summary = ", ".join(f"{count} {status}" for status, count in Counter(map(_status, jobs)).items()) or "none"
-    facts = [f"jobs: {summary}" + ", and more" * (len(jobs) == _MOST_JOBS), *(indent(each, "  ") for each in stories)]
+    if len(jobs) == _MOST_JOBS:
+        summary += ", and more"
+    facts = [f"jobs: {summary}", *(indent(each, "  ") for each in stories)]
     return [*facts, *_describe_clock(state_of(instance), jobs)]
 
 

@@ -145,9 +145,10 @@ class _Guard:
 
     def _wait_for_other_threads(self) -> None:
         # Python shuts its kinds of pools down one after another, so the stuck one keeps the others alive.
-        for shut_down in () if self._are_threads_joined else self._pool_shutdowns:
-            with suppress(RuntimeError):
-                _thread.start_new_thread(shut_down, ())
+        if not self._are_threads_joined:
+            for shut_down in self._pool_shutdowns:
+                with suppress(RuntimeError):
+                    _thread.start_new_thread(shut_down, ())
         deadline = time.monotonic() + _EXTRA_GRACE_PERIOD
         while self._other_threads() and time.monotonic() < deadline:
             time.sleep(_POLL)

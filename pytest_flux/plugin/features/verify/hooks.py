@@ -133,8 +133,9 @@ class Collection:
         self._recorder.watch(lifecycle)
         cluster = lifecycle.settings.cluster
         if self._wants_models and cluster is not None:
-            files = ", ".join(map(str, cluster)) if isinstance(cluster, tuple) else str(cluster)
-            name = files + " with conf=" * bool(lifecycle.settings.conf)
+            name = ", ".join(map(str, cluster)) if isinstance(cluster, tuple) else str(cluster)
+            if lifecycle.settings.conf:
+                name += " with conf="
             self._models[name] = json.dumps(ask_site(lifecycle.client))
 
     def pytest_flux_add_facts(self, phase: Phase) -> None:
@@ -202,7 +203,10 @@ class Totals:
             parts.append(f"{self._disagreeing} {'disagrees' if self._disagreeing == 1 else 'disagree'}")
         write("; ".join([*parts, f"{sum(map(len, self._unchecked.values()))} not checked"]))
         for reason, tests in self._unchecked.items():
-            write(f"  {len(tests)} not checked: {reason} ({tests[0]}{', ...' * (len(set(tests)) > 1)})")
+            example = tests[0]
+            if len(set(tests)) > 1:
+                example += ", ..."
+            write(f"  {len(tests)} not checked: {reason} ({example})")
         if unrecorded := dict(summary.attached(self._config, "flux_unrecorded")):
             write(f"  not counted: the requests of {counted(len(unrecorded), 'test')} that ran on real brokers")
         if self._is_unmet:

@@ -112,7 +112,12 @@ def _summarize(verdicts: list[tuple[str, Verdict]], name: str) -> Result:
         elif verdict.unchecked:
             unchecked.append(verdict.unchecked)
     count = sum(map(len, found.values()))
-    texts = [job + f" and {len(more)} more" * bool(more) + f":\n{text}" for text, (job, *more) in found.items()]
+    texts = []
+    for text, jobs in found.items():
+        heading = jobs[0]
+        if len(jobs) > 1:
+            heading += f" and {len(jobs) - 1} more"
+        texts.append(f"{heading}:\n{text}")
     title = f"flux: {name} disagrees about {counted(count, 'request')}"
     return Result(
         failure="\n\n".join([title, *texts[:_MOST_SHOWN]]) if found else "",

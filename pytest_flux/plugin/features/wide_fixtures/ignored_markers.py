@@ -35,7 +35,9 @@ def pytest_flux_add_facts(phase: Phase) -> None:
     # No fixture of this test has checked its markers.
     with suppress(pytest.UsageError):
         ignored = ", ".join(_ignored(phase.item, callers))
-        for request in callers.values() if ignored else ():
+        if not ignored:
+            return
+        for request in callers.values():
             fact = f"the marker's {ignored} does not apply to flux_instance_factory() in {notices.describe(request)}"
             notices.report_once(request, Finding("marker-ignored", fact, _REMEDY))
 

@@ -238,7 +238,12 @@ def _connect(places: list[Any], timeout: float) -> Iterator[socket.socket]:
 
 
 def _begin(place: Any) -> socket.socket | None:  # noqa: ANN401 - of JSON: a path, or host and port
-    family = socket.AF_UNIX if isinstance(place, str) else socket.AF_INET6 if ":" in place[0] else socket.AF_INET
+    if isinstance(place, str):
+        family = socket.AF_UNIX
+    elif ":" in place[0]:
+        family = socket.AF_INET6
+    else:
+        family = socket.AF_INET
     try:
         connection = socket.socket(family)
     except OSError:

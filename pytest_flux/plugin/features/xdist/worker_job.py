@@ -331,8 +331,9 @@ class FluxWorkers:
         """End the remaining workers, and wait until their job has ended."""
         if self._rendezvous is not None:
             self._rendezvous.close()
-        for connection in self._job.connections if self._job is not None else ():
-            connection.close()
+        if self._job is not None:
+            for connection in self._job.connections:
+                connection.close()
         if self._job is not None and not self._job.has_ended.wait(_END_LIMIT):
             with contextlib.suppress(FluxError, OSError):
                 self._instance.client.jobs.cancel(self._job.id, "pytest has ended")
