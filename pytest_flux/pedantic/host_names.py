@@ -181,7 +181,14 @@ def _replace_globals(stack: ExitStack, replacements: dict[object, object]) -> No
 
 
 def _replace(stack: ExitStack, owner: object, name: str, replacement: object) -> None:
-    stack.callback(setattr, owner, name, getattr(owner, name))
+    original = getattr(owner, name)
+
+    def restore() -> None:
+        # The test may have made or undone a patch of its own meanwhile.
+        if getattr(owner, name, None) is replacement:
+            setattr(owner, name, original)
+
+    stack.callback(restore)
     setattr(owner, name, replacement)
 
 

@@ -253,6 +253,17 @@ def test_another_site_in_the_same_rundir_has_its_own_names(start, tmp_path):
             assert host_names.is_fake(name)
 
 
+def test_the_end_of_a_block_leaves_the_patches_of_the_test_alone(start):
+    with pytest.MonkeyPatch.context() as later, pytest.MonkeyPatch.context() as earlier:
+        later.setattr(socket, "gethostname", gethostname)
+        later.setattr(socket.socket, "connect", original := socket.socket.connect)
+        earlier.setattr(socket.socket, "connect", lambda *_: None)
+        with start().environ():
+            earlier.undo()
+            later.setattr(socket, "gethostname", lambda: "mine")
+        assert (socket.gethostname(), socket.socket.connect) == ("mine", original)
+
+
 def test_a_program_keeps_its_own_modules(start, tmp_path):
     (tmp_path / "selectors.py").write_text("MINE = 1")
     start().run([sys.executable, "-c", "from selectors import MINE"], cwd=tmp_path, check=True)
