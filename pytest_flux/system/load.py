@@ -50,9 +50,11 @@ class Sample(NamedTuple):
         elapsed = self.time - before.time
         if earlier is None:
             # Most commands of a script start and exit between two samples, so the one that we see stands for all.
+            if not thread.is_runnable:
+                return 0.0
             age = thread.ran + thread.waited
-            waited = elapsed * thread.is_runnable * (thread.waited / age if age else 1.0)
-            ran = elapsed - waited if thread.is_runnable else 0.0
+            waited = elapsed * (thread.waited / age if age else 1.0)
+            ran = elapsed - waited
         else:
             ran, waited = thread.ran - earlier.ran, thread.waited - earlier.waited
             # Linux counts a wait only when it ends.
@@ -86,7 +88,10 @@ def take_sample(holders: Collection[int], bystanders: Collection[int]) -> Sample
         is_single = status[_THREADS] == b"1"
         children = process_table.children_of_single_thread(pid, children_of) if is_single else children_of(pid)
         pending += [(child, counts and child not in bystanders) for child in children]
-        for thread in ([pid] if is_single else process_table.threads_of(pid)) if counts else ():
+        if not counts:
+            continue
+        threads = [pid] if is_single else process_table.threads_of(pid)
+        for thread in threads:
             # The thread may have exited, and some kernels lack its counters.
             with suppress(OSError, ValueError):
                 sample.threads[thread] = _read_thread(pid, thread, status if is_single else None)
