@@ -32,6 +32,8 @@ if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
 
 _TIMEOUT = 2.0
+_VERDICT_TIMEOUT = 10.0
+"""If a filter can fail the test, a busy broker gets longer. Otherwise the machine's load would decide."""
 _EARLIEST = 1e-9
 _JOB_MODULE = "pytest_flux.instance.job"
 _ONLY_OF_WAITS = ("clock-crawls", "clock-held", "no-job-services", "no-jobs", "thread-finished")
@@ -116,8 +118,12 @@ def find_all(scene: Scene) -> list[Finding]:
 
 def find_in_instance(scene: Scene, instance: FluxInstance) -> list[Finding]:
     """Return the findings about one of the test's instances."""
+    timeout = _TIMEOUT
+    # A fault may delay each response on purpose.
+    if scene.has_passed and instance.lifecycle.use.faults is None:
+        timeout = _VERDICT_TIMEOUT
     return [
-        *_ask(instance, _of_instance(scene, instance, clock.state_of(instance))),
+        *_ask(instance, _of_instance(scene, instance, clock.state_of(instance)), timeout),
         *stand_ins.find_unused(instance),
     ]
 
@@ -139,7 +145,7 @@ def find_bypassed(instances: Collection[FluxInstance]) -> Iterator[Finding]:
             yield from filter(is_notice, _ask(instance, stand_ins.find_bypassed(instance)))
 
 
-def _ask(instance: FluxInstance, search: Iterator[Finding]) -> Iterator[Finding]:
+def _ask(instance: FluxInstance, search: Iterator[Finding], timeout: float = _TIMEOUT) -> Iterator[Finding]:
     """Run a search that sends requests. The test may have broken the instance in any way."""
 
     def run() -> Iterator[Finding]:
@@ -147,7 +153,7 @@ def _ask(instance: FluxInstance, search: Iterator[Finding]) -> Iterator[Finding]
             yield Finding("no-response", "rank 0 is suspended", "resume it with flux_instance.brokers[0].cont()")
             return
         try:
-            with instance.lifecycle.history.answering_within(_TIMEOUT):
+            with instance.lifecycle.history.answering_within(timeout):
                 yield from search
         except FluxError as error:
             # Other errors come from jobs that have finished or been purged meanwhile.
@@ -156,7 +162,7 @@ def _ask(instance: FluxInstance, search: Iterator[Finding]) -> Iterator[Finding]
                 yield Finding("no-job-services", fact, is_guess=True)
         except TimeoutError:
             # It may just be busy.
-            yield Finding("no-response", f"the instance has not responded within {_TIMEOUT:g} s", is_guess=True)
+            yield Finding("no-response", f"the instance has not responded within {timeout:g} s", is_guess=True)
         except OSError:
             yield Finding("no-response", "the instance does not respond")
 
