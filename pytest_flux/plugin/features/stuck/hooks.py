@@ -63,7 +63,7 @@ class StuckTests:
             return
         if filters.forbids_a_cause(config, item):
             started = 0.0 if self._watch is None else self._watch.started
-            found = find_in_instance(Scene(instances, started, is_waiting=False), instance)
+            found = find_in_instance(Scene(instances, started, is_waiting=False, has_passed=True), instance)
         else:
             found = list(find_bypassed([instance]))
         self._of_stopped.setdefault(instance, []).extend(found)
