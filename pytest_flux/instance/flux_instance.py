@@ -684,7 +684,7 @@ class FluxInstance(Hinting):
         """Every job submitted since the test started, by any program, in order. Purged jobs are included.
 
         In a reused instance, this omits the jobs of class, module, package and session fixtures. To check those, read
-        the list inside the fixture. A restart of the instance starts a new list, as it does for :attr:`rejections`.
+        the list inside the fixture. After a restart, this list and :attr:`rejections` cover only the new run.
         """
         jobs = JobList(self.lifecycle.history.jobs(self._own_job))
         if not jobs:
