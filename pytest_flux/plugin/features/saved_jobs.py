@@ -27,11 +27,11 @@ _watched: WeakSet[object] = WeakSet()
 def pytest_flux_after_start(instance: FluxInstance) -> None:
     """Watch the lists of an instance that may have saved jobs."""
     _counts.pop(instance, None)
-    history = instance.lifecycle.history
+    lifecycle = instance.lifecycle
     # After a restart, leave the callback of a wide fixture in place. It calls us too.
-    if _has_saved_state(instance) and history not in _watched:
-        _watched.add(history)
-        history.on_empty = partial(_on_empty, instance)
+    if _has_saved_state(instance) and lifecycle not in _watched:
+        _watched.add(lifecycle)
+        lifecycle.on_no_jobs = partial(_on_empty, instance)
 
 
 def _on_empty(instance: FluxInstance) -> None:
