@@ -1,8 +1,9 @@
-"""Records of our temporary changes to ``os.environ``, for ``plugin/features/environ/dead_values.py``."""
+"""Records of our temporary changes to ``os.environ``, for the code that must see past them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from typing import Protocol
 
 from pytest_flux.system.unpatched import os
 
@@ -35,6 +36,26 @@ class Change:
         if value and new and name.endswith("PATH") and f":{new}:" in f":{value}:":
             return f":{value}:".replace(f":{new}:", f":{old}:" if old else ":", 1)[1:-1]
         return value
+
+
+class _Block(Protocol):
+    original: dict[str, str | None]
+    assigned: dict[str, str | None]
+
+
+open_blocks: list[_Block] = []
+"""The open blocks of ``environ()``, the newest last, with the old and new values of the variables that they set."""
+
+
+def undo_blocks(environ: dict[str, str], names: Iterable[str]) -> None:
+    """Take back what the open blocks have done to these variables, in a copy of ``os.environ``."""
+    for name in names:
+        value = environ.pop(name, None)
+        for block in open_blocks[::-1]:
+            if name in block.original and value == block.assigned[name]:
+                value = block.original[name]
+        if value is not None:
+            environ[name] = value
 
 
 def assign(name: str, value: str | None) -> None:

@@ -11,7 +11,7 @@ other blocks, until the abandoned one really ends.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING
 
@@ -111,19 +111,10 @@ class _Blocks:
             self._enter(block := _Block(None, os.environ, inside), inside)
         return block.stack.close
 
-    def undo_in(self, environ: dict[str, str], names: Iterable[str]) -> None:
-        """Take back what the open blocks have done to these variables, in a copy of ``os.environ``."""
-        blocks = [block for block in self._open[::-1] if block.lifecycle is not None]
-        for name in names:
-            value = environ.pop(name, None)
-            for block in blocks:
-                if name in block.original and value == block.assigned[name]:
-                    value = block.original[name]
-            if value is not None:
-                environ[name] = value
-
     def _enter(self, block: _Block, inside: Mapping[str, str]) -> None:
         self._open.append(block)
+        if block.lifecycle is not None:
+            environ_changes.open_blocks.append(block)
         block.stack.callback(self._leave, block)
         for name in block.original:
             environ_changes.assign(name, inside.get(name))
@@ -178,6 +169,8 @@ class _Blocks:
             block.is_over = True
             index = self._open.index(block)
             del self._open[index]
+            if block.lifecycle is not None:
+                environ_changes.open_blocks.remove(block)
             if index < len(self._open):
                 self._open[index].inherit(block)
             else:
@@ -202,4 +195,3 @@ make_finalizer = _blocks.make_finalizer
 end_abandoned = _blocks.end_abandoned
 abandoning_tests = _blocks.abandoning_tests
 override = _blocks.override
-undo_in = _blocks.undo_in

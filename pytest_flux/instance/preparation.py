@@ -10,10 +10,9 @@ import stat
 from collections.abc import Mapping
 
 from pytest_flux import _host
-from pytest_flux.environment import following, python_path, topology
+from pytest_flux.environment import environ_changes, following, python_path, topology
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.environment.temporary_rundir import make_temporary_directory
-from pytest_flux.instance import environ_blocks
 from pytest_flux.instance.settings import CORES_OF_PERSONALITY, Settings, SettingsError, check_counts
 from pytest_flux.launcher.engine import Engine, find_engine, system_sockets
 from pytest_flux.launcher.requirements import falls_back
@@ -101,7 +100,7 @@ def prepare(
     following.uninvite(environ)
     topology.withdraw(environ)
     # Inside environ(), these choose the scheduler for the jobs of the other instance.
-    environ_blocks.undo_in(environ, SCHEDULER_VARIABLES)
+    environ_changes.undo_blocks(environ, SCHEDULER_VARIABLES)
     if python_path.find_files(environ):
         # If the test has changed HOME, the brokers cannot find these files by themselves.
         python_path.add_bindings(environ)
