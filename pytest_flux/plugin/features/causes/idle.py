@@ -54,7 +54,7 @@ def _describe_last(instance: FluxInstance, since: float, *, has_clock: bool) -> 
     if line := last_error_line(last):
         yield f"it finished after printing `{line}`"
     with suppress(OSError):
-        sandbox, directory = instance.lifecycle.sandbox, last.cwd or ""
+        sandbox, directory = instance.lifecycle.run.sandbox, last.cwd or ""
         place = directory if sandbox is None else sandbox.locate(directory)
         files = _new_files(place, since) or "none"
         elsewhere = "" if os.getcwd() in (directory, os.path.realpath(place)) else f"; the test runs in {os.getcwd()}"

@@ -46,7 +46,7 @@ def find_unused(instance: FluxInstance) -> Iterator[Finding]:
 
 
 def _is_in_sandbox(instance: FluxInstance, path: str) -> bool:
-    sandbox = instance.lifecycle.sandbox
+    sandbox = instance.lifecycle.run.sandbox
     with suppress(OSError, ValueError):
         return sandbox is not None and sandbox.is_private(os.path.dirname(path))
     return False
@@ -54,7 +54,7 @@ def _is_in_sandbox(instance: FluxInstance, path: str) -> bool:
 
 def find_blocked(instance: FluxInstance) -> Iterator[Finding]:
     """Name the stand-ins that are reading an input which does not end."""
-    for program in instance.lifecycle.programs:
+    for program in instance.lifecycle.use.programs:
         if any(each.is_awaited for each in program._inputs):
             fact = f"the stand-in for {program.name} is waiting for the end of its stdin"
             yield Finding("awaiting-input", fact, END_THE_INPUT)
@@ -84,7 +84,7 @@ def repeats_failure(finding: Finding, others: list[Finding]) -> bool:
 def _callers(instance: FluxInstance) -> dict[str, set[Job | None]]:
     callers: dict[str, set[Job | None]] = {}
     # A later stand-in hides an earlier one of the same name.
-    for program in instance.lifecycle.programs:
+    for program in instance.lifecycle.use.programs:
         callers.setdefault(program.name, set()).update(call.job for call in program.calls)
     return dict(sorted(callers.items()))
 
@@ -164,12 +164,12 @@ def _is_real_program(path: str) -> bool:
 
 def _is_hidden(instance: FluxInstance, path: str) -> bool:
     """Whether the sandbox has nothing, or a stand-in, in the place of a real program."""
-    sandbox = instance.lifecycle.sandbox
+    sandbox = instance.lifecycle.run.sandbox
     if sandbox is None:
         return False
     with suppress(OSError):
         place = sandbox.locate(path)
-        is_stand_in = any(has_content_of(place, program.path) for program in instance.lifecycle.programs)
+        is_stand_in = any(has_content_of(place, program.path) for program in instance.lifecycle.use.programs)
         return is_stand_in or not _is_real_program(place)
     return True
 
