@@ -20,7 +20,6 @@ from pytest_flux.client.jobs import signed_request
 from pytest_flux.protocol.config_tables import queue_policies
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, URGENCY_DEFAULT
-from pytest_flux.system.unpatched import time
 from pytest_flux.traces.job import ReplayedJob, TraceJob
 from pytest_flux.traces.options import ReplayOptions
 from pytest_flux.traces.result import Replay
@@ -34,8 +33,6 @@ _WINDOW = 500
 """Number of submissions that are sent at a time."""
 _CHECK_INTERVAL = 1.0
 """Seconds to wait for jobs before asking whether anything can still happen in the instance."""
-_BUSY_INTERVAL = 0.02
-"""Seconds to wait for a process of another job that is working, before asking again."""
 _REFUSALS = (errno.EINVAL, errno.EPERM, errno.EOVERFLOW)
 """Error numbers with which an instance refuses jobs that its policies or its size forbid."""
 
@@ -43,6 +40,13 @@ _REFUSALS = (errno.EINVAL, errno.EPERM, errno.EOVERFLOW)
 def replay_on(flux: Connection, jobs: Iterable[TraceJob], options: ReplayOptions | None = None) -> Replay:
     """Replay jobs on a running instance. Raises FluxError ENOSYS if its time cannot be moved."""
     return _Replaying(flux, options or ReplayOptions()).run(jobs)
+
+
+def _end(stream: Rpc) -> None:
+    """Cancel a streaming request, and wait until the broker has done so."""
+    stream.cancel()
+    for _ in stream:
+        pass
 
 
 class _Replaying:
@@ -65,12 +69,10 @@ class _Replaying:
             if self._has_other_jobs():
                 self._step_to_end()
             else:
-                self._flux.rpc("clock.mode", {"mode": "auto"}, nodeid=0).get()
+                self._set_mode("auto")
                 self._wait()
         finally:
-            borrowed.cancel()
-            for _ in borrowed:
-                pass
+            _end(borrowed)
         self._collect()
         ended = [job for _, job in sorted(self._ended.items())]
         result = Replay(ended, [refused for _, refused in sorted(self._refused.items())], self._processors())
@@ -102,18 +104,33 @@ class _Replaying:
         return any(job["id"] not in self._submitted for job in self._flux.rpc("job-list.list", request).get()["jobs"])
 
     def _step_to_end(self) -> None:
-        """As ``_wait``, but move time event by event: the mode ``auto`` would also run other jobs to their end."""
-        while True:
-            state = self._flux.rpc("clock.next", nodeid=0).get()
-            self._collect()
-            if not self._submitted:
-                return
-            if state["busy"]:
-                time.sleep(_BUSY_INTERVAL)
-            elif state["next"] is not None:
-                self._flux.rpc("clock.advance", {"to": state["next"]}, nodeid=0).get()
-            elif not self._cancel_stuck():
-                return
+        """As ``_wait``, but stop time after each event: otherwise other jobs would also run to their end."""
+        stop = self._stop_after({"now": self._zero, "job_events": 0})
+        try:
+            self._set_mode("auto")
+            while self._submitted:
+                try:
+                    state = stop.get(_CHECK_INTERVAL)
+                except TimeoutError:
+                    if self._is_moving() or self._cancel_stuck():
+                        continue
+                    break
+                self._collect()
+                if self._submitted:
+                    # Make the next request first, so that time cannot pass between the two.
+                    earlier, stop = stop, self._stop_after(state)
+                    _end(earlier)
+            self._set_mode("manual")
+        finally:
+            _end(stop)
+
+    def _stop_after(self, state: dict[str, float]) -> Rpc:
+        """Have time stopped at the first event after ``state``, until the request is cancelled."""
+        request = {"after": state["now"], "job_events": state["job_events"]}
+        return self._flux.rpc("clock.hold", request, nodeid=0, streaming=True)
+
+    def _set_mode(self, mode: str) -> None:
+        self._flux.rpc("clock.mode", {"mode": mode}, nodeid=0).get()
 
     def _cancel_stuck(self) -> bool:
         """Cancel jobs of the trace until another one can start. Return whether one can."""

@@ -156,12 +156,15 @@ def test_jobs_that_can_never_start() -> None:
 
 
 @pytest.mark.slow
-def test_a_stuck_job_does_not_take_others_with_it() -> None:
+@pytest.mark.parametrize("has_other_job", [False, True])
+def test_a_stuck_job_does_not_take_others_with_it(has_other_job: bool) -> None:
     """The scheduler has one job wait for drained nodes, then refuses the next, and starts the last."""
     conf = {"fake-resources": {"nnodes": 8, "cores-per-node": 1}, "sched-simple": {"queue-policy": "fcfs"}}
     jobs = [TraceJob(name, 0.0, 5.0, size, 5.0) for name, size in (("stuck", 7), ("huge", 9), ("small", 1))]
     with pytest_flux.start(broker="embedded", clock="auto", conf=conf) as instance:
         instance.run("flux resource drain 6-7", check=True)
+        if has_other_job:
+            instance.submit(["true"], urgency=0)
         result = replay_on(instance.client, jobs)
     assert [job.name for job in result.jobs] == ["small"]
     assert result.refused == ["stuck", "huge"]
@@ -309,8 +312,9 @@ def test_jobs_that_took_no_virtual_time(tmp_path):
 
 
 @pytest.mark.slow
-def test_other_jobs_are_not_run_to_their_end():
+@pytest.mark.parametrize("is_mock", [True, False])
+def test_other_jobs_are_not_run_to_their_end(is_mock):
     with pytest_flux.start(broker="embedded", clock="manual", cores=9) as instance:
-        other = instance.submit_mock("100h")
+        other = instance.submit_mock("100h") if is_mock else instance.submit(["sleep", "100h"])
         assert replay_on(instance.client, JOBS).jobs == pytest_flux.replay(JOBS, 8, policy="fcfs").jobs
         assert other.state == "RUN"
