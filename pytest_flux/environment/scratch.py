@@ -22,6 +22,9 @@ OUTSIDE = "outside"
 MARK = ".pytest-flux-nested"
 """The link in a recorded directory that leads back to the run directory with the record."""
 
+FINDINGS = "pytest-flux-findings"
+"""The file of ``findings/log.py``."""
+
 BINDINGS_LINKS = ".flux-bindings"
 """The directory beside ``bin/flux`` with links to the Python bindings."""
 

@@ -54,8 +54,11 @@ def job_of(environ: Mapping[str, object]) -> int | None:
 def record(directory: str, command: str, reason: str, jobid: int | None, when: float) -> None:
     """Append a rejection to the file in ``directory``, if a test has created that directory."""
     line = json.dumps([command[:_MAX_TEXT], reason[:_MAX_TEXT], jobid, when])
-    with suppress(OSError):
+    try:
         line_log.append(f"{directory}/{_FILE}", line.encode(), create=True)
+    except OSError as error:
+        if error.errno in line_log.NO_SPACE:
+            line_log.mark_loss(f"{os.path.dirname(directory)}/{scratch.FINDINGS}")
 
 
 def record_command(name: str, arguments: Sequence[str], message: str) -> None:

@@ -302,6 +302,11 @@ CODES = {
         " instance lacks some keys that the ini file or the command line sets. Repeat the keys that the test "
         "needs.",
     ),
+    "records-lost": Code(
+        NOTICE,
+        "evidence was lost because the disk was full",
+        "A finding or a rejected submission could not be recorded, so ``check()`` and ``rejections`` may miss it.",
+    ),
     "internal-error": Code(
         NOTICE,
         "errors in pytest-flux",

@@ -19,14 +19,18 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-_FILE = "pytest-flux-findings"
 _FINAL = "-final-"
 _MAX_FACT = 2000
+_LOST = Finding(
+    "records-lost",
+    "the disk of the run directory was full, so a finding or a rejected submission was not recorded",
+    "free some space, or set TMPDIR to another file system",
+)
 
 
 def path_of(environ: Mapping[str, str], uri: str) -> str:
     """Return the file for a process that has the environment ``environ`` and runs in the instance at ``uri``."""
-    return f"{os.path.dirname(scratch.find_spools(environ, uri))}/{_FILE}"
+    return f"{os.path.dirname(scratch.find_spools(environ, uri))}/{scratch.FINDINGS}"
 
 
 def append(path: str, finding: Finding, *, create: bool = False) -> bool:
@@ -34,7 +38,9 @@ def append(path: str, finding: Finding, *, create: bool = False) -> bool:
     line = json.dumps(finding.dated()._replace(fact=finding.fact[:_MAX_FACT]))
     try:
         line_log.append(path, line.encode(), create=create)
-    except OSError:
+    except OSError as error:
+        if error.errno in line_log.NO_SPACE:
+            line_log.mark_loss(f"{os.path.dirname(path)}/{scratch.FINDINGS}")
         return False
     return True
 
@@ -94,7 +100,7 @@ class FindingLog:
         self.unreported.clear()
         # The link to a long rundir may disappear before we close.
         directory = os.path.realpath(os.path.dirname(path_of({}, uri)))
-        self._path, self._is_exclusive = f"{directory}/{_FILE}", exclusive
+        self._path, self._is_exclusive = f"{directory}/{scratch.FINDINGS}", exclusive
         # Tests that break the instance or fill its disk must still be able to run.
         with suppress(OSError):
             os.close(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600))
@@ -108,6 +114,8 @@ class FindingLog:
         with self._lock, suppress(OSError):
             for finding in _decode(self._reader.read()):
                 self.add(finding)
+            if line_log.take_loss(self._path):
+                self.add(_LOST)
 
     def add(self, finding: Finding) -> None:
         """Report a finding about this instance, or keep it in ``unreported``."""

@@ -5,6 +5,8 @@ import sys
 
 import pytest
 
+from tests.findings.support import avoids, produces
+
 FULL_DISK = """
 import os
 from pytest_flux.feature_support import rejection_log
@@ -32,12 +34,36 @@ assert [each.fact for each in reader.unreported] == texts
 assert os.listdir("disk") == ["spools"]
 """
 
+NO_INODES = """
+import os
+from pytest_flux.feature_support import rejection_log
+from pytest_flux.findings import Finding, log
+
+os.mkdir("disk/spools")
+reader = log.FindingLog()
+reader.open("local://disk/local-0", exclusive=True)
+os.system("cat /dev/zero >disk/filler; cd disk; touch $(seq 100) 2>/dev/null")
+rejection_log.record("disk/spools", "true", "reason", None, 1.0)
+reader.read()
+log.append(log.path_of({}, "local://disk/local-0"), Finding("missed-fault", "fact"))
+reader.read()
+reader.close()
+assert [each.code for each in reader.unreported] == ["records-lost"] * 2
+"""
+
 
 def run_on_small_disk(directory, source):
     script = 'mkdir disk && mount -t tmpfs -o size=64k,nr_inodes=100 none disk && exec "$0" -c "$1"'
     subprocess.run(["unshare", "-rm", "sh", "-c", script, sys.executable, source], cwd=directory, check=True)
 
 
+@avoids("records-lost")
 @pytest.mark.needs("user namespaces")
 def test_rejections_and_findings_survive_a_full_disk(tmp_path):
     run_on_small_disk(tmp_path, FULL_DISK)
+
+
+@produces("records-lost")
+@pytest.mark.needs("user namespaces")
+def test_a_loss_is_reported(tmp_path):
+    run_on_small_disk(tmp_path, NO_INODES)
