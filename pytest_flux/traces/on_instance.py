@@ -105,6 +105,15 @@ class _Replaying:
 
     def _step_to_end(self) -> None:
         """As ``_wait``, but stop time after each event: otherwise other jobs would also run to their end."""
+        while True:
+            self._step_while_moving()
+            is_moving = self._is_moving()
+            self._collect()
+            if not self._submitted or not (is_moving or self._cancel_stuck()):
+                return
+
+    def _step_while_moving(self) -> None:
+        """Let time jump until the jobs of the trace have ended, or nothing more seems to happen."""
         stop = self._stop_after({"now": self._zero, "job_events": 0})
         try:
             self._set_mode("auto")
@@ -112,9 +121,12 @@ class _Replaying:
                 try:
                     state = stop.get(_CHECK_INTERVAL)
                 except TimeoutError:
-                    if self._is_moving() or self._cancel_stuck():
-                        continue
-                    break
+                    # Not ``_is_moving``: its request gets no response while time is stopped.
+                    has_timer = self._flux.rpc("clock.holds", nodeid=0).get()["next"] is not None
+                    if not has_timer and not self._flux.rpc("clock.now", nodeid=0).get()["busy"]:
+                        break
+                    self._collect()
+                    continue
                 self._collect()
                 if self._submitted:
                     # Make the next request first, so that time cannot pass between the two.
