@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import os
+import re
 import resource
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from unittest import mock
 
 import pytest
 
+import pytest_flux
 from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.system import unpatched
-from pytest_flux.system.directories import remove_tree
+from pytest_flux.system.directories import discard_tree, remove_tree
 
 AS_ROOT = os.geteuid() == 0
 
@@ -101,3 +105,34 @@ def test_a_file_that_cannot_be_removed_does_not_protect_other_directories(top, m
         with pytest.raises(PermissionError):
             remove_tree(top, identity(top))
     assert os.listdir(top) == ["busy"]
+
+
+@pytest.mark.needs("user namespaces")
+def test_discarding_spares_bind_mounts(tmp_path):
+    script = """
+        mkdir -p data tree/a/mounted tree/b top && touch data/precious tree/b/file &&
+        mount --bind data tree/a/mounted && mount --bind data top &&
+        "$0" -c 'from pytest_flux.system.directories import discard_tree as discard; discard("tree"); discard("top")'
+    """
+    subprocess.run(["unshare", "-rm", "sh", "-c", script, sys.executable], cwd=tmp_path, check=True)
+    assert os.listdir(tmp_path / "data") == ["precious"]
+    assert not (tmp_path / "tree/b").exists()
+
+
+def test_discarding_follows_no_link_and_ignores_owners(top, tmp_path):
+    os.makedirs(f"{top}/a/b")
+    if AS_ROOT:
+        os.chown(f"{top}/a", 65534, 65534)
+    (link := tmp_path / "link").symlink_to(top)
+    discard_tree(str(link))
+    assert os.listdir(top) == ["a"]
+    discard_tree(top)
+    discard_tree(top)
+    assert os.listdir(tmp_path) == ["link"]
+
+
+def test_the_package_has_no_other_way_to_remove_trees():
+    """The standard library's functions empty bind mounts."""
+    calls = re.compile(rb"rmtree\(|import .*\brmtree|TemporaryDirectory")
+    sources = Path(pytest_flux.__file__).parent.rglob("*.py")
+    assert [str(path) for path in sources if calls.search(path.read_bytes())] == []
