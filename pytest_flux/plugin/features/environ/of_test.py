@@ -45,16 +45,15 @@ class _Block:
         else:
             # The commands of the remaining steps must fail, and not reach an enclosing instance.
             self.stack.enter_context(pytest.MonkeyPatch.context()).setenv("FLUX_URI", dead_uri.STOPPED)
-        self._log, self._uri = instance.lifecycle.output, instance_uri(os.environ)
+        self._run, self._uri = instance.lifecycle.run, instance_uri(os.environ)
 
     def follow_restart(self) -> None:
         """Enter the instance again if it has been restarted, unless the test has chosen another address."""
-        # Each start opens a new log.
-        log = self._instance.lifecycle.output
-        if log is not self._log and instance_uri(os.environ) == self._uri:
+        latest = self._instance.lifecycle.run
+        if latest is not self._run and instance_uri(os.environ) == self._uri:
             # Both blocks end together, so the first also undoes what the second would restore.
             self.stack.enter_context(self._instance.environ())
-            self._log, self._uri = log, instance_uri(os.environ)
+            self._run, self._uri = latest, instance_uri(os.environ)
 
 
 class EnvironOfTests:

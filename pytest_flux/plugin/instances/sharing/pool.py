@@ -511,7 +511,7 @@ class Pool:
     def _check_and_release(self, item: pytest.Item) -> list[str]:
         leaks, self._leaks = self._leaks, []
         for held in [held for held in self.everything() if held.scope != "function" and not held.broken]:
-            if held.instance.lifecycle.failed_brokers():
+            if held.instance.lifecycle.run.failed_brokers():
                 # Blame this test even if it does not use the instance: the brokers died while the test was running.
                 held.user = item
             if held.user is item:
@@ -533,7 +533,7 @@ class Pool:
         held.notice_stop()
         if held.is_spent and not held.broken:
             # A restart is no leak, but a crash after it is one, as in any shared instance.
-            died = sorted(held.instance.lifecycle.failed_brokers().items())
+            died = sorted(held.instance.lifecycle.run.failed_brokers().items())
             crashes = [f"broker {rank} exited with code {code}" for rank, code in died if code]
             held.broken = "; ".join(crashes)
             return [f"{held.name}: {crash}" for crash in crashes]
@@ -593,7 +593,7 @@ class Pool:
         else:
             self._check_after_fixtures(held)
         self.held.remove(held)
-        is_sound = held.is_usable and not held.instance.lifecycle.failed_brokers()
+        is_sound = held.is_usable and not held.instance.lifecycle.run.failed_brokers()
         if held.node in self._nodes and (is_sound or held.keeps_state):
             held.instance.lifecycle.release_command()
             self._idle.append(held)
@@ -613,7 +613,7 @@ class Pool:
             self._kill(held)
             self._call_stopped_quietly(instance)
             raise
-        died = instance.lifecycle.failed_brokers()
+        died = instance.lifecycle.run.failed_brokers()
         if held.broken or (died and is_reported):
             # Do not report the failure again: it was reported for the test that caused it.
             self._kill(held)
@@ -675,7 +675,7 @@ class Pool:
         must_wait = len(self._stopping) > _MAX_STOPPING
         for entry in list(self._stopping):
             held, item = entry
-            is_busy = held.instance.lifecycle.is_stopping and not must_wait
+            is_busy = held.instance.lifecycle.run.is_stopping and not must_wait
             if not everything and (is_busy or self._awaits_outcome(held)):
                 continue
             # Remove the entry first, so that it is finished only once even if a hook raises an error.
@@ -687,7 +687,7 @@ class Pool:
 
     def _awaits_outcome(self, held: Held) -> bool:
         """Whether the outcome of the current teardown decides if the directory of a stopped instance is kept."""
-        has_failed = held.failed or any(held.instance.lifecycle.failed_brokers().values())
+        has_failed = held.failed or any(held.instance.lifecycle.run.failed_brokers().values())
         has_files = held.needs_stop or held.instance.kept_at is not None
         return self._kept == "failed" and has_files and held in self.released and not has_failed
 
