@@ -60,7 +60,7 @@ def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> No
 
 
 def _end_of_log(instance: FluxInstance) -> tuple[InstanceLog, int]:
-    return instance.lifecycle.output, instance.lifecycle.output.position()
+    return instance.lifecycle.run.output, instance.lifecycle.run.output.position()
 
 
 def _is_expected(item: pytest.Item, error: BaseException | None, *, trusts_any: bool = False) -> bool:
