@@ -564,9 +564,9 @@ DIFFERENCES = {
     ),
     "bulksubmit accepts more": Difference(
         LENIENT,
-        "`flux bulksubmit` accepts `{0:>3}`, an empty `--sep`, `=` in the code of `--define`, a file after `::::+`, "
-        "and fields in `--resources-shape` and `--resources-json`.",
-        "The first three are rejected, and the others are taken literally.",
+        "`flux bulksubmit` accepts `{0:>3}`, an empty `--sep`, `=` in the code of `--define`, and a file after "
+        "`::::+`. `--resources-shape` and `--resources-json` work with it and with `--cc`, also in pedantic mode.",
+        "The first three are rejected, the file's name becomes the input, and 0.88 ignores the two options.",
     ),
     "more names of states": Difference(
         LENIENT,

@@ -18,7 +18,7 @@ _CORRECT = {
     "one file for two streams": ("flux run --output=log sh -c 'echo a; echo b >&2'; sort log", "a\nb\n"),
     "one job after another": ("for x in a b; do flux run -N2 --output=log echo $x; done; cat log", "b\nb\n"),
     "closed pipe": ("echo a >f; mkfifo p; cat f >p & exec <p; wait; flux run cat", "a\n"),
-    "bulk input": ("seq 100000 >f; cat f | flux run cat | cmp - f", ""),
+    "bulk input": ("seq -f %0999g 400 >f; cat f | flux run cat | cmp - f", ""),
     "unbuffered dialogue": (
         "mkfifo i o; flux run -u head -n1 <i >o & exec 3>i 4<o; echo a >&3; head -n1 <&4; exec 3>&-; wait",
         "a\n",
@@ -76,6 +76,11 @@ def test_correct_programs_pass_in_silence(tmp_path, is_pedantic):
             done = flux.run(["sh", "-ec", script], cwd=tmp_path / name, input="")
             assert (done.returncode, done.stdout) == (0, expected), (name, done.stderr)
     assert notices(found) == set()
+
+
+def test_a_shape_for_copies_is_only_reported(tmp_path):
+    script = "flux submit --cc=2 --quiet --watch --resources-shape=slot={cc}/core echo a"
+    assert run(script, tmp_path, pedantic=True) == ("a\na\n", {"job-not-portable"})
 
 
 def test_an_older_site_does_not_hold_input_back(tmp_path):

@@ -101,9 +101,6 @@ CASES = {
         "echo b >f; flux bulksubmit --dry-run echo {0}{1} ::: a ::::+ f | grep -q ab",
         "a file after ::::+",
     ),
-    "field in a shape": Case(
-        "bulksubmit accepts more", "flux submit --cc=1 --resources-shape=slot={cc}/core true", "--resources-shape"
-    ),
     "filter all": Case("more names of states", "flux jobs --filter=all", "--filter=all"),
     "short filter": Case("more names of states", "flux jobs --filter=failed,CD", "--filter=CD"),
     "cancel in cleanup": Case("more names of states", "flux cancel -n --states=run,cleanup", "--states=cleanup"),

@@ -318,14 +318,17 @@ def _fill_option(name: str, text: str, inputs: Sequence[Input], names: Mapping[s
 
 
 def _fill_resources(name: str, text: str, inputs: Sequence[Input], names: Mapping[str, object]) -> str:
+    if name not in _tolerated:
+        # Pedantic mode continues too: this is evidently a bug of that release, and others may not have it.
+        _tolerated.add(name)
+        pedantic.mention(
+            "bulksubmit accepts more", what=f"--{name}", instead="0.88 ignores it, and requests one node"
+        )
     try:
-        filled = _fill(text, inputs, names)
+        return _fill(text, inputs, names)
     except (IndexError, KeyError, ValueError):
         # Braces are also part of a shape's own syntax, as in ``slot{task}/core``.
         return text
-    if filled != text and tolerate_in_bulk(f"a field in --{name}={text}", "does not replace it"):
-        return filled
-    return text
 
 
 # The rest of this module makes a jobspec from the options.
