@@ -5,12 +5,12 @@ The repr of a :class:`BadDay` is Python code, and ``from pytest_flux.faults impo
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.fault_injection.base import Fault, ImpossibleFault
-from pytest_flux.fault_injection.days import Day, check_settings
+from pytest_flux.fault_injection.days import Day, check_settings, locate_inputs
 from pytest_flux.fault_injection.injector import Broken, Faults
 from pytest_flux.fault_injection.kinds import KINDS
 from pytest_flux.fault_injection.kinds.instance import disconnect, expire, fill_disk, outage, slow
@@ -19,6 +19,7 @@ from pytest_flux.fault_injection.kinds.nodes import drain, lose
 from pytest_flux.fault_injection.kinds.queues import refuse, stop_queue
 from pytest_flux.instance.settings import Settings
 from pytest_flux.instance.standalone import start
+from pytest_flux.settings.kinds import copy_containers
 from pytest_flux.simtime.clock import Delay
 from pytest_flux.simtime.driving.patches import find_time_machine
 from pytest_flux.simtime.errors import NothingDue
@@ -62,16 +63,16 @@ class BadDay(Day):
 
     @contextmanager
     def instance(
-        self, *, always: Condition | tuple[Condition, ...] = (), stretch: bool | Delay = False
+        self, *, always: Condition | Iterable[Condition] = (), stretch: bool | Delay = False
     ) -> Iterator[FluxInstance]:
         """Start the instance in which the faults happen. Code in the ``with`` block uses the time of the instance.
 
-        ``always`` is a condition for :meth:`Faults.always`, or a tuple of conditions. An exception that leaves the
+        ``always`` is a condition for :meth:`Faults.always`, or several conditions. An exception that leaves the
         block gets a note with the code of this day and the faults that have happened. ``stretch`` is passed to
         ``clock.follow()``.
         """
         find_time_machine()
-        conditions = always if isinstance(always, tuple) else (always,)
+        conditions = tuple(always) if isinstance(always, Iterable) and not callable(always) else (always,)
         with (
             start(**self.instance_settings()) as flux,
             flux.environ(),
@@ -108,9 +109,10 @@ def bad_days(
     from pytest_flux.fault_injection.strategies import random_days
 
     check_settings("bad_days", settings)
-    resolved: dict[str, Any] = dict(settings)
+    given: dict[str, Any] = copy_containers(settings)
+    inputs, resolved = locate_inputs(given), dict(given)
     if resolved.get("cluster") is not None:
         resolved["cluster"] = Settings(cluster=resolved["cluster"]).cluster
     return random_days(
-        lambda day: BadDay(day, mock, settings, is_generated=True), within, jobs, most, faults, resolved
+        lambda day: BadDay(day, mock, given, is_generated=True, inputs=inputs), within, jobs, most, faults, resolved
     )

@@ -25,7 +25,7 @@ from pytest_flux.client.job_follow import (
     watch_log,
 )
 from pytest_flux.client.job_listing import list_jobs
-from pytest_flux.client.timeouts import optional_seconds
+from pytest_flux.client.timeouts import ROUND_TRIP, optional_seconds
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import f58, parse_fluid
@@ -277,7 +277,18 @@ class Jobs(Hinting):
 
         Raises FluxError ECHILD if there is no such job.
         """
-        return self.flux.rpc("job-manager.wait", {"id": job_id(jobid)}).get(timeout)
+        rpc = self.flux.rpc("job-manager.wait", {"id": job_id(jobid)})
+        try:
+            return rpc.get(timeout)
+        except TimeoutError as late:
+            # The job manager answers in order, so the result of a finished job arrives before this response.
+            try:
+                self.flux.rpc("job-manager.ping", {}).take(ROUND_TRIP)
+            except TimeoutError:
+                raise late from None
+            if not rpc.is_ready():
+                raise
+        return rpc.get()
 
     # -- control
 

@@ -11,10 +11,11 @@ from __future__ import annotations
 import errno
 
 from pytest_flux.client.hints import Hinting
+from pytest_flux.client.timeouts import ROUND_TRIP
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import DIGEST_SIZES, blobref_of, decode_blobref, encode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.json_value import compact
+from pytest_flux.protocol.json_value import compact, loads
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.treeobj import DIR, SYMLINK, VALREF, TreeObject, decode_treeobj, join_key
 from pytest_flux.system.unpatched import os
@@ -82,7 +83,10 @@ class Kvs(Hinting):
     ) -> None:
         self.flux = flux
         self.namespace = namespace or os.environ.get(NAMESPACE_VARIABLE) or PRIMARY
-        self.at = treeobj.dirref(at).json() if isinstance(at, str) else at
+        if isinstance(at, str):
+            at = treeobj.dirref(at).json()
+        # A copy, because a snapshot must not change.
+        self.at: dict[str, Any] | None = None if at is None else loads(compact(at))
 
     def __repr__(self) -> str:
         return f"<Kvs {self.namespace}{'' if self.at is None else ', a past root'}>"
@@ -184,17 +188,29 @@ class Kvs(Hinting):
         flags = WATCH | wait * WAITCREATE | append * WATCH_APPEND | full * WATCH_FULL | uniq * WATCH_UNIQ
         rpc = self.lookup(key, flags)
         try:
+            answer = self._first_answer(rpc, key, timeout)
             while True:
-                answer = rpc.get(timeout)
                 if answer:
                     yield value_of(answer).value()
+                answer = rpc.get(timeout)
         finally:
             rpc.cancel()
             rpc.abandon()
 
     def wait_create(self, key: str, timeout: Timeout | None = None) -> bytes:
         """Wait until a key exists, and return its value."""
-        return value_of(self.lookup(key, WAITCREATE).get(timeout)).value()
+        return value_of(self._first_answer(self.lookup(key, WAITCREATE), key, timeout)).value()
+
+    def _first_answer(self, rpc: Rpc, key: str, timeout: Timeout | None) -> dict[str, Any]:
+        """Wait for the first answer about a key. If the key exists, a timeout of 0 is enough."""
+        try:
+            return rpc.get(timeout)
+        except TimeoutError as late:
+            try:
+                self.lookup(key, TREEOBJ).get(ROUND_TRIP)
+            except (FluxError, TimeoutError):
+                raise late from None
+        return rpc.get(ROUND_TRIP)
 
     # -- writing
 
@@ -261,7 +277,16 @@ class Kvs(Hinting):
     def wait_version(self, sequence: int, timeout: Timeout | None = None) -> Root:
         """Wait until the root has at least this sequence number."""
         request = {"rootseq": sequence, "namespace": self.namespace}
-        answer = self.flux.rpc("kvs.wait-version", request).get(timeout)
+        try:
+            answer = self.flux.rpc("kvs.wait-version", request).get(timeout)
+        except TimeoutError as late:
+            # The timeout may have been too short for any answer.
+            try:
+                answer = self.flux.rpc("kvs.getroot", {"namespace": self.namespace, "flags": 0}).get(ROUND_TRIP)
+            except (FluxError, TimeoutError):
+                raise late from None
+            if answer["rootseq"] < sequence:
+                raise
         return Root(answer["rootref"], answer["rootseq"])
 
     def create_namespace(self, name: str, *, owner: int = _UNKNOWN, rootref: str | None = None) -> None:

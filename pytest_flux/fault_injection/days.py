@@ -9,7 +9,10 @@ from typing import Any, Protocol
 from pytest_flux.fault_injection.base import Fault, as_text
 from pytest_flux.fault_injection.injector import Faults, tell
 from pytest_flux.fault_injection.target import Condition
+from pytest_flux.settings.kinds import copy_containers
+from pytest_flux.settings.path_kinds import is_path
 from pytest_flux.simtime.clock import Delay, InstanceClock
+from pytest_flux.system.unpatched import os
 
 SIZE = 4
 """The number of nodes, if none is given."""
@@ -46,11 +49,36 @@ def check_settings(function: str, settings: Mapping[str, Any]) -> None:
         )
 
 
+def locate_inputs(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """The settings that name files to read, with absolute paths for those that exist now.
+
+    A test may change its directory before the instance starts, and may create the other files there.
+    """
+    located = {}
+    for name in ("cluster", "recovery", "sandbox_copy"):
+        value = settings.get(name)
+        if isinstance(value, tuple):
+            located[name] = tuple(map(_locate, value))
+        elif is_path(value):
+            located[name] = _locate(value)
+    return located
+
+
+def _locate(path: Any) -> object:  # noqa: ANN401 - Settings reports other types
+    return os.path.abspath(path) if is_path(path) and not os.path.isabs(path) and os.path.exists(path) else path
+
+
 class Day:
     """Faults, and the settings of their instance. ``pytest_flux.faults.BadDay`` adds the method that starts it."""
 
     def __init__(
-        self, faults: Sequence[Fault], mock: Delay | None, settings: Mapping[str, Any], *, is_generated: bool = False
+        self,
+        faults: Sequence[Fault],
+        mock: Delay | None,
+        settings: Mapping[str, Any],
+        *,
+        is_generated: bool = False,
+        inputs: Mapping[str, Any] | None = None,
     ) -> None:
         for fault in faults:
             if not isinstance(fault, Fault):
@@ -58,7 +86,9 @@ class Day:
         check_settings("bad_day", settings)
         self.faults = tuple(faults)
         self.mock = None if mock is None else as_text(mock)
-        self.settings = dict(settings)
+        self.settings: dict[str, Any] = copy_containers(settings)
+        # These are separate from the settings, so that the repr has no paths of this machine.
+        self._inputs = locate_inputs(self.settings) if inputs is None else inputs
         # Random faults often miss, which is not worth a notice.
         self._is_generated = is_generated
 
@@ -75,7 +105,12 @@ class Day:
 
     def instance_settings(self) -> dict[str, Any]:
         """Return the keywords with which the instance of this day is started."""
-        settings = {"size": SIZE, **self.settings, **settings_for_faults(self.settings.get("attrs", {}))}
+        settings = {
+            "size": SIZE,
+            **self.settings,
+            **self._inputs,
+            **settings_for_faults(self.settings.get("attrs", {})),
+        }
         settings.update({name: self.settings[name] for name in ("clock", "exit_timeout") if name in self.settings})
         if self.mock is not None:
             settings["conf"] = _with_mock(settings.get("conf"), self.mock)

@@ -46,6 +46,8 @@ def random_days(
     for name, value in (("jobs", jobs), ("most", most)):
         if type(value) is not int or value < 1:
             raise ValueError(f"bad_days(): invalid {name}={value!r}: expected an integer >= 1")
+    # A generator can be read only once.
+    faults = list(faults)
     given: Collection[object] = faults
     if not all(isinstance(kind, type) and issubclass(kind, Fault) for kind in given):
         raise TypeError(f"bad_days(): expected a list such as faults=[drain, kill], got faults={faults!r}")

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Protocol, SupportsIndex, overload
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.jobs import signal_number
+from pytest_flux.client.timeouts import ROUND_TRIP
 from pytest_flux.feature_support import waiting
 from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.instance.errors import InstanceError
@@ -62,6 +63,14 @@ class BrokerHandle(Hinting):
     def __repr__(self) -> str:
         pid = self.pid
         return f"<broker {self.rank}, {'not running' if pid < 0 else f'pid {pid}'}>"
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, BrokerHandle):
+            return NotImplemented
+        return self.rank == other.rank and self._lifecycle is other._lifecycle
+
+    def __hash__(self) -> int:
+        return hash(self.rank)
 
     def _ask(self, topic: str, payload: dict[str, Any], timeout: Timeout | None = None) -> dict[str, Any]:
         from pytest_flux.client.connection import Connection
@@ -151,9 +160,19 @@ class BrokerHandle(Hinting):
     def wait(self, timeout: Timeout | None = None) -> int:
         """Wait for the broker to exit and return its exit code (128 + n for signal n). Raises TimeoutError."""
         try:
-            return int(self._ask("start.wait", {"rank": self.rank}, timeout)["exit_rc"])
+            return self._wait(timeout)
         except OSError as error:
             return self._ended_with(error)
+
+    def _wait(self, timeout: Timeout | None) -> int:
+        request = {"rank": self.rank}
+        try:
+            return int(self._ask("start.wait", request, timeout)["exit_rc"])
+        except TimeoutError:
+            # The timeout may have been too short for any answer.
+            if self._ask("start.status", {}, ROUND_TRIP)["procs"][self.rank]["pid"] >= 0:
+                raise
+        return int(self._ask("start.wait", request, ROUND_TRIP)["exit_rc"])
 
     @property
     def log(self) -> LogText:

@@ -16,7 +16,7 @@ from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.schedulers import FLUXION_MODULES
 from pytest_flux.settings.conflicts import Conflict, find_conflicts
 from pytest_flux.settings.generated import FixtureKeywords, MarkerKeywords, Path, SettingsFields, SettingsKeywords
-from pytest_flux.settings.kinds import split_words
+from pytest_flux.settings.kinds import copy_containers, split_words
 from pytest_flux.settings.table import KEYWORDS, OF_INSTANCE, OF_TEST, OPTIONS
 from pytest_flux.system.unpatched import os
 
@@ -66,6 +66,8 @@ class Settings(SettingsFields):  # noqa: D101 - the docstring is generated too
     __doc__ = SettingsFields.__doc__
 
     def __post_init__(self) -> None:
+        for name in NAMES:
+            object.__setattr__(self, name, copy_containers(getattr(self, name)))
         try:
             values = {setting.name: setting.check(getattr(self, setting.name)) for setting in OF_INSTANCE}
         except ValueError as error:

@@ -7,6 +7,7 @@ import json
 import weakref
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.client.job_follow import streams_contain
 from pytest_flux.embedded.broker.jobs.restart import JobWalk, replay_job
 from pytest_flux.embedded.broker.kvs.namespace import choose_checkpoint
 from pytest_flux.embedded.broker.kvs.tree import READDIR, READLINK, TREEOBJ, Lookup, Tree
@@ -32,7 +33,10 @@ if TYPE_CHECKING:
 
 
 class DumpOutput(list[StreamData]):
-    """The output of a job: a sequence of pieces, with properties for whole streams."""
+    """The output of a job: a sequence of pieces, with properties for whole streams.
+
+    ``"Error" in output`` searches both streams, for a string or bytes.
+    """
 
     @property
     def stdout(self) -> bytes:
@@ -43,6 +47,11 @@ class DumpOutput(list[StreamData]):
     def stderr(self) -> bytes:
         """The standard error of all tasks."""
         return self._stream("stderr")
+
+    def __contains__(self, item: object) -> bool:
+        if isinstance(item, (str, bytes, bytearray)) and item:
+            return streams_contain(self.stdout, self.stderr, item)
+        return super().__contains__(item)
 
     def _stream(self, name: str) -> bytes:
         return b"".join(piece.data for piece in self if piece.stream == name)

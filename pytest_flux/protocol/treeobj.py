@@ -107,8 +107,17 @@ class TreeObject:
 
     def extended(self, refs: Sequence[str]) -> TreeObject:
         """This valref with more blobs. The encoding of the existing blobs is reused."""
+        refs = list(refs)
         added = "".join([f',"{ref}"' for ref in refs]).encode()
         return TreeObject(VALREF, [*self.data, *refs], self.encode()[: -len(_VALREF_TAIL)] + added + _VALREF_TAIL)
+
+    def __eq__(self, other: object) -> bool:
+        if not isinstance(other, TreeObject):
+            return NotImplemented
+        return self.type == other.type and bool(self.data == other.data)
+
+    def __hash__(self) -> int:
+        return hash(self.encode())
 
     def __repr__(self) -> str:
         return f"<{self.type} {self.data!r}>"

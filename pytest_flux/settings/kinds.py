@@ -16,7 +16,10 @@ from typing import Any
 
 
 def copy_containers(value: Any) -> Any:
-    """Copy nested mappings, lists and tuples, so that neither we nor the caller can change the other's value."""
+    """Copy nested mappings, lists and tuples, so that neither we nor the caller can change the other's value.
+
+    An iterator becomes a list, which can be read more than once.
+    """
     if isinstance(value, Mapping):
         return {key: copy_containers(each) for key, each in value.items()}
     if isinstance(value, (list, Iterator)):

@@ -74,7 +74,8 @@ def is_readable(descriptor: int, timeout: float = 0.0) -> bool:
     """Whether a descriptor has data, or is at end of file, within ``timeout`` seconds."""
     poll = select.poll()
     poll.register(descriptor, select.POLLIN)
-    return bool(poll.poll(max(timeout, 0) * 1000))
+    # poll(2) accepts at most 31 bits of milliseconds, which are 24 days.
+    return bool(poll.poll(min(max(timeout, 0), 2e6) * 1000))
 
 
 _stuck: set[int] = set()

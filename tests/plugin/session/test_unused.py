@@ -252,6 +252,14 @@ def test_an_error_of_the_library_is_shown_without_our_frames(run):
     result.stdout.no_fnmatch_line("*pytest_flux/*.py:*")
 
 
+@pytest.mark.slow
+def test_a_missing_program_is_shown_without_the_frames_of_subprocess(run):
+    result = run("def test_it(flux_instance): flux_instance.run(['no-such-program'])")
+    result.stdout.fnmatch_lines(["E *FileNotFoundError*no-such-program*"])
+    result.stdout.no_fnmatch_line("*subprocess.py:*")
+    result.stdout.no_fnmatch_line("*pytest_flux/*.py:*")
+
+
 def test_type_checkers_see_the_names_that_are_imported_on_first_use():
     *imports, listed = ast.parse(Path(pytest_flux.__file__).with_suffix(".pyi").read_text()).body
     declared = {
