@@ -82,8 +82,11 @@ def test_the_commands_that_tools_poll_with_import_nothing_slow():
     with pytest_flux.start(broker="embedded") as flux:
         job = flux.submit(["true"])
         job.wait()
+        flux.kvs.put("key", "value")
         environ = {name: value for name, value in flux.env.items() if not name.startswith("COVERAGE_")}
-        for command in COMMANDS:
+        # Python 3.10 needs `re` to check base64.
+        reads = ["kvs get key"] if sys.version_info >= (3, 11) else []
+        for command in [*COMMANDS, *reads, "jobs -a --json", "cancel --all", "queue list"]:
             argv = ["flux", *command.format(job=job.id).split()]
             trace = flux.run(argv, env={**environ, "PYTHONPROFILEIMPORTTIME": "1"}, check=True).stderr
             loaded = {line.rpartition("|")[2].strip() for line in trace.splitlines()}

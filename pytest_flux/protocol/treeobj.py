@@ -7,6 +7,7 @@ sorted keys. Control characters are escaped with capital hexadecimal digits, and
 from __future__ import annotations
 
 import binascii
+import sys
 
 from pytest_flux.protocol.accelerators import encode_basestring
 from pytest_flux.protocol.blobref import decode_blobref
@@ -219,9 +220,12 @@ def load_treeobj(data: bytes) -> TreeObject:
 
 def decode_base64(text: str) -> bytes:
     """Decode base64, which must have its padding, as in flux-core. Raises ProtocolError for other text."""
-    import base64
-
     try:
+        if sys.version_info >= (3, 11):
+            # This is all that b64decode() does, and its module is slow to import.
+            return binascii.a2b_base64(text, strict_mode=True)
+        import base64
+
         return base64.b64decode(text, validate=True)
     except ValueError:
         raise ProtocolError("not base64", text[:80]) from None
