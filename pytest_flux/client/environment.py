@@ -58,7 +58,10 @@ def enter(
         del result["FLUX_KVS_NAMESPACE"]
     # The directories of a Flux that exists only on another host would hide those of the local one.
     is_installed_here = not uri.startswith("ssh://") or _find_command(inside) is not None
-    for name in (*_VARIABLES, *others) if is_installed_here else others:
+    names = list(others)
+    if is_installed_here:
+        names = [*_VARIABLES, *names]
+    for name in names:
         result.pop(name, None)
         if name in inside:
             result[name] = inside[name]

@@ -120,7 +120,9 @@ class JobRecord:
     def annotation(self, path: str) -> Any:  # noqa: ANN401
         """The annotation at a path; None if there is none."""
         value: Any = self.values.get("annotations", {})
-        for part in path.split(".") if path else ():
+        if not path:
+            return value
+        for part in path.split("."):
             value = value.get(part) if isinstance(value, dict) else None
         return value
 

@@ -58,6 +58,7 @@ def _encode_response(flux: Connection, encoder: SpoolEncoder, response: dict[str
     for event in response["events"]:
         if event["name"] != "annotations":
             yield encoder.appended(jobid, "eventlog", encode_event(event))
-        for key in (job_archive.OUTPUT, job_archive.NESTED) if event["name"] == "clean" else ():
-            if (text := read_key(flux, jobid, key)) is not None:
-                yield encoder.appended(jobid, key, text)
+        if event["name"] == "clean":
+            for key in (job_archive.OUTPUT, job_archive.NESTED):
+                if (text := read_key(flux, jobid, key)) is not None:
+                    yield encoder.appended(jobid, key, text)

@@ -185,7 +185,10 @@ class Kvs(Hinting):
         value. ``timeout`` applies to each wait (TimeoutError). Leaving the iteration ends the
         request.
         """
-        flags = WATCH | wait * WAITCREATE | append * WATCH_APPEND | full * WATCH_FULL | uniq * WATCH_UNIQ
+        flags = WATCH
+        for is_wanted, flag in (wait, WAITCREATE), (append, WATCH_APPEND), (full, WATCH_FULL), (uniq, WATCH_UNIQ):
+            if is_wanted:
+                flags |= flag
         rpc = self.lookup(key, flags)
         try:
             answer = self._first_answer(rpc, key, timeout)

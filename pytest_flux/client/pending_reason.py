@@ -137,7 +137,8 @@ def _fits(jobspec: Jobspec, resources: ResourceList) -> bool:
     """Whether the free resources have room for all slots of the job."""
     counts = jobspec_counts(jobspec)
     slots = []
-    for node in (_idle(resources) if counts.exclusive else resources.free).nodes.values():
+    available = _idle(resources) if counts.exclusive else resources.free
+    for node in available.nodes.values():
         room = node.cores.bit_count() // counts.cores_per_slot
         slots.append(min(room, node.gpus.bit_count() // counts.gpus_per_slot) if counts.gpus_per_slot else room)
     if counts.nnodes:

@@ -213,7 +213,7 @@ def _state(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[Any],
     why = _quietly(lambda: why_active(flux, job, jobspec, events, _TIMEOUT).fact, "")
     clock = {} if detail == "none" else _quietly(lambda: clock_state(flux), {})
     if detail == "all" and clock.get("is_stopped"):
-        why = f"{why}; " * bool(why) + _STANDS_STILL
+        why = f"{why}; {_STANDS_STILL}" if why else _STANDS_STILL
     name = state_name(job["state"])
     line = f"{name}, {why}" if why else name
     return f"{line}\n{clock['text']}" if clock.get("text") else line

@@ -55,7 +55,8 @@ class Catalog:
         else:
             axes.append([({}, 1.0), *self._at_jobs("after_job", 2), *self._at_times(2)])
         if issubclass(kind, OfNodes):
-            axes.append([({"rank": rank}, 1.0) for rank in (self._losable if kind.kills_broker else self._ranks)])
+            ranks = self._losable if kind.kills_broker else self._ranks
+            axes.append([({"rank": rank}, 1.0) for rank in ranks])
         return [
             (
                 {name: value for keywords, _ in parts for name, value in keywords.items()},
@@ -82,8 +83,9 @@ def sample(variants: Weighted, count: int) -> list[Keywords]:
 
 def _spread_evenly(low: int, high: int, count: int) -> list[int]:
     """Up to ``count`` evenly spaced integers above ``low``, the last of which is ``high``."""
-    steps = range(1, count + 1) if high > low else ()
-    return sorted({low + math.ceil((high - low) * step / count) for step in steps})
+    if high <= low:
+        return []
+    return sorted({low + math.ceil((high - low) * step / count) for step in range(1, count + 1)})
 
 
 def _choose_ranks(settings: Mapping[str, Any]) -> tuple[Sequence[int], Sequence[int]]:
@@ -93,7 +95,8 @@ def _choose_ranks(settings: Mapping[str, Any]) -> tuple[Sequence[int], Sequence[
         from pytest_flux.launcher.cluster import cluster_config
 
         cluster = settings["cluster"]
-        config = cluster_config([os.fspath(path) for path in (cluster if isinstance(cluster, tuple) else (cluster,))])
+        paths = cluster if isinstance(cluster, tuple) else (cluster,)
+        config = cluster_config([os.fspath(path) for path in paths])
     if "fake-resources" in config:
         from pytest_flux.embedded.broker.resource.config import decode_config
 

@@ -42,7 +42,9 @@ class OfQueues(Lasting):
 
     def end(self, flux: Instance, others: Sequence[Self]) -> None:
         """Open the queues that a fault has closed."""
-        for which, status in () if others else _read_queues(flux):
+        if others:
+            return
+        for which, status in _read_queues(flux):
             if status.get(self.reason_key) in (REASON, _NO_SCHEDULER):
                 self._set_switch(flux, {**which, self.switch: True})
 
