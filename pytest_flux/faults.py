@@ -17,9 +17,9 @@ from pytest_flux.fault_injection.kinds.instance import disconnect, expire, fill_
 from pytest_flux.fault_injection.kinds.jobs import hold, kill, preempt, time_out
 from pytest_flux.fault_injection.kinds.nodes import drain, lose
 from pytest_flux.fault_injection.kinds.queues import refuse, stop_queue
+from pytest_flux.feature_support.copying import copy_containers
 from pytest_flux.instance.settings import Settings
 from pytest_flux.instance.standalone import start
-from pytest_flux.settings.kinds import copy_containers
 from pytest_flux.simtime.clock import Delay
 from pytest_flux.simtime.driving.patches import find_time_machine
 from pytest_flux.simtime.errors import NothingDue

@@ -9,8 +9,7 @@ from typing import Any, Protocol
 from pytest_flux.fault_injection.base import Fault, as_text
 from pytest_flux.fault_injection.injector import Faults, tell
 from pytest_flux.fault_injection.target import Condition
-from pytest_flux.settings.kinds import copy_containers
-from pytest_flux.settings.path_kinds import is_path
+from pytest_flux.feature_support.copying import copy_containers
 from pytest_flux.simtime.clock import Delay, InstanceClock
 from pytest_flux.system.unpatched import os
 
@@ -54,18 +53,20 @@ def locate_inputs(settings: Mapping[str, Any]) -> dict[str, Any]:
 
     A test may change its directory before the instance starts, and may create the other files there.
     """
-    located = {}
+    located: dict[str, Any] = {}
     for name in ("cluster", "recovery", "sandbox_copy"):
         value = settings.get(name)
         if isinstance(value, tuple):
             located[name] = tuple(map(_locate, value))
-        elif is_path(value):
+        elif value is not None:
             located[name] = _locate(value)
     return located
 
 
-def _locate(path: Any) -> object:  # noqa: ANN401 - Settings reports other types
-    return os.path.abspath(path) if is_path(path) and not os.path.isabs(path) and os.path.exists(path) else path
+def _locate(path: object) -> object:
+    if isinstance(path, (str, os.PathLike)) and not os.path.isabs(path) and os.path.exists(path):
+        return os.path.abspath(path)
+    return path
 
 
 class Day:

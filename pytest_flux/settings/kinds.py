@@ -10,23 +10,9 @@ keyword (``check``). These methods raise ValueError with what they expected; the
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
-
-
-def copy_containers(value: Any) -> Any:
-    """Copy nested mappings, lists and tuples, so that neither we nor the caller can change the other's value.
-
-    An iterator becomes a list, which can be read more than once.
-    """
-    if isinstance(value, Mapping):
-        return {key: copy_containers(each) for key, each in value.items()}
-    if isinstance(value, (list, Iterator)):
-        return [copy_containers(each) for each in value]
-    if isinstance(value, tuple):
-        return tuple(copy_containers(each) for each in value)
-    return value
 
 
 class Kind:
