@@ -76,12 +76,6 @@ MOVED_FROM_LIFECYCLE = {
     "output": "run.output",
     "release": "run.release",
     "suspended": "run.ends.suspended",
-    "programs": "use.programs",  # TEMPORARY
-    "faults": "use.faults",  # TEMPORARY
-    "sandbox": "run.sandbox",  # TEMPORARY
-    "long_rundir": "run.long_rundir",  # TEMPORARY
-    "variables": "run.variables",  # TEMPORARY
-    "size": "run.size",  # TEMPORARY
 }
 """Those of them that a part of the Lifecycle owns, with their paths."""
 
