@@ -2,7 +2,7 @@
 
 ``example`` times the README's second example, from the start of its instance to its stop, against starting flux-core
 and running two empty batch jobs. ``jobs`` times reading 1,000 and 10,000 recorded jobs. ``unused`` times what every
-test pays for the history of its jobs.
+test pays for the history of its jobs. ``loops`` times tests that check or look up each job right after submitting it.
 """
 
 from __future__ import annotations
@@ -82,6 +82,30 @@ def jobs(count: int, rounds: int) -> None:
         print(f"{step}: {count} jobs {seconds:.2f} s, {10 * count} jobs {many[step]:.2f} s: {ratio:.1f} times")
 
 
+LOOPS = {
+    "submit().check()": lambda flux: flux.submit(["true"]).check(),
+    "submit(), jobs[-1]": lambda flux: (flux.submit(["true"], urgency=0), flux.jobs[-1].name),
+}
+
+
+def loop(body: Callable[[pytest_flux.FluxInstance], object], count: int) -> float:
+    """Return the CPU time that this process needs for ``count`` rounds of a loop."""
+    with pytest_flux.start(broker="embedded") as flux:
+        body(flux)
+        started = time.process_time()
+        for _ in range(count):
+            body(flux)
+        return time.process_time() - started
+
+
+def loops(count: int, rounds: int) -> None:
+    """Print the cost of ``count`` rounds of each loop, and of ten times as many, which take turns."""
+    for name, body in LOOPS.items():
+        pairs = [(loop(body, count), loop(body, 10 * count)) for _ in range(rounds)]
+        few, many = (statistics.median(times) for times in zip(*pairs, strict=True))
+        print(f"{name}: {count} rounds {few:.3f} s, {10 * count} rounds {many:.3f} s: {many / few:.1f} times")
+
+
 def unused() -> None:
     """Print the cost of starting a history, which is all that a test without ``jobs`` pays."""
     with pytest_flux.start(broker="embedded") as flux:
@@ -92,7 +116,7 @@ def unused() -> None:
 def main() -> None:
     """Run the chosen benchmarks, or all of them."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--only", choices=["example", "jobs", "unused"])
+    parser.add_argument("--only", choices=["example", "jobs", "loops", "unused"])
     parser.add_argument("--flux", help="the flux command of flux-core, to compare the example with")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--jobs", type=int, default=1000, help="the smaller number of jobs")
@@ -102,6 +126,8 @@ def main() -> None:
         example(options.flux, options.rounds)
     if options.only in (None, "jobs"):
         jobs(options.jobs, options.rounds)
+    if options.only in (None, "loops"):
+        loops(options.jobs // 10, options.rounds)
     if options.only in (None, "unused"):
         unused()
     forkserver.close()

@@ -11,6 +11,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.client.connection import Connection
+from pytest_flux.instance.history import sources
 from pytest_flux.protocol import job_archive
 
 QUEUES = {
@@ -199,3 +200,25 @@ def test_jobs_of_an_earlier_run_are_left_out(tmp_path):
         with pytest_flux.start(broker="embedded", attrs={"statedir": str(tmp_path)}) as flux:
             flux.submit(["true"], name=name).wait()
             assert [job.name for job in flux.jobs] == [name]
+
+
+@pytest.mark.slow
+def test_only_new_jobs_are_read_unless_others_were_purged(engine):
+    with pytest_flux.start(broker=engine) as flux:
+        flux.run("flux submit --quiet --urgency=0 --cc=1-20 true", check=True)
+        expected = list(flux.jobs)
+        with mock.patch.object(sources, "submit_times", wraps=sources.submit_times) as read_all:
+            expected += [flux.submit(["true"], urgency=0) for _ in range(2)]
+            assert (flux.jobs, read_all.call_count) == (expected, 0)
+            # The count rises by one, but two jobs are new.
+            expected[0].cancel()
+            flux.run(f"flux job purge --force {expected[0]}", check=True)
+            expected += [flux.submit(["true"], urgency=0) for _ in range(2)]
+            assert (flux.jobs, read_all.call_count) == (expected, 1)
+
+
+@pytest.mark.slow
+def test_check_of_a_plain_job_lists_no_jobs():
+    with pytest_flux.start(broker="embedded") as flux, mock.patch.object(sources, "submit_times") as read_all:
+        flux.submit(["true"]).check()
+    read_all.assert_not_called()
