@@ -6,11 +6,13 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
+import psutil
 import pytest
 
 import pytest_flux
 from pytest_flux.client import Flux
-from tests.parity.instances import Engine
+from tests.leaks import wait_for_end
+from tests.parity.instances import Engine, eventually
 
 WAIT = 60.0
 
@@ -61,3 +63,34 @@ def test_events_that_come_too_soon_wait(flux: Flux) -> None:
     flux.publish("wake")
     assert log_until(flux, rf"cron-{number}: delaying \d+\.\d{{3}}s due to min interval")
     assert entries(flux)[number]["stats"]["count"] == 1
+
+
+def test_only_the_whole_topic_counts(flux: Flux) -> None:
+    number = create(flux, "true", type="event", args={"topic": "ring", "after": 100})
+    last = create(flux, "true", type="event", args={"topic": "last", "after": 100})
+    for topic in ("ringing", "ring.twice", "ring", "last"):
+        flux.publish(topic)
+    eventually(lambda: entries(flux)[last]["typedata"]["counter"] == 1, "cron has seen all events")
+    assert entries(flux)[number]["typedata"]["counter"] == 1
+
+
+def test_negative_times_mean_the_defaults(flux: Flux) -> None:
+    number = create(flux, "true", type="interval", args={"interval": 1000, "after": -1}, timeout=-1)
+    entry = entries(flux)[number]
+    assert (entry["typedata"]["after"], "timeout" in entry) == (1000, False)
+
+
+def test_dates_are_listed_as_numbers(flux: Flux) -> None:
+    number = create(flux, "true", type="datetime", args={"second": 0, "minute": "*/20", "month": "jan-mar"})
+    dates = flux.rpc("cron.delete", {"id": number}).get()["typedata"]
+    assert [dates[unit] for unit in ("second", "minute", "hour", "month")] == ["0", "0,20,40", "0-23", "0-2"]
+
+
+@pytest.mark.slow
+def test_tasks_end_with_the_module(flux: Flux) -> None:
+    number = create(flux, "echo asleep; exec sleep 1000", type="interval", args={"interval": 0, "after": 0.001})
+    log_until(flux, '"asleep"')
+    task = psutil.Process(entries(flux)[number]["tasks"][0]["pid"])
+    flux.rpc("module.remove", {"name": "cron"}).get()
+    flux.rpc("module.load", {"path": "cron", "args": []}).get()
+    assert wait_for_end([task], 15.0) == []

@@ -297,3 +297,14 @@ def followed_attached(rpc: Rpc) -> tuple[str, int]:
 def test_signed_requests_are_refused(flux: Flux, method: str) -> None:
     payload = {"cmd": describe_command(["true"], env={}), "flags": BOTH, "pid": 1, "signum": 0, "signature": "x"}
     assert ask(flux, f"rexec.{method}", payload)[0] == errno.EPERM
+
+
+def test_a_disconnect_kills_the_children_of_an_exited_process(three: Running) -> None:
+    with Flux(f"local://{three.rundir}/local-1") as other:
+        rpc = start(other, "sh", "-c", "sleep 1000 & echo $!")
+        answers = {}
+        while not {"output", "finished"} <= answers.keys():
+            answer = rpc.get(WAIT)
+            answers[answer["type"]] = answer
+        child = psutil.Process(int(answers["output"]["io"]["data"]))
+    assert wait_for_end([child], WAIT) == []

@@ -16,6 +16,7 @@ from pytest_flux.embedded.broker.core.service import Answer, Request, Service, m
 from pytest_flux.embedded.broker.services.heartbeat import TOPIC as HEARTBEAT
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.rexec import FLAGS_OUTPUT
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
@@ -71,8 +72,11 @@ class Dates:
     """The times that a crontab line describes, with the possible values of each unit."""
 
     def __init__(self, arguments: dict[str, Any]) -> None:
-        self.texts = {unit: str(arguments.get(unit, "*")) for unit in _UNITS}
-        self._values = {unit: self._parse(unit, text) for unit, text in self.texts.items()}
+        self._values = {unit: self._parse(unit, str(arguments.get(unit, "*"))) for unit in _UNITS}
+
+    def encode(self) -> dict[str, str]:
+        """The values of each unit, as an idset."""
+        return {unit: encode_idset(values) for unit, values in self._values.items()}
 
     def _parse(self, unit: str, text: str) -> frozenset[int]:
         """Parse ``*``, numbers, names, ranges and steps, separated by commas. Raises FluxError EINVAL."""
@@ -171,7 +175,7 @@ class _Interval(_Trigger):
     def __init__(self, reactor: Reactor, arguments: dict[str, Any], fire: Fire) -> None:
         super().__init__(reactor, fire)
         self._seconds = _number(arguments, "interval")
-        self._after = _number(arguments, "after", self._seconds)
+        self._after = _optional_time(arguments, "after", self._seconds)
         self._due = 0.0
 
     def start(self) -> None:
@@ -211,7 +215,8 @@ class _Event(_Trigger):
         self._counter = 0
 
     def event(self, topic: str) -> float:
-        if not topic.startswith(str(self._topic)):
+        # Unlike a subscription, the topic of an entry is not a prefix.
+        if self._topic not in ("", topic):
             return 0.0
         self._counter += 1
         if self._timer is not None or self._counter < self._after:
@@ -269,7 +274,7 @@ class _Date(_Trigger):
 
     def json(self) -> dict[str, Any]:
         due = self._reactor.clock.time() + _NEVER if self._due is None else self._due
-        return {"next_wakeup": due, **self._dates.texts}
+        return {"next_wakeup": due, **self._dates.encode()}
 
 
 _TRIGGERS: dict[str, Callable[[Reactor, dict[str, Any], Fire], _Trigger]] = {
@@ -284,6 +289,14 @@ def _number(arguments: dict[str, Any], name: str, default: float | None = None) 
     if isinstance(value, bool) or not isinstance(value, (int, float)) or value < 0:
         raise FluxError(errno.EPROTO)
     return value
+
+
+def _optional_time(arguments: dict[str, Any], name: str, default: float) -> float:
+    """Like ``_number``, but a negative value also selects the default, as in flux-core."""
+    value = arguments.get(name, -1)
+    if isinstance(value, (int, float)) and value < 0:
+        return default
+    return float(_number(arguments, name))
 
 
 class _Task:
@@ -342,7 +355,7 @@ class _Entry:
         self._repeat = request.field("repeat", int, 0)
         self._history = request.field("task-history-count", int, 1)
         self._stop_on_failure = request.field("stop-on-failure", int, 0)
-        self._timeout = float(_number(request.json(), "timeout", 0)) if "timeout" in request.json() else -1.0
+        self._timeout = _optional_time(request.json(), "timeout", -1.0)
         if self._type not in _TRIGGERS:
             raise FluxError(errno.ENOSYS)
         self._trigger = _TRIGGERS[self._type](service.reactor, request.field("args", dict), self._fire)
@@ -515,11 +528,12 @@ class CronService(Service):
         return [task for task in tasks if task is not None and "start" in task.times]
 
     def end(self) -> None:
-        """Stop all entries, because the module cron is being removed."""
+        """Stop all entries and kill their tasks, because the module cron is being removed."""
         super().end()
         self.router.unsubscribe(self._event)
         for entry in self._entries.values():
             entry.stop()
+            entry.kill(signal.SIGKILL)
         self._entries.clear()
 
     def _event(self, message: Message) -> None:

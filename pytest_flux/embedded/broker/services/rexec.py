@@ -251,7 +251,7 @@ class RexecService(Service):
         """Kill the processes of disconnected clients, except background processes."""
         for process in list(self._processes):
             if process.listener is not None and is_gone(process.listener):
-                if not process.background and process.status is None:
+                if not process.background:
                     self._end(process, signal.SIGKILL)
                 process.leave()
             if process.waiter is not None and is_gone(process.waiter):
@@ -263,8 +263,7 @@ class RexecService(Service):
             for request in (process.listener, process.waiter):
                 if request is not None:
                     request.error(errno.EHOSTUNREACH)
-            if process.status is None:
-                self._end(process, signal.SIGKILL)
+            self._end(process, signal.SIGKILL)
             process.waiter = None
             process.leave()
 
@@ -292,7 +291,7 @@ class RexecService(Service):
             process.waitable = False
             if process.is_complete:
                 self._processes.remove(process)
-            elif process.status is None:
+            else:
                 self._end(process, signal.SIGTERM)
         if not self._processes:
             done()
@@ -301,9 +300,14 @@ class RexecService(Service):
         self._reactor.call_later(_SHUTDOWN_TIMEOUT, self._time_out)
 
     def _end(self, process: RemoteProcess, signum: int) -> None:
+        """Signal a process. If it has exited, signal its group as long as its streams are open, as flux-core does."""
+        if process.is_complete:
+            return
         try:
             process.kill(signum)
         except FluxError as error:
+            if error.errnum == errno.ESRCH:
+                return
             # The kernel may refuse the signal, for example because sudo runs the process as another user. Continue
             # with the other processes.
             self.log(LOG_ERR, f"{process.command.name} (pid {process.pid}): {error.text}")
