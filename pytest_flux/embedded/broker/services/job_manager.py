@@ -13,7 +13,7 @@ from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, 
 from pytest_flux.embedded.broker.jobs.exec_service import ExecService
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY, authorize, check_unrestricted
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.job_state import RUNNING, URGENCY_DEFAULT, URGENCY_MAX, URGENCY_MIN
+from pytest_flux.protocol.job_state import RUNNING, SCHED, URGENCY_DEFAULT, URGENCY_MAX, URGENCY_MIN
 from pytest_flux.protocol.jobtap import PERILOG, is_library
 from pytest_flux.protocol.limits import MAX_NODES
 from pytest_flux.protocol.message import USERID_UNKNOWN, encode_json
@@ -130,13 +130,15 @@ class JobManagerService(Service):
         answer = {"count": len(jobs), "errors": 0}
         if dry_run:
             return answer
+        # The scheduler runs between the parts. Begin with the last jobs, so that none of them gets a chance to start.
+        jobs.sort(key=_order_of_starts)
 
         def go_on() -> None:
             # Process a part of the jobs, then serve other requests: there may be tens of thousands of jobs.
-            for job in jobs[:_AT_ONCE]:
+            for job in sorted(jobs[-_AT_ONCE:], key=lambda job: job.id):
                 if job.id in self._table.active:
                     self._events.raise_exception(job, kind, severity, note, request.message.userid)
-            del jobs[:_AT_ONCE]
+            del jobs[-_AT_ONCE:]
             if jobs:
                 self._later(go_on)
             else:
@@ -490,6 +492,15 @@ def _exception(request: Request) -> tuple[str, int]:
     if not kind or "=" in kind or any(character.isspace() for character in kind):
         raise FluxError(errno.EPROTO, "invalid exception type")
     return kind, severity
+
+
+def _order_of_starts(job: Job) -> tuple[int, int, int]:
+    """A key that sorts each job after those that it may be waiting for."""
+    if job.state & RUNNING:
+        return 0, 0, job.id
+    if job.state == SCHED:
+        return 1, -job.priority, job.id
+    return 2, 0, job.id
 
 
 def _userid(request: Request) -> int:
