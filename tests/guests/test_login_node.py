@@ -161,3 +161,9 @@ def test_an_installed_flux_connects_only_inside_jobs(guest, decoy, system_flux):
     done = guest.run(f"FLUX_URI=local://{decoy} {system_flux} getattr size", timeout=60)
     assert "Invalid argument" in done.stderr
     assert guest.run(f"flux run {system_flux} getattr size", check=True).stdout == "6\n"
+
+
+def test_a_lost_node_is_not_online(tmp_path):
+    with pytest_flux.start(broker="embedded", role="guest", cluster=write_site(tmp_path)) as flux:
+        flux.owner.rpc("resource.fake-power", {"ranks": "3", "on": False})
+        assert flux.rpc("groups.get", {"name": "broker.online"}) == {"members": "0-2,4-5"}

@@ -92,7 +92,8 @@ class LoginNode:
         """Count the fake nodes as online brokers, to agree with ``size``."""
         if request.field("name", str) != "broker.online" or request.message.is_streaming or self._router.size > 1:
             return False
-        request.respond({"members": encode_idset(range(max(len(self._hosts), 1)))})
+        online = set(range(max(len(self._hosts), 1))) - self._router.powered_off
+        request.respond({"members": encode_idset(online)})
         return True
 
     def _answer_modules(self, request: Request, pid: int) -> bool:

@@ -243,7 +243,7 @@ class Inventory:
     # -- start
 
     def _begin(self, past: list[Event], *, keeps_all: bool) -> None:
-        everybody = encode_idset(range(self._size))
+        everybody = encode_idset(range(max(self._size, len(self._config.resources or ()))))
         nodelist = self._attributes.get("hostlist") or ""
         online = everybody if self._force_up else ""
         self.journal.post("restart", {"ranks": everybody, "online": online, "nodelist": nodelist}, commit=False)
@@ -271,8 +271,11 @@ class Inventory:
             except FluxError as error:
                 text = f"error decoding exclude set {self._config.exclude}: {error.text}"
                 self._log.write(LOG_ERR, text, "resource")
-        # Excluded ranks cannot be drained. Remove them if an earlier run has drained them.
-        self.drains.undrain(self.excluded)
+        # Excluded ranks cannot be drained. Log the change, or they would be drained again once they are included.
+        if drained_before := self.excluded & self.drains.ranks():
+            self.drains.undrain(drained_before)
+            context = {"idset": encode_idset(drained_before), "nodelist": self._hosts(sorted(drained_before))}
+            self.journal.post("undrain", context, commit=not self._is_recovery)
 
     def _follow_brokers(self) -> None:
         # In recovery mode, all ranks stay offline, even if their brokers are running.
@@ -508,9 +511,14 @@ class Inventory:
             callback()
 
     @property
+    def size(self) -> int:
+        """The number of ranks, including fake nodes, which have no brokers."""
+        return max(self._size, len(self.resources))
+
+    @property
     def offline(self) -> set[int]:
         """The ranks whose brokers are not online."""
-        return set(range(max(self._size, len(self.resources)))) - self.online
+        return set(range(self.size)) - self.online
 
     def usable(self) -> ResourceSet:
         """The resources without excluded and lost ranks. Configured ranks never count as lost, as they may return."""

@@ -139,7 +139,7 @@ class ResourceService(Service):
     def monitor_waitup(self, request: Request) -> Answer | Later:
         """``{up}`` → an empty response, sent once exactly ``up`` ranks are online."""
         up = request.field("up", int)
-        if not 0 <= up <= self.router.apparent_size:
+        if not 0 <= up <= self._inventory.size:
             raise FluxError(errno.EPROTO, "up value is out of range")
         return None if up == len(self._inventory.online) else self.hold(request)
 

@@ -13,6 +13,7 @@ from pytest_flux import flux_instance
 from pytest_flux.client.jobspec import from_command, set_duration
 from pytest_flux.instance.flux_instance import FluxInstance, Starter
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.resource_set import ResourceSet
 
 DEADLINE = 60.0
@@ -199,3 +200,23 @@ def test_the_log_has_the_times_of_the_events() -> None:
     times = [json.loads(line)["timestamp"] for line in log]
     assert times == sorted(set(times))
     assert begin.timestamp() <= times[0] <= times[-1] < begin.timestamp() + 0.001
+
+
+def test_fake_nodes_count_as_ranks(flux_instance_factory: Starter) -> None:
+    instance = flux_instance_factory(broker="embedded", conf={"fake-resources": {"nnodes": 4}})
+    instance.rpc("resource.monitor-waitup", {"up": 4})
+    journal = instance.client.rpc("resource.journal", {}, streaming=True)
+    restart = journal.get()["events"][0]["context"]
+    journal.cancel("resource.journal-cancel")
+    assert (restart["ranks"], restart["online"]) == ("0-3", "0-3")
+
+
+@pytest.mark.slow
+def test_excluding_a_drained_rank_logs_an_undrain(engine: str) -> None:
+    with pytest_flux.start(2, broker=engine, scheduler="simple") as instance:
+        instance.rpc("resource.drain", {"targets": "1", "reason": "broken"})
+        instance.rpc("config.load", {"resource": {"exclude": "1"}})
+        script = "flux module remove sched-simple && flux module reload resource && flux module load sched-simple"
+        instance.run(script, check=True)
+        events = decode_eventlog(instance.kvs.get_text("resource.eventlog"))
+        assert [event["context"]["idset"] for event in events if event["name"] == "undrain"] == ["1"]
