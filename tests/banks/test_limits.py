@@ -12,7 +12,7 @@ import pytest
 from pytest_flux import FluxError
 from pytest_flux.embedded.broker.guests.bank_limits import Demand, Usage
 from pytest_flux.protocol.banks import Bank
-from pytest_flux.protocol.job_state import RUN
+from pytest_flux.protocol.job_state import RUN, SCHED
 from tests.banks.conftest import BANKS
 
 RUNNING, RESOURCES = "max-running-jobs-user-limit", "max-resources-user-limit"
@@ -218,3 +218,19 @@ def test_a_substitute_for_flux_account_comes_first(start, tmp_path):
     (tmp_path / "flux-account").write_text("#!/bin/sh\necho substitute\n")
     (tmp_path / "flux-account").chmod(0o755)
     assert start().run(f"FLUX_EXEC_PATH_PREPEND={tmp_path} flux account view-bank root").stdout == "substitute\n"
+
+
+@pytest.mark.parametrize("reaches_sched", [False, True])
+def test_released_jobs_count_once_against_the_limit_on_waiting_jobs(reaches_sched):
+    """A job that also waits for another job stays in DEPEND when the bank releases it."""
+    usage, demand, removed = Usage(Bank("a", max_sched_jobs=2), {}), Demand("", 1, 1), []
+
+    def remove(jobid, _):
+        removed.append(jobid)
+        if reaches_sched:
+            usage.count(demand, SCHED, 1)
+
+    for jobid in range(4):
+        usage.hold(jobid, demand, ["max-sched-jobs-user-limit"])
+    usage.release(remove)
+    assert removed == [0, 1]

@@ -19,6 +19,10 @@ if TYPE_CHECKING:
 
     from pytest_flux.protocol.banks import Bank, BankQueue
 
+    # What the jobs that one pass has released will use: running jobs by queue (None for the whole bank), and the
+    # amounts in SCHED by dependency and queue.
+    Released = Counter[str | tuple[str, str | None] | None]
+
 
 class Demand(NamedTuple):
     """The queue of a job ('' for none), and its size as flux-accounting counts it."""
@@ -82,8 +86,8 @@ class Usage:
             for unit, amount in _amounts_by_unit(demand).items():
                 self._used[queue, state, unit] += sign * amount
 
-    def exceeded(self, demand: Demand, released: Counter[str | None] | None = None) -> list[str]:
-        """The dependencies of the limits that a job would exceed. ``released`` jobs, by queue, count as running."""
+    def exceeded(self, demand: Demand, released: Released | None = None) -> list[str]:
+        """The dependencies of the limits that a job would exceed, counting the jobs that were just ``released``."""
         found = []
         for limit in LIMITS:
             queue = demand.queue if limit.is_per_queue else None
@@ -91,6 +95,8 @@ class Usage:
             total = self._used[queue, limit.state, limit.unit] + _amounts_by_unit(demand)[limit.unit]
             if released and limit.column == "max_running_jobs":
                 total += released[queue]
+            elif released:
+                total += released[limit.dependency, queue]
             if bounds is not None and total > getattr(bounds, limit.column) and limit.dependency not in found:
                 found.append(limit.dependency)
         return found
@@ -109,18 +115,23 @@ class Usage:
 
     def release(self, remove: Callable[[int, str], None]) -> None:
         """Call ``remove`` with each job and dependency whose limit has room now, oldest job first."""
-        released: Counter[str | None] = Counter()
+        released: Released = Counter()
         for jobid, demand, dependencies in self._held_jobs_while_room(released):
             exceeded = self.exceeded(demand, released)
             cleared = [dependency for dependency in dependencies if dependency not in exceeded]
+            waiting = self._used[None, SCHED, "jobs"]
             for dependency in cleared:
                 self._drop_dependency(jobid, dependency)
                 remove(jobid, dependency)
-            if not dependencies:
-                released[None] += "max-running-jobs-user-limit" in cleared
-                released[demand.queue] += "max-run-jobs-queue" in cleared
+            if dependencies:
+                continue
+            released[None] += "max-running-jobs-user-limit" in cleared
+            released[demand.queue] += "max-run-jobs-queue" in cleared
+            if self._used[None, SCHED, "jobs"] == waiting:
+                # The job has other dependencies. It takes its room in SCHED anyway, until the end of this pass.
+                _reserve_room(released, demand, cleared)
 
-    def _held_jobs_while_room(self, released: Counter[str | None]) -> Iterator[tuple[int, Demand, list[str]]]:
+    def _held_jobs_while_room(self, released: Released) -> Iterator[tuple[int, Demand, list[str]]]:
         """Yield the held jobs until no kind of job can lose a dependency, so that a long backlog costs nothing."""
 
         def has_room() -> bool:
@@ -142,6 +153,13 @@ class Usage:
         self._kinds[demand, dependency] -= 1
         if not self._kinds[demand, dependency]:
             del self._kinds[demand, dependency]
+
+
+def _reserve_room(released: Released, demand: Demand, cleared: list[str]) -> None:
+    for limit in LIMITS:
+        if limit.state == SCHED and limit.dependency in cleared:
+            queue = demand.queue if limit.is_per_queue else None
+            released[limit.dependency, queue] += _amounts_by_unit(demand)[limit.unit]
 
 
 def _amounts_by_unit(demand: Demand) -> dict[str, int]:
