@@ -73,8 +73,7 @@ class JobListService(Service):
             payload = request.json()
             chosen_by = payload["constraint"] if "constraint" in payload else _legacy(request)
             limit_of_all = self._config.get("job-list", {}).get("max_comparisons", 0)
-            size = self.router.apparent_size
-            nnodes = self._config.get("fake-resources", {}).get("nnodes", size)
+            nnodes = self._count_nodes()
             match = compile_match(chosen_by, self._means_all, limit_of_all, self._queues.parents, nnodes)
         except ProtocolError as error:
             raise FluxError(errno.EPROTO, f"invalid payload: constraint object invalid: {error}") from None
@@ -87,6 +86,11 @@ class JobListService(Service):
             version = {}
         request.finish()
         return LATER
+
+    def _count_nodes(self) -> int:
+        table = self._config.get("fake-resources", {})
+        fake = sum(kind.get("nnodes", 0) for kind in table.get("kinds", [table]))
+        return fake or self.router.apparent_size
 
     # -- private mode: guests only see their own jobs (flux-config-access(5), flux-core's job-list/auth.c)
 
@@ -107,7 +111,8 @@ class JobListService(Service):
         pending = [job for job in active if job.state & PENDING]
         running = [job for job in active if job.state & RUNNING]
         pending.sort(key=lambda job: (-job.priority, job.id))
-        running.sort(key=lambda job: job.t_run, reverse=True)
+        # On a virtual clock, many jobs have the same start time. Those with higher priority started first.
+        running.sort(key=lambda job: (job.t_run, -job.priority, job.id), reverse=True)
         yield from pending
         yield from running
         for job in _latest_first(self._table.inactive.values()):
