@@ -75,6 +75,11 @@ CODES = {
         "A job, or a command about jobs, has worked only because embedded brokers are lenient. Examples are a "
         "repeated dependency, and a nested instance whose command has a space in its path.",
     ),
+    "config-not-portable": Code(
+        NOTICE,
+        "may not pass on a real Flux (try --flux-pedantic)",
+        "A setting that was loaded after the start has taken effect, although flux-core reads it only at its start.",
+    ),
     "output-file-shared": Code(
         NOTICE,
         "may not pass on a real Flux (try --flux-pedantic)",

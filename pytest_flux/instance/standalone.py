@@ -27,6 +27,7 @@ _REMEDIES = {
             "module-left-loaded",
             "step-too-long",
             "job-not-portable",
+            "config-not-portable",
             "output-file-shared",
             "input-not-buffered",
         ),

@@ -114,6 +114,13 @@ LENIENCIES = {
         ),
     ),
     "more names of states": (EINVAL, "flux-core rejects {option}={state}; valid values: {valid}"),
+    "nodes can be excluded after the start": (
+        EINVAL,
+        (
+            "resource.exclude={exclude} was added after the start, which flux-core ignores until its resource module "
+            "is reloaded; set it in the configuration with which the instance starts"
+        ),
+    ),
     "numbers in the environment": (
         EINVAL,
         "the variable {variable} in a jobspec is {value!r}, not a string; flux-core sets it to '(null)'",
@@ -188,6 +195,7 @@ _CODES = {
     "jobs share an output file": "output-file-shared",
     "modules may stay loaded": "module-left-loaded",
     "more names of states": "job-not-portable",
+    "nodes can be excluded after the start": "config-not-portable",
     "paths of initial programs may have spaces": "job-not-portable",
     "personalities have all services": "beyond-personality",
 }

@@ -125,6 +125,11 @@ DIFFERENCES = {
     "resources change under the scheduler": Difference(
         LENIENT, "`flux resource reload` works with sched-simple loaded.", "It fails."
     ),
+    "nodes can be excluded after the start": Difference(
+        LENIENT,
+        "A `resource.exclude` that `flux config load` or `reload` adds takes effect if the instance is still unused.",
+        "It is ignored until the `resource` module is reloaded.",
+    ),
     "Fluxion has no resource graph": Difference(
         STRICT,
         "With `scheduler=fluxion`, the only resources are nodes, cores and GPUs, and `flux ion-resource` is missing.",

@@ -324,6 +324,8 @@ def test_every_lenient_difference_is_detected_and_tested():
     tested_with_faults = {"waits fail without their broker"}
     in_test_step_limits = {"a step may be as long as its allocation"}
     tested_elsewhere = tested_above | tested_with_a_site | in_test_modules | tested_with_faults | in_test_step_limits
+    in_test_subsystems = {"nodes can be excluded after the start"}
+    tested_elsewhere |= in_test_subsystems
     assert lenient == {case.difference for case in CASES.values()} | tested_elsewhere
 
 

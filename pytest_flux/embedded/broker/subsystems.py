@@ -101,6 +101,8 @@ class Subsystems:
         self._heart: Heart | None = None
         self.cron: CronService | None = None
         self._is_played = False
+        # The value of resource.exclude, if a new configuration added it before the inventory was created.
+        self._late_exclude: object = None
         self._is_whole = True
         # Whether content-sqlite wrote all blobs before it was removed. If not, it can still do so when loaded again.
         self._is_written = True
@@ -149,6 +151,8 @@ class Subsystems:
         # flux-core also ignores keys that are only added. They have always applied to an unused instance here.
         if changed or pedantic.is_enabled():
             self._remember_resources()
+        if self._inventory is None and not value_at(self._config, "resource", "exclude"):
+            self._late_exclude = value_at(config, "resource", "exclude")
         # The job manager loads plugins, and applies fake-resources.start-queues, only when it is created.
         is_affected = "job-manager" in self._config or "fake-resources" in changed
         if self._router.rank == 0 and "job-manager" in self.modules and is_affected:
@@ -235,6 +239,8 @@ class Subsystems:
 
             options = self.modules.arguments("resource")
             is_implicit = self.modules.is_implicit("resource")
+            if is_implicit and self._late_exclude:
+                pedantic.mention("nodes can be excluded after the start", exclude=self._late_exclude)
             config = self._config
             # With ``hosts=``, real brokers cannot verify their resources.
             if "noverify" in options or "PYTEST_FLUX_NAMED_NODES" in os.environ:
