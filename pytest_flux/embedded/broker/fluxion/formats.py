@@ -72,7 +72,9 @@ def _objections(jobspec: dict[str, Any]) -> Iterator[tuple[str, str]]:
         if resource.get("exclusive") is False and "slot" in parents:
             yield f"a {resource['type']} with exclusive=false in a slot", UNSATISFIABLE
     tasks = jobspec.get("tasks")
-    for task in tasks if isinstance(tasks, list) else ():
+    if not isinstance(tasks, list):
+        return
+    for task in tasks:
         if isinstance(task, dict):
             yield from _objections_to_task(task)
 
@@ -81,9 +83,10 @@ def _objections_to_task(task: dict[str, Any]) -> Iterator[tuple[str, str]]:
     if not isinstance(task.get("distribution", ""), (str, int, float)):
         yield "a task distribution that is not a string", 'Value of task "distribution" must be a YAML scalar'
     attributes = task.get("attributes")
-    for name, value in attributes.items() if isinstance(attributes, dict) else ():
-        if isinstance(value, (dict, list)):
-            yield f"an object or array as the task attribute {name!r}", _BAD_CONVERSION
+    if isinstance(attributes, dict):
+        for name, value in attributes.items():
+            if isinstance(value, (dict, list)):
+                yield f"an object or array as the task attribute {name!r}", _BAD_CONVERSION
     if len(task) > _MOST_TASK_KEYS:
         yield f"a task with more than {_MOST_TASK_KEYS} keys", "impossible number of entries in task mapping"
 

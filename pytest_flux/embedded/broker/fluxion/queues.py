@@ -193,7 +193,12 @@ class Queues:
         self._estimate(waiting, 0)
 
     def _start(self, waiting: Waiting, span: Span, planner: Planner) -> None:
-        selection = "reserved" if waiting.estimate else "backfill" if waiting.queue.reserved else "immediate"
+        if waiting.estimate:
+            selection = "reserved"
+        elif waiting.queue.reserved:
+            selection = "backfill"
+        else:
+            selection = "immediate"
         self.remove(waiting, planner)
         self.hold(waiting.job, span._replace(begin=0), planner)
         resources = span.resources.replace(starttime=span.begin, expiration=span.end)

@@ -32,10 +32,15 @@ def _partition(items: list[int], first: int, last: int) -> int:
     """Move low scores before the returned index, and high scores from it on."""
     left, middle, right = first + 1, (first + last) // 2, last - 1
     a, b, c = (items[place] >> _INDEX_BITS for place in (left, middle, right))
-    if a < b:
-        median = middle if b < c else right if a < c else left
+    # Among equal scores, these comparisons choose the same pivot as GCC.
+    if a < b < c:
+        median = middle
+    elif a < b:
+        median = right if a < c else left
+    elif a < c:
+        median = left
     else:
-        median = left if a < c else right if b < c else middle
+        median = right if b < c else middle
     items[first], items[median] = items[median], items[first]
     # The least and the greatest item that has the pivot's score.
     least, greatest = items[first] & ~_INDEX, items[first] | _INDEX

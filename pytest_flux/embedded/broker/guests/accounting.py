@@ -128,7 +128,9 @@ def _list_users(accounts: Accounts, asked: Row) -> str:
     for column in USER_FILTERS:
         if (given := asked.get(column)) is None:
             continue
-        wanted = [str(value).strip() for value in (given if isinstance(given, list) else str(given).split(","))]
+        if not isinstance(given, list):
+            given = str(given).split(",")
+        wanted = [str(value).strip() for value in given]
         if column in ("queues", "projects", "default_project"):
             rows = [row for row in rows if any(value.lower() in row[column].lower() for value in wanted)]
         else:
@@ -189,11 +191,9 @@ def _list_projects(accounts: Accounts, asked: Row) -> str:
 def _format_projects(rows: list[Row], asked: Row) -> str:
     columns, template = choose_columns(asked, _PROJECT_COLUMNS), asked.get("format")
     # For projects, flux-accounting takes None for "no format", and '' for a format that prints empty lines.
-    return (
-        "\n" * len(rows)
-        if template == ""
-        else format_rows(rows, columns, template or "", as_table=not asked.get("json"))
-    )
+    if template == "":
+        return "\n" * len(rows)
+    return format_rows(rows, columns, template or "", as_table=not asked.get("json"))
 
 
 _QUERIES = {

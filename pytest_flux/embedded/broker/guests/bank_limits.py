@@ -137,7 +137,9 @@ class Usage:
         def has_room() -> bool:
             return any(dependency not in self.exceeded(demand, released) for demand, dependency in self._kinds)
 
-        for jobid in list(self._held) if has_room() else ():
+        if not has_room():
+            return
+        for jobid in list(self._held):
             if jobid in self._held:
                 demand, dependencies = self._held[jobid]
                 before = len(dependencies)

@@ -54,7 +54,8 @@ def format_tree(root: Node, bank: str, *, is_parsable: bool) -> str:
         row = node.row
         usage = round(row["job_usage"], 2) if node is top else row["job_usage"]
         cells = [row["bank"], row.get("username", ""), "true" if row["active"] else "false", row["shares"], usage]
-        cells += [row["fairshare"]] if node.is_user else []
+        if node.is_user:
+            cells.append(row["fairshare"])
         lines.append(_tree_line(len(node.path) - len(top.path), list(map(str, cells)), is_parsable))
     return "\n".join(lines) + "\n"
 
@@ -90,7 +91,8 @@ def format_info(root: Node, asked: Row, default_bank: str) -> str:
         _info_cells(node, marked, is_exact=bool(asked.get("verbose") and asked.get("parsable"))) for node in nodes
     ]
     titles = {key: key.replace("Level", "Norm").replace(" ", "_") if asked.get("parsable") else key for key in widths}
-    rows[:0] = [] if asked.get("noheader") else [{"Name": "Name", **titles}]
+    if not asked.get("noheader"):
+        rows.insert(0, {"Name": "Name", **titles})
     if asked.get("parsable"):
         return "\n".join("|".join(row[key] for key in ("Name", *widths)) for row in rows)
     return "\n".join(

@@ -178,7 +178,12 @@ class Banks:
         usage = self._usages.get(str(system_attributes(job.jobspec).get("bank", self.accounts.default)))
         if usage is None:
             return None
-        state = RUN if job.was_allocated else SCHED if job.t_sched else DEPEND
+        if job.was_allocated:
+            state = RUN
+        elif job.t_sched:
+            state = SCHED
+        else:
+            state = DEPEND
         charge = self._charges[job.id] = _Charge(usage, _demand_of(job.jobspec), state)
         usage.count(charge.demand, state, 1)
         return charge
@@ -192,7 +197,8 @@ class Banks:
         self._events.post(job, "memo", {"fairshare": bank.fairshare})
         queue = self.accounts.queues.get(job.queue or "")
         priority = _FAIRSHARE_WEIGHT * bank.fairshare + _URGENCY_WEIGHT * (job.urgency - URGENCY_DEFAULT)
-        priority += 0 if queue is None else _QUEUE_WEIGHT * queue.priority
+        if queue is not None:
+            priority += _QUEUE_WEIGHT * queue.priority
         return min(max(int(priority + 0.5), 0), PRIORITY_MAX)
 
 

@@ -117,8 +117,9 @@ class Windows:
     def close(self, kind: str, job_id: int = 0) -> None:
         """Close a window if it is open, and take its steps."""
         window = self._open.pop((kind, job_id), None)
-        for step in window.steps if window is not None else ():
-            self._reactor.call(step)
+        if window is not None:
+            for step in window.steps:
+                self._reactor.call(step)
 
     def close_all(self) -> None:
         """Close every window."""

@@ -507,8 +507,9 @@ class Inventory:
         self._compare(self.online, (self.online | ranks) - self._powered_off, "online", "offline")
 
     def _changed(self) -> None:
-        for callback in self.on_change if self._watching else ():
-            callback()
+        if self._watching:
+            for callback in self.on_change:
+                callback()
 
     @property
     def size(self) -> int:

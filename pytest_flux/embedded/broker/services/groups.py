@@ -123,7 +123,8 @@ class GroupsService(Service):
         return None
 
     def _apply(self, name: str | None, joining: Iterable[int], leaving: set[int]) -> None:
-        for group in [name] if name is not None else list(self._members):
+        groups = list(self._members) if name is None else [name]
+        for group in groups:
             before = self._members.get(group, set())
             after = (before | set(joining)) - leaving
             if after != before:

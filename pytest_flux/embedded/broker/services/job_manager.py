@@ -170,8 +170,9 @@ class JobManagerService(Service):
             for job in self._table.active.values()
             if job.state & RUNNING and userid in (USERID_UNKNOWN, job.userid)
         ]
-        for job_id in [] if dry_run else ids:
-            self._publish_kill(job_id, signum)
+        if not dry_run:
+            for job_id in ids:
+                self._publish_kill(job_id, signum)
         return {"count": len(ids), "errors": 0}
 
     def _publish_kill(self, job_id: int, signum: int) -> None:
@@ -429,7 +430,9 @@ class JobManagerService(Service):
         self._require(".history")
         userid = request.message.userid
         match = re.fullmatch(r"\[(-?[0-9]{1,9})?:(-?[0-9]{1,9})?(?::(-?[0-9]{1,9})?)?\]", request.field("slice", str))
-        parts = [int(part) if part else None for part in match.groups()] if match else []
+        parts: list[int | None] = []
+        if match is not None:
+            parts = [int(part) if part else None for part in match.groups()]
         if match is None or parts[2] == 0:
             raise FluxError(errno.EINVAL, "could not parse python-style slice expression")
         found = (self._table.find(job_id) for job_id in reversed(self._table.history))

@@ -187,8 +187,10 @@ class RemoteProcess:
 
     def _output(self, stream: str, data: bytes) -> None:
         lines = self._lines[stream]
-        pieces = lines.feed(data) if lines is not None else [data] if data else []
-        self._waiting.extend((stream, piece) for piece in pieces)
+        if lines is not None:
+            self._waiting.extend((stream, line) for line in lines.feed(data))
+        elif data:
+            self._waiting.append((stream, data))
         if not data:
             self._waiting.append((stream, b""))
         self._flush_output()

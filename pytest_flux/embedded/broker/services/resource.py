@@ -160,8 +160,9 @@ class ResourceService(Service):
         self._inventory.power(nodes, on=on)
 
         def done(_: Message) -> None:
-            for listener in () if on else self.router.on_power_off[:]:
-                listener()
+            if not on:
+                for listener in list(self.router.on_power_off):
+                    listener()
             self.release(request)
             request.respond()
 
