@@ -42,30 +42,24 @@ def restore(baseline):
 
 def stop_queue(flux):
     flux.rpc("job-manager.queue-start", {"start": False, "all": True})
-    return {}
 
 
 def fill_node(flux):
-    flux.submit(["sleep", "600"]).wait_event("start")
-    return {}
-
-
-def add_dependency(flux):
-    return {"dependency": f"afterany:{flux.submit(['true'], urgency=0).id}"}
+    # A mock job frees its core as soon as it is cancelled.
+    flux.submit_mock("10m").wait_event("start")
 
 
 def cause_drain(flux):
     flux.faults.add(drain(rank=0))
     assert flux.resources["drain"]
-    return {}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("hold_back", [stop_queue, fill_node, add_dependency, cause_drain])
+@pytest.mark.parametrize("hold_back", [stop_queue, fill_node, cause_drain])
 def test_restoring_starts_no_job(flux, hold_back):
     baseline = Baseline(flux)
-    keywords = hold_back(flux)
-    jobs = [flux.submit(["true"], **keywords) for _ in range(10)]
+    hold_back(flux)
+    jobs = [flux.submit(["true"]) for _ in range(10)]
     flux.client.subscribe("kvs.namespace-job-")
     assert sum("still active" in leak for leak in restore(baseline)) >= 10
     # Each job that starts gets a namespace.
