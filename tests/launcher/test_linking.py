@@ -281,6 +281,20 @@ def test_the_headers_of_uninstalled_bindings_are_ignored_and_replaced(tmp_path, 
     assert python_path.find_files({}) == str(broken)
 
 
+def test_the_bindings_of_a_faster_process_are_kept(tmp_path: Path) -> None:
+    # Programs may be importing them already.
+    def install(directory: Path, text: str) -> None:
+        (directory / "flux").mkdir(parents=True)
+        (directory / "flux/__init__.py").write_text(text)
+
+    target = tmp_path / "data/bindings"
+    with linking._new_directory(str(target)) as draft:
+        install(Path(draft), "ours")
+        install(target, "theirs")
+    assert (target / "flux/__init__.py").read_text() == "theirs"
+    assert list(target.parent.iterdir()) == [target]
+
+
 def test_pip_is_found_outside_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(linking, "find_spec", lambda _: None)
     monkeypatch.setitem(sysconfig.get_config_vars(), "WHEEL_PKG_DIR", str(tmp_path))

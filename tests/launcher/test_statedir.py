@@ -7,6 +7,7 @@ import signal
 import sys
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -116,6 +117,38 @@ def test_only_a_temporary_statedir_is_removed(tmp_path: Path) -> None:
     assert found.path == str(tmp_path)
     found.remove()
     assert not tmp_path.exists()
+
+
+# With the usual timeout, a loaded machine could miss the answer.
+PATIENT_FLUX_START = f"""
+from pytest_flux.launcher import flux_start, statedir
+statedir._ANSWER_TIMEOUT = {DEADLINE}
+raise SystemExit(flux_start.main())
+"""
+
+
+@pytest.mark.slow
+def test_front_asks_for_the_statedir_that_a_dead_supervisor_has_not_learned(start: Start, tmp_path: Path) -> None:
+    # The script plays rank 0, which does not clean up after itself. This process answers on its socket.
+    script, statedir = tmp_path / "flux-broker", tmp_path / "state"
+    script.write_text("#!/bin/sh\necho $FLUX_START_URI; exec tail -f /dev/null\n")
+    script.chmod(0o755)
+    statedir.mkdir()
+    (statedir / "content.sqlite").touch()
+    command = [sys.executable, "-c", PATIENT_FLUX_START, "-s1"]
+    session = start.command(command, {"FLUX_EXEC_PATH_PREPEND": str(tmp_path)})
+    rundir = os.path.dirname(session.stdout.line().removeprefix("local://"))
+    attributes = {"statedir": str(statedir), "statedir-cleanup": "1"}
+    with closing(Broker(f"{rundir}/local-0", attributes)) as broker:
+        # Nobody gets an answer before the reactor runs, and so before the supervisor is dead.
+        broker.listen()
+        os.kill(session.supervisor, signal.SIGKILL)
+        assert session.process.stdout is not None
+        broker.reactor.on_readable(session.process.stdout.fileno(), broker.reactor.stop)
+        broker.reactor.call_later(DEADLINE, broker.reactor.stop)
+        broker.reactor.run()
+    assert session.end().code == 137
+    assert not statedir.exists()
 
 
 @pytest.fixture

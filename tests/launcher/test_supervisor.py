@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
 import sys
 import time
 
@@ -42,6 +43,20 @@ def test_nothing_survives_when_a_part_is_killed(start: Start, victim: str) -> No
     else:
         assert ended.code == 137
         assert ended.stderr == f"flux-start: supervisor (pid {supervisor}) Killed: killed all brokers\n"
+
+
+@pytest.mark.slow
+def test_front_kills_the_programs_beside_the_instance_of_a_dead_supervisor(start: Start) -> None:
+    # They do not descend from the front. Unlike an embedded broker, this one does not kill them either.
+    session = start("-s1", broker=f"echo $FLUX_START_URI; {FOREVER}")
+    uri = session.stdout.line()
+    with (
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE, env={**os.environ, "FLUX_START_URI": uri}) as beside,
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE) as bystander,
+    ):
+        os.kill(session.supervisor, signal.SIGKILL)
+        assert session.end().code == 137
+    assert (beside.returncode, bystander.returncode) == (-signal.SIGKILL, 0)
 
 
 def test_nothing_survives_when_the_group_is_killed(start: Start) -> None:

@@ -321,3 +321,25 @@ def test_terminal_of_somebody_else_is_left_alone(on_terminal: OpenTerminals, tmp
     assert terminal.settings() == changed
     terminal.type("exit\n")
     terminal.wait()
+
+
+@pytest.mark.needs("signals of terminals")
+def test_terminal_is_left_to_the_shell_after_ctrl_z_and_bg(on_terminal: OpenTerminals, tmp_path: Path) -> None:
+    # Unlike with `&`, the session has started in the foreground.
+    os.mkfifo(tmp_path / "fifo")
+    terminal = on_terminal(tmp_path, "#!/bin/sh\nexec 3<> fifo; echo ready; read x <&3\n", shell=True)
+    terminal.type(f"{shlex.join(FLUX_START)} -s1\n")
+    terminal.expect("ready")
+    front = psutil.Process(only_child(terminal.pid))
+    wait_for_witness(psutil.Process(only_child(front.pid)))
+    terminal.type("\x1a")
+    terminal.expect("Stopped|suspended")
+    terminal.type("bg; stty -echo; echo now $((1+1))\n")
+    terminal.expect("now 2")
+    changed = terminal.settings()
+    (tmp_path / "fifo").write_text("\n")
+    assert wait_for_end([front], DEADLINE) == []
+    assert terminal.settings() == changed
+    terminal.type("echo $((6*7)); exit\n")
+    terminal.expect("42")
+    terminal.wait()
