@@ -24,7 +24,7 @@ import pytest_flux
 
 ROOT = Path(__file__).parent.parent
 # Files in the root of the repository, and the pages that include them.
-INCLUDED = {ROOT / name: ROOT / "docs" / name.lower() for name in ("CHANGELOG.rst", "CONTRIBUTING.rst")}
+INCLUDED = {ROOT / name: ROOT / "docs" / name.lower() for name in ("README.rst", "CHANGELOG.rst", "CONTRIBUTING.rst")}
 
 project = "pytest-flux"
 author = "The pytest-flux developers"
@@ -34,6 +34,8 @@ version = release = pytest_flux.__version__
 exclude_patterns = ["_build"]
 nitpicky = True
 default_role = "literal"
+# The text of a link cannot be marked as code, so typographic dashes and quotes would spoil --option and role="guest".
+smartquotes = False
 
 extensions = ["sphinx.ext.autodoc"]
 autodoc_member_order = "bysource"
@@ -120,8 +122,15 @@ def _ancestors(node: nodes.Node) -> Iterator[nodes.Node]:
         yield node
 
 
+def link_settings(app: Sphinx, what: str, name: str, thing: object, options: object, lines: list[str]) -> None:
+    """Replace the list of settings, which ``help(Settings)`` shows, with a link to their tables."""
+    if name == "pytest_flux.Settings":
+        lines[:] = ["The `settings <reference.rst#settings>`_ of an instance, each as an attribute.", ""]
+
+
 def setup(app: Sphinx) -> None:
     """Register the resolvers."""
+    app.connect("autodoc-process-docstring", link_settings)
     app.connect("missing-reference", resolve_name)
     app.connect("doctree-read", label_sections)
     # Before Sphinx collects the files to download.

@@ -145,7 +145,7 @@ def test_the_followed_release_is_named_in_one_place() -> None:
 
 @pytest.mark.parametrize("index", [DOCS / "index.rst", MAP / "index.rst"], ids=["docs", "architecture"])
 def test_index_leads_to_every_page(index: Path) -> None:
-    in_sidebar = set(re.findall(r"^   ([\w-]+)$", index.read_text(encoding="utf-8"), re.MULTILINE))
+    in_sidebar = set(re.findall(r"^   (?:\w+ <)?([\w-]+)>?$", index.read_text(encoding="utf-8"), re.MULTILINE))
     assert {page.stem for page in index.parent.glob("*.rst")} - {"index"} == in_sidebar
 
 
@@ -223,6 +223,9 @@ def test_site_builds_without_a_warning(tmp_path: Path) -> None:
     assert 'href="contributing.html"' in index
     assert "Running tests" in (tmp_path / "contributing.html").read_text(encoding="utf-8")
     assert 'id="changelog"' in (tmp_path / "changelog.html").read_text(encoding="utf-8")
+    # An option whose two hyphens have become a dash cannot be copied.
+    pages = "".join(page.read_text(encoding="utf-8") for page in tmp_path.rglob("*.html"))
+    assert re.findall(r"(?<!\w)\N{EN DASH}[a-z][\w-]*", pages) == []
 
 
 @pytest.mark.parametrize("page", _pages(), ids=lambda page: page.stem)

@@ -88,4 +88,8 @@ def test_the_manual_shows_the_outcomes():
 
 
 def test_the_manual_recommends_the_settings_of_the_corpus():
-    assert textwrap.indent(RECOMMENDED, "    ") in PAGE.read_text(encoding="utf-8")
+    page = PAGE.read_text(encoding="utf-8")
+    # This line stops pytest if the bindings are not installed, so it is not in the block that users copy.
+    optional = "flux_bindings = true"
+    assert textwrap.indent(RECOMMENDED.replace(optional, ""), "    ") in page
+    assert f"``{optional}``" in page

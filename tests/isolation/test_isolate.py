@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from tests.findings.support import avoids, produces
-from tests.plugin.test_examples import ROOT, write_snippets
+from tests.plugin.test_examples import ROOT, write_starter
 
 pytestmark = pytest.mark.slow
 in_allocation = pytest.mark.parametrize("place", ["allocation"])
@@ -185,7 +185,8 @@ def test_real_brokers_do_not_ask_slurm(pytester, run_pytest, system_flux, monkey
 @pytest.mark.usefixtures("flux_python")
 @pytest.mark.parametrize("place", ["login"])
 def test_the_starter_on_a_login_node(cluster, pytester):
-    write_snippets(ROOT / "docs" / "starter.rst", pytester.path)
+    write_starter(pytester.path)
+    (pytester.path / "test_real.py").unlink()
     result = cluster.python("-m", "pytest", "-rN")
     result.assert_outcomes(errors=3)
     recipes = re.findall(r"`(bwrap .*)` before your command", result.stdout.str())

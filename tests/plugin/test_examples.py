@@ -42,6 +42,12 @@ def write_snippets(page: Path, directory: Path) -> dict[str, str]:
     return files
 
 
+def write_starter(directory: Path) -> None:
+    """Save the starter's files, and the recommended settings to which it refers."""
+    for page in ("proof.rst", "starter.rst"):
+        write_snippets(ROOT / "docs" / page, directory)
+
+
 def _fail_on_notices(allowed: list[str]) -> str:
     """An option that names each notice, because the bare filter ``error`` leaves out the newer ones."""
     notices = [name for name, code in CODES.items() if code.kind == NOTICE and name not in allowed]
@@ -83,10 +89,9 @@ def test_landing_page_shows_the_report_of_its_test(pytester, run_pytest):
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("flux_python")
 def test_starter(pytester):
-    write_snippets(ROOT / "docs" / "starter.rst", pytester.path)
-    result = pytester.runpytest_subprocess("-Werror")
+    write_starter(pytester.path)
+    result = pytester.runpytest_subprocess("-Werror", "test_tool.py")
     result.assert_outcomes(passed=3)
     result.stdout.no_fnmatch_line("=* flux: *")
 

@@ -24,7 +24,7 @@ from tests.releases.comparison.installing import last_release
 
 ROOT = Path(__file__).parents[2]
 VARIABLE = "PYTEST_FLUX_SYSTEM"
-# The README's second example is an excerpt from a module with these imports.
+# The README's last example is an excerpt from a module with these imports.
 IMPORTS = "from datetime import timedelta\nimport pytest\nimport tool\n"
 
 
@@ -86,12 +86,12 @@ def run_readme(wheel, directory, path):
     for command, expected in re.findall(r"^    \$ (.*)\n((?:    .+\n)+)", readme, re.MULTILINE):
         require(shell(command) == textwrap.dedent(expected), f"expected:\n{expected}")
 
-    first, second = map(textwrap.dedent, re.findall(r"code-block:: python\n\n((?:    .*\n|\n)+)", readme))
-    run_tests("test_jobs.py", first)
+    first, with_environ, last = map(textwrap.dedent, re.findall(r"code-block:: python\n\n((?:    .*\n|\n)+)", readme))
+    run_tests("test_jobs.py", first + with_environ)
     shell(f"pip install --quiet {shlex.quote(f'{wheel}[clock]')}")
     for name in ("site.toml", "tool.py"):
         shutil.copy(ROOT / "examples" / "workflow" / name, directory)
-    run_tests("test_tool.py", IMPORTS + second)
+    run_tests("test_tool.py", IMPORTS + last)
 
 
 def run_tox(name, *arguments, flux=""):
