@@ -137,6 +137,7 @@ def test_the_followed_release_is_named_in_one_place() -> None:
     naming = {str(path.relative_to(package)) for path in package.rglob("*.py") if release in path.read_text("utf-8")}
     facts = {
         "embedded/broker/services/job_manager.py",
+        "embedded/commands/submit/request.py",
         "plugin/instances/sharing/baseline.py",
         "protocol/release_features.py",
     }
