@@ -84,7 +84,9 @@ def _command(job: Job) -> str:
     if job.script is None:
         return f"`{shlex.join(job.command)}`"
     arguments = shlex.join(summary.script_arguments(job))
-    return f"script {job.name}" + f" with the arguments `{arguments}`" * bool(arguments)
+    if arguments:
+        return f"script {job.name} with the arguments `{arguments}`"
+    return f"script {job.name}"
 
 
 def _shorten(text: str) -> str:

@@ -112,9 +112,10 @@ def without_boots(writers: dict[str, list[str]]) -> dict[str, list[str]]:
         if runs and not rest:
             quiet.append(int(writer.removeprefix("rank ")))
         elif rest:
-            shown[writer] = [NORMAL_BOOT] * (runs > 0) + rest
+            shown[writer] = [NORMAL_BOOT, *rest] if runs else rest
     if quiet:
-        shown[f"rank{'s' * (len(quiet) > 1)} {encode_idset(quiet)}"] = [NORMAL_BOOT]
+        noun = "rank" if len(quiet) == 1 else "ranks"
+        shown[f"{noun} {encode_idset(quiet)}"] = [NORMAL_BOOT]
     return shown
 
 

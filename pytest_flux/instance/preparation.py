@@ -119,7 +119,12 @@ def prepare(
         spec = spec._replace(wants_named_nodes=True)
     if trace:
         spec = spec._replace(verbose=2)
-    chooser = "rundir=" if settings.rundir is not None else "--flux-rundir" if parent else "TMPDIR"
+    if settings.rundir is not None:
+        chooser = "rundir="
+    elif parent:
+        chooser = "--flux-rundir"
+    else:
+        chooser = "TMPDIR"
     spec = spec._replace(rundir_setting=chooser)
     if settings.rundir is None and (keep or parent or settings.personality == "system"):
         directory = make_temporary_directory(parent) if parent else make_socket_directory()

@@ -46,7 +46,9 @@ def run_unless_stalled(
 ) -> subprocess.CompletedProcess[str]:
     """Like ``subprocess.run``, but without a timeout, wait for a stopped clock for only ``stall_timeout`` seconds."""
     data, timeout = options.pop("input", None), options.pop("timeout")
-    pipes = ["stdin"] * (data is not None) + ["stdout", "stderr"] * bool(options.pop("capture_output", False))
+    pipes = [] if data is None else ["stdin"]
+    if options.pop("capture_output", False):
+        pipes += ["stdout", "stderr"]
     if given := [name for name in pipes if options.get(name) is not None]:
         raise ValueError(f"{given[0]} may not be used with {'input' if given[0] == 'stdin' else 'capture_output'}")
     options.update(dict.fromkeys(pipes, subprocess.PIPE))

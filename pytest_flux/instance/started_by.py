@@ -13,6 +13,7 @@ from pytest_flux.findings import Finding, report
 from pytest_flux.ownership.of_instance import find_programs
 from pytest_flux.ownership.process import Process, end_all
 from pytest_flux.ownership.rule import BESIDE, INSIDE, STARTED_BY, Owner, is_part_of_flux, lineage
+from pytest_flux.protocol.job_request import counted
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
 
@@ -103,5 +104,5 @@ def report_programs(processes: Collection[Process], reason: Finding) -> None:
     for pid, own in ancestors.items():
         if own.isdisjoint(ancestors):
             count = sum(pid in above for above in ancestors.values())
-            others = f" with {count} descendant{'s' * (count > 1)}" if count else ""
+            others = f" with {counted(count, 'descendant')}" if count else ""
             report(reason._replace(fact=f"{name_process(pid)}{others} {reason.fact}"))

@@ -62,7 +62,9 @@ def changes(
 
 def _abbreviated(entries: list[str], inherited: list[str], reference: str) -> list[str]:
     """Replace ``inherited`` by ``reference``, if ``entries`` contains all of it in the same order."""
-    for start in range(len(entries)) if inherited else ():
+    if not inherited:
+        return entries
+    for start in range(len(entries)):
         if entries[start : start + len(inherited)] == inherited:
             return [*entries[:start], reference, *entries[start + len(inherited) :]]
     return entries

@@ -96,7 +96,8 @@ def remedy_for_task(name: str, stand_ins: Collection[str]) -> str:
 
 def describe_existing(name: str, cwd: str, search_path: str, sandbox: Sandbox | None) -> str:
     """Why a program that exists was "not found", so that a stand-in would hide the mistake; empty if it is absent."""
-    for place in [""] if "/" in name else search_path.split(":"):
+    places = [""] if "/" in name else search_path.split(":")
+    for place in places:
         if (line := _first_line(os.path.join(cwd, place, name), sandbox)) is not None:
             detail = f": its first line is {line!r}" if line.startswith("#!") else ""
             return f"the file exists, but its interpreter does not{detail}"

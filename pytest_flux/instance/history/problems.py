@@ -65,7 +65,9 @@ def find_problems(job: JobDetails) -> list[Finding]:
 def compile_patterns(ignore: object) -> list[re.Pattern[str]]:
     """Return the regular expressions of ``check(ignore=...)``. Raises TypeError and ValueError."""
     patterns = []
-    for each in ignore if isinstance(ignore, Iterable) and not isinstance(ignore, (str, bytes)) else [ignore]:
+    if isinstance(ignore, (str, bytes)) or not isinstance(ignore, Iterable):
+        ignore = [ignore]
+    for each in ignore:
         if not isinstance(each, (str, re.Pattern)) or not isinstance(getattr(each, "pattern", each), str):
             raise TypeError(f"check(): invalid ignore={each!r}: expected a regular expression or a list of them")
         try:
@@ -172,7 +174,7 @@ class _Search:
         self._report_here_documents(job, lines, english)
         suspects = possible_errors(lines, shell) | english.keys()
         suspects.update(filter(_FLUX_ERROR.match, lines), (line for line in lines if _READ_ONLY in line))
-        for line in dict.fromkeys(filter(suspects.__contains__, lines)) if suspects else ():
+        for line in dict.fromkeys(filter(suspects.__contains__, lines)):
             error = next(filter(None, (parse_shell_error(each, shell) for each in english.get(line, [line]))), None)
             is_new = line not in self._seen and not (error and self._is_handled(job, error))
             if is_new and (finding := self._error_in(job, line, error)):

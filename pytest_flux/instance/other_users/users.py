@@ -172,7 +172,8 @@ def _check_count(method: str, name: str, value: object, lowest: int, highest: in
 
 
 def _runtime_range(runtime: Duration | tuple[Duration, Duration]) -> tuple[float, float]:
-    bounds = [seconds_of(each) for each in (runtime if isinstance(runtime, (tuple, list)) else (runtime, runtime))]
+    durations = runtime if isinstance(runtime, (tuple, list)) else (runtime, runtime)
+    bounds = [seconds_of(each) for each in durations]
     if len(bounds) != 2 or not 0 < bounds[0] <= bounds[1]:
         expected = "a duration > 0, or the shortest and the longest, such as ('10m', '4h')"
         raise ValueError(f"other_users.fill(runtime={runtime!r}): expected {expected}")

@@ -34,6 +34,7 @@ from pytest_flux.instance.programs.place import Place, is_usable, link_into, mak
 from pytest_flux.instance.programs.server import Request, Server
 from pytest_flux.instance.programs.stdin import Input
 from pytest_flux.instance.programs.waits import sharing_waits
+from pytest_flux.protocol.job_request import counted
 from pytest_flux.sandbox.access import install_stand_in
 from pytest_flux.simtime.inspection.job_pipes import is_shell
 from pytest_flux.simtime.thresholds import LONGEST_KILL
@@ -191,7 +192,7 @@ class Program(Hinting):
         self.add_to(os.environ)
 
     def __repr__(self) -> str:
-        return f"<Program {self.name}, {len(self.calls)} call{'s' * (len(self.calls) != 1)}>"
+        return f"<Program {self.name}, {counted(len(self.calls), 'call')}>"
 
     def add_to(self, environ: MutableMapping[str, str]) -> None:
         """Internal: put the program at the front of PATH in ``environ``, unless the instance is stopped."""

@@ -38,7 +38,8 @@ def translate(text: str, lines: Sequence[str], environ: Mapping[str, str]) -> di
     prefixes = (os.path.dirname(place) for place in environ.get("PATH", "").split(os.pathsep))
     directories = dict.fromkeys([*_DIRECTORIES, *(f"{prefix}/share/locale" for prefix in prefixes)])
     result: dict[str, list[str]] = {}
-    for language in [""] if _FOREIGN_PLACE.search(text) else dict.fromkeys(languages_of(environ)):
+    languages = [""] if _FOREIGN_PLACE.search(text) else languages_of(environ)
+    for language in dict.fromkeys(languages):
         unnumbered = set(filter(_WITHOUT_LINE_NUMBER.match, lines))
         for directory in directories:
             for path in sorted(glob.glob(f"{glob.escape(directory)}/{language}*/LC_MESSAGES/bash.mo")):

@@ -74,8 +74,10 @@ class Records:
 
     def __init__(self, directory: str | None) -> None:
         self._files: dict[str, list[str]] = {}
+        if not directory:
+            return
         with suppress(OSError):
-            for name in sorted(os.listdir(directory)) if directory else ():
+            for name in sorted(os.listdir(directory)):
                 if name.startswith(_PREFIX):
                     owner = name.removeprefix(_PREFIX).rpartition("-")[0]
                     self._files.setdefault(owner, []).append(f"{directory}/{name}")
