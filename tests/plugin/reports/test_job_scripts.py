@@ -34,7 +34,8 @@ def test_example(run_pytest):
 
 
 def test_the_page_shows_the_example():
-    page = (ROOT / "docs" / "scripts.rst").read_text("utf-8")
+    # The example's ini file has the recommended settings, to which the page refers.
+    page = "".join((ROOT / "docs" / name).read_text("utf-8") for name in ("scripts.rst", "proof.rst"))
     for file in filter(lambda path: path.is_file() and path.name != "test_without_sandbox.py", EXAMPLE.iterdir()):
         for part in file.read_text("utf-8").split("\n\n\n"):
             assert textwrap.indent(part, "    ") in page
