@@ -99,7 +99,9 @@ class ArgumentParser(OptionParser):
 
     def _check_arguments(self, words: Sequence[str]) -> None:
         """Report ambiguous words in a job's command: argparse looks for abbreviations in all words before ``--``."""
-        for word in words if self._abbreviates else ():
+        if not self._abbreviates:
+            return
+        for word in words:
             if word == "--":
                 break
             if len(self._meanings(word)) > 1:

@@ -127,13 +127,16 @@ def bash(topic: Topic) -> str:
         offered = [sub.name.split(" ")[-1] for sub in each.subtopics]
         for option in _shown(each):
             needs = option.argument and not option.optional
-            offered += [f"-{option.key}"] * bool(option.key)
+            if option.key:
+                offered.append(f"-{option.key}")
             offered.append(f"--{option.name}{'=' if needs else ''}")
             if option.argument:
                 # The argument can follow ``=``. A required argument can also be the next word.
                 forms = [f"'{each.name} --{option.name}='"]
                 if needs:
-                    forms += [f"'{each.name} --{option.name}'"] + [f"'{each.name} -{option.key}'"] * bool(option.key)
+                    forms.append(f"'{each.name} --{option.name}'")
+                    if option.key:
+                        forms.append(f"'{each.name} -{option.key}'")
                 values.append(f"        {'|'.join(forms)}) echo '{_bash_kind(option)}' ;;")
         words.append(f"        '{each.name}') echo '{' '.join(offered)}' ;;")
         if each.subtopics:
@@ -154,7 +157,9 @@ def bash(topic: Topic) -> str:
 def _bash_kind(option: Option) -> str:
     if values_of(option):
         return " ".join(values_of(option))
-    return "@directory" if takes_directory(option) else "@file" if takes_file(option) else "@free"
+    if takes_directory(option):
+        return "@directory"
+    return "@file" if takes_file(option) else "@free"
 
 
 # -- zsh
@@ -198,14 +203,15 @@ def _zsh_specs(option: Option) -> Iterator[str]:
     action = f"({' '.join(words)})" if words else " "
     if not words and (takes_directory(option) or takes_file(option)):
         action = "_files -/" if takes_directory(option) else "_files"
-    argument = ""
-    if option.argument:
-        label = re.sub(r"([][\\:])", r"\\\1", option.argument)
-        argument = f":{':' * option.optional}{label}:{action}"
-    long = f"--{option.name}" + ("=-" if option.optional else "=" if option.argument else "")
+    label = re.sub(r"([][\\:])", r"\\\1", option.argument)
+    if not option.argument:
+        long, short, argument = f"--{option.name}", f"-{option.key}", ""
+    elif option.optional:
+        long, short, argument = f"--{option.name}=-", f"-{option.key}-", f"::{label}:{action}"
+    else:
+        long, short, argument = f"--{option.name}=", f"-{option.key}+", f":{label}:{action}"
     yield _zsh_quoted(f"*{long}[{text}]{argument}")
     if option.key:
-        short = f"-{option.key}" + ("-" if option.optional else "+" if option.argument else "")
         yield _zsh_quoted(f"*{short}[{text}]{argument}")
 
 

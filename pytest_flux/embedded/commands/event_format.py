@@ -178,7 +178,10 @@ def _mask(options: Options) -> int:
 
 def _describe(message: dict[str, Any], width: int) -> str:
     name, rank = message.get("name"), message.get("rank", -1)
-    who = f"{name:>{width}} {message['prefix']}" if name else f"{message['prefix']} {'*' if rank < 0 else rank}"
+    if name:
+        who = f"{name:>{width}} {message['prefix']}"
+    else:
+        who = f"{message['prefix']} {'*' if rank < 0 else rank}"
     text = f"{who} {_SIGNS.get(message['type'], '?')} {message['topic']} [{format_size(message['payload_size'])}]"
     if message["type"] != RESPONSE:
         return text

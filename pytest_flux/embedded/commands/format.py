@@ -94,7 +94,9 @@ def _clock(seconds: float) -> str:
     whole = 1 if 0 < seconds < 1 else round(seconds)
     days, rest = divmod(whole, 86400)
     text = f"{rest // 3600}:{rest // 60 % 60:02}:{rest % 60:02}"
-    return f"{days} day{'s' if days != 1 else ''}, {text}" if days else text
+    if not days:
+        return text
+    return f"{days} day{'s' if days != 1 else ''}, {text}"
 
 
 def _percent(share: float) -> str:
@@ -271,9 +273,11 @@ def sort_value(value: object) -> tuple[int, float, str]:
     text = str(value)
     if value is None or text in ("", "-"):
         return (0, 0.0, "")
+    if isinstance(value, (int, float)):
+        return (1, value, "")
     try:
         # Prefer int to float, which cannot represent all digits of an id.
-        return (1, value if isinstance(value, (int, float)) else int(text) if text.isdecimal() else float(text), "")
+        return (1, int(text) if text.isdecimal() else float(text), "")
     except ValueError:
         return (2, 0.0, text)
 
@@ -393,9 +397,10 @@ def _check_keys(path: str, config: Mapping[str, Any], tool: str) -> None:
     for key, value in config.items():
         if key not in tables:
             raise ValueError(f"{path}: invalid key {key}")
-        for name in value if tool in _TABLES and isinstance(value, dict) else ():
-            if name not in tables[key]:
-                raise ValueError(f"{path}: invalid key {key}.{name}")
+        if tool in _TABLES and isinstance(value, dict):
+            for name in value:
+                if name not in tables[key]:
+                    raise ValueError(f"{path}: invalid key {key}.{name}")
 
 
 def _configured(builtin: Formats, tool: str, table: str) -> dict[str, dict[str, str]]:

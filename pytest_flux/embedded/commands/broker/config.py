@@ -179,7 +179,12 @@ def _parse_integer(text: str) -> object:
     if found is None:
         raise ValueError
     sign, digits = found.groups()
-    base = 10 if digits[0] != "0" else 16 if digits[1:2] in ("x", "X") else 8
+    if digits.startswith(("0x", "0X")):
+        base = 16
+    elif digits.startswith("0"):
+        base = 8
+    else:
+        base = 10
     value = int(sign + digits, base)
     if not -(2**63) <= value < 2**63:
         raise ValueError

@@ -97,7 +97,12 @@ def stats(options: Options, context: Context) -> int:
         if options.has("clear-all"):
             flux.send_event(f"{service}.stats-clear")
             return 0
-        method = "stats-clear" if options.has("clear") else "rusage" if options.has("rusage") else "stats-get"
+        if options.has("clear"):
+            method = "stats-clear"
+        elif options.has("rusage"):
+            method = "rusage"
+        else:
+            method = "stats-get"
         who = options.get("rusage")
         topic = f"{service}.{method}"
         try:
@@ -111,11 +116,11 @@ def stats(options: Options, context: Context) -> int:
 
 
 def _format_value(value: object, options: Options) -> str:
-    path = options.get("parse")
-    for key in path.split(".") if path else ():
-        if not isinstance(value, dict) or key not in value:
-            raise CommandError(f"`{path}' not found in response")
-        value = value[key]
+    if path := options.get("parse"):
+        for key in path.split("."):
+            if not isinstance(value, dict) or key not in value:
+                raise CommandError(f"`{path}' not found in response")
+            value = value[key]
     try:
         scale = float(options.get("scale", "1") or "")
     except ValueError:

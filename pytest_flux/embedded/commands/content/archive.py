@@ -36,6 +36,9 @@ if TYPE_CHECKING:
 _LIST_WIDTH, _CONTENTS_WIDTH = 120, 80
 """The maximum lengths of a line of `list` and of `extract -t`, from flux-core's buffers."""
 
+_TYPE_BITS = 0o170000
+_TYPE_LETTERS = {stat.S_IFREG: "f", stat.S_IFLNK: "l", stat.S_IFDIR: "d"}
+
 
 # -- file system objects (RFC 37)
 
@@ -155,7 +158,7 @@ def _line(file: FileObject, size: int, *, long: bool) -> str:
     mode = file.get("mode")
     if not isinstance(mode, int) or "path" not in file:
         return "invalid fileref"
-    kind = "f" if stat.S_ISREG(mode) else "l" if stat.S_ISLNK(mode) else "d" if stat.S_ISDIR(mode) else "?"
+    kind = _TYPE_LETTERS.get(mode & _TYPE_BITS, "?")
     text = f"{kind} 0{mode & 0o777:o} {file.get('size', 0):8} {file['path']}" if long else file["path"]
     return text if len(text) < size else text[: size - 2] + "+"
 
@@ -268,8 +271,9 @@ def create(options: Options, context: Context) -> int:
             if options.integer("verbose", 0):
                 print(path)
             files.append(writer.add(path, chunk_size, small))
-        for number, ref in enumerate(writer.blobs if options.has("preserve") else ()):
-            changes.put_entry(f"{archive.blobs_key}.{number}", treeobj.valref([ref]))
+        if options.has("preserve"):
+            for number, ref in enumerate(writer.blobs):
+                changes.put_entry(f"{archive.blobs_key}.{number}", treeobj.valref([ref]))
         with explaining("kvs commit"):
             changes.put_json(archive.key, files).commit()
     return 0

@@ -314,19 +314,11 @@ class Check:
         errors = [(index, blob) for index, blob in enumerate(found.blobs) if isinstance(blob, FluxError)]
         if not errors:
             return
-        for index, error in errors if self._verbose else ():
-            if error.errnum == errno.ENOENT:
-                self.say(f"{key}: missing blobref index={index}")
-            else:
-                self.say(f"{key}: error retrieving blobref index={index}: {os.strerror(error.errnum)}")
-        if not self._verbose:
-            last = errors[-1][1].errnum
-            missing = last == errno.ENOENT
-            self.say(
-                f"{key}: missing blobref(s)"
-                if missing
-                else f"{key}: error retrieving blobref(s): {os.strerror(last)}"
-            )
+        if self._verbose:
+            for index, error in errors:
+                self._report_blob(key, f"blobref index={index}", error)
+        else:
+            self._report_blob(key, "blobref(s)", errors[-1][1])
         self.errors += 1
         # Repair a key only if its blobs are missing. Other errors may be temporary.
         if self._repair is not None and all(error.errnum == errno.ENOENT for _, error in errors):
@@ -335,16 +327,23 @@ class Check:
             if self._job_aware and (job := _JOB.match(key)):
                 self._repair.move_job(job[0])
 
+    def _report_blob(self, key: str, blob: str, error: FluxError) -> None:
+        if error.errnum == errno.ENOENT:
+            self.say(f"{key}: missing {blob}")
+        else:
+            self.say(f"{key}: error retrieving {blob}: {os.strerror(error.errnum)}")
+
     def finish(self) -> None:
         """Commit the repairs, and print a summary."""
         if self._verbose or self.errors:
             self.say(f"Total errors: {self.errors}")
         if self._repair is None:
             return
-        for job in self._repair.jobs if self._verbose else ():
+        if self._verbose:
             from pytest_flux.protocol.fluid import encode_fluid, parse_fluid
 
-            self.warn(f"job {encode_fluid(parse_fluid(job), 'f58plain')} moved to lost+found")
+            for job in self._repair.jobs:
+                self.warn(f"job {encode_fluid(parse_fluid(job), 'f58plain')} moved to lost+found")
         if self._repair.commit():
             self.warn("Updated primary checkpoint to include lost+found")
         if self._repair.moved or self._verbose:

@@ -335,7 +335,9 @@ def _list(kvs: Kvs, directory: str, width: int, options: Options, *, label: bool
 def _mark(name: str, entry: TreeObject, options: Options) -> str:
     if not options.has("classify"):
         return name
-    return name + ("." if entry.type in _DIRECTORIES else "@" if entry.type == SYMLINK else "")
+    if entry.type in _DIRECTORIES:
+        return f"{name}."
+    return f"{name}@" if entry.type == SYMLINK else name
 
 
 def columns(names: Iterable[str], longest: int, width: int) -> bytes:

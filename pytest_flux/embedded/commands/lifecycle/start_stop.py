@@ -58,7 +58,12 @@ _DUMP = "content.dump"
 
 def shutdown(options: Options, context: Context) -> int:
     """Shut the instance down, and print the log of its root broker until the end."""
-    level = LOG_WARNING if options.has("quiet") else LOG_DEBUG if options.integer("verbose", 0) else LOG_INFO
+    if options.has("quiet"):
+        level = LOG_WARNING
+    elif options.integer("verbose", 0):
+        level = LOG_DEBUG
+    else:
+        level = LOG_INFO
     with context.open(_find_uri(options), "error connecting to Flux") as flux:
         _configure_dump(flux, options, context)
         streaming = not options.has("background")

@@ -77,7 +77,8 @@ class _Listing:
                 yield f"  command: {' '.join(command)}"
         else:
             yield f"▸ {name}: {self._in_color(_YELLOW if self._is_verbose else _DIM, 'not configured')}"
-            yield from self._list_directories(name, with_empty=False) if self._is_verbose else ()
+            if self._is_verbose:
+                yield from self._list_directories(name, with_empty=False)
         yield ""
 
     def _list_directories(self, name: str, *, with_empty: bool) -> Iterator[str]:

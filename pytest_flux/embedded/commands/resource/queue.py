@@ -125,7 +125,9 @@ class Queue:
 
     def _size(self, end: str, count: str) -> float:
         size = self._policy(f"limits.job-size.{end}.{count}", inf if end == "max" else 0)
-        return inf if size < 0 else float(size) if size == inf else int(size)
+        if size < 0 or size == inf:
+            return inf
+        return int(size)
 
     def _policy(self, path: str, default: Any) -> Any:  # noqa: ANN401
         """Return a value of the queue's own policy, or else of the policy for all queues."""
@@ -255,7 +257,8 @@ def _print_status(flux: Flux, options: Options, name: str | None, shown: tuple[s
             print(f"{label}Job submission is {why}")
         if _START in shown:
             why = "started" if state["start"] else "stopped"
-            why += f": {state['stop_reason']}" if not state["start"] and "stop_reason" in state else ""
+            if not state["start"] and "stop_reason" in state:
+                why += f": {state['stop_reason']}"
             print(f"{label}Scheduling is {why}")
 
 

@@ -367,8 +367,8 @@ class _Targets:
                 self._hosts = frozenset(decode_hostlist(text))
             except ValueError as error:
                 raise ValueError(f"invalid targets {text}{limit_note(error)}") from None
-            for host in self._hosts.difference(hosts):
-                raise ValueError(f"host '{host}' not found") from None
+            if unknown := self._hosts.difference(hosts):
+                raise ValueError(f"host '{min(unknown)}' not found") from None
             self._ranks = frozenset(rank for rank, host in enumerate(hosts) if host in self._hosts)
 
     def match(self, event: Event) -> bool:
