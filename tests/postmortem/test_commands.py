@@ -271,6 +271,33 @@ def test_fsck_repair(damaged: Path, tmp_path: Path, in_recovery: bool) -> None:
 
 
 @pytest.mark.slow
+def test_fsck_repairs_without_the_kvs(damaged: Path, tmp_path: Path) -> None:
+    """This is the only way on flux-core."""
+    script = """
+        for name in sched-simple job-list job-info job-ingest job-exec job-manager resource kvs-watch kvs; do
+            flux module remove $name
+        done
+        flux fsck --repair
+        flux module load kvs
+        flux fsck -q >&2 && flux kvs get a.b lost+found.big.two && flux kvs ls big deep.d
+    """
+    done = shell("-s1", f"-Sstatedir={damaged}", script=script, cwd=tmp_path)
+    assert done.stdout.splitlines()[1:] == ["1", "y" * 200, "big:", "", "deep.d:"], done.stderr
+
+
+@pytest.mark.slow
+def test_fsck_of_an_old_root_leaves_newer_keys(damaged: Path, tmp_path: Path) -> None:
+    script = """
+        old=$(flux kvs put --sync --blobref mark=1)
+        flux kvs unlink -R big.one deep.d && flux kvs put big.one=new deep.d.e.f=newer
+        flux fsck --repair --rootref=$old
+        flux kvs get big.one deep.d.e.f lost+found.big.two
+    """
+    done = shell("-s1", f"-Sstatedir={damaged}", script=script, cwd=tmp_path)
+    assert done.stdout.splitlines() == ["new", "newer", "y" * 200], done.stderr
+
+
+@pytest.mark.slow
 def test_fsck_moves_whole_jobs(tmp_path: Path) -> None:
     state = tmp_path / "state"
     state.mkdir(mode=0o700)

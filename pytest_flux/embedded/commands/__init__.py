@@ -96,7 +96,7 @@ TABLE = (
     Entry("archive", "content.archive", "archive files in the KVS, and extract them", CONTROL),
     Entry("dump", "content.dump", "write the key-value store to an archive", CONTROL),
     Entry("restore", "content.dump", "restore the key-value store from an archive", CONTROL),
-    Entry("fsck", "content.content", "check and repair the content store", CONTROL),
+    Entry("fsck", "content.fsck", "check and repair the content store", CONTROL),
     Entry("gc", "content.gc", "remove unreferenced blobs", CONTROL),
     Entry("logger", "broker.log", "write to the broker's log", CONTROL),
     Entry("admin", "lifecycle.admin", "register commands to run at shutdown", CONTROL),
