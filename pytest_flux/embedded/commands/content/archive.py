@@ -95,17 +95,21 @@ class Extraction:
             raise ValueError(f"{path}: missing symlink data")
         if parent := os.path.dirname(path):
             os.makedirs(parent, exist_ok=True)
-        if stat.S_ISDIR(mode):
-            if not os.path.isdir(path):
-                os.mkdir(path, mode & 0o7777)
+        if stat.S_ISDIR(mode) and os.path.isdir(path):
             return
         if os.path.lexists(path):
             if not self._overwrite:
                 if data is None or stat.S_ISLNK(mode):
                     return
                 raise ValueError(f"{path}: write: Attempt to overwrite existing file")
-            os.unlink(path)
-        if stat.S_ISLNK(mode):
+            if stat.S_ISDIR(os.lstat(path).st_mode):
+                # This fails unless the directory is empty.
+                os.rmdir(path)
+            else:
+                os.unlink(path)
+        if stat.S_ISDIR(mode):
+            os.mkdir(path, mode & 0o7777)
+        elif stat.S_ISLNK(mode):
             os.symlink(data or "", path)
         else:
             self._write(path, file)
@@ -351,13 +355,25 @@ def _walk(paths: list[str]) -> Iterator[str]:
             yield path
 
 
+def matches(path: str, pattern: str) -> bool:
+    """Match as fnmatch(3) does. Python's function knows neither ``[^...]`` nor the backslash."""
+    import re
+    from fnmatch import fnmatchcase
+
+    def translate(found: re.Match[str]) -> str:
+        escaped, negation, members = found.groups()
+        if escaped is None:
+            return f"[!{members}]" if negation else found[0]
+        return f"[{escaped}]" if escaped in "*?[" else escaped
+
+    return fnmatchcase(path, re.sub(r"\\(.)|\[([!^]?)(.[^]]*)\]", translate, pattern))
+
+
 def _select(files: list[FileObject], options: Options, context: Context) -> list[FileObject]:
     if not options.arguments:
         return files
-    from fnmatch import fnmatchcase
-
     (pattern,) = options.arguments
-    found = [file for file in files if fnmatchcase(str(file.get("path", "")), pattern)]
+    found = [file for file in files if matches(str(file.get("path", "")), pattern)]
     if not found:
         context.log(f"No files matched pattern '{pattern}'")
     return found
