@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 
 # Variables that decide which programs are found, and which instance and namespace a command acts on.
 _VARIABLES = ("PATH", "FLUX_URI", "FLUX_KVS_NAMESPACE", "FLUX_EXEC_PATH")
+# The name of a command that is missing here, followed by the other `flux` programs that were asked to run it.
+_ASKED = "PYTEST_FLUX_ASKED"
 _PY_RUNNER = os.path.join(os.path.dirname(os.path.dirname(__file__)), "libexec", "py-runner")
 
 
@@ -188,6 +190,10 @@ def _execute_python(path: str, arguments: Sequence[str], verbose: bool) -> str:
 
 def _try_next_flux(name: str, arguments: Sequence[str], verbose: bool) -> None:
     """Run the next `flux` on PATH that is not from pytest-flux: it may have commands that are missing here."""
+    # That program may be a user's wrapper of this one. Ask it only once, or the two would call each other forever.
+    asked = os.environ.get(_ASKED, "").split(os.pathsep)
+    if asked[0] != name:
+        asked = [name]
     for place in os.environ.get("PATH", os.defpath).split(os.pathsep):
         path = os.path.join(place, "flux")
         try:
@@ -196,9 +202,9 @@ def _try_next_flux(name: str, arguments: Sequence[str], verbose: bool) -> None:
                 is_ours = b"pytest_flux" in file.read(4096)
         except OSError:
             continue
-        if not is_ours and os.access(path, os.X_OK):
-            from pytest_flux.environment import login_node
-
+        if not is_ours and path not in asked[1:] and os.access(path, os.X_OK):
+            asked.append(path)
+            os.environ[_ASKED] = os.pathsep.join(asked)
             if uri := login_node.instance_uri(os.environ):
                 # An installed Flux finds a guest's instance only through FLUX_URI.
                 os.environ["FLUX_URI"] = uri

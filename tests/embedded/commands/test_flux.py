@@ -250,6 +250,17 @@ def test_python_programs_called_flux_something_are_commands(tmp_path: Path) -> N
         assert (result.stdout, result.returncode) == ("-v a b\n", 4)
 
 
+@pytest.mark.slow
+def test_a_wrapper_of_this_flux_is_asked_only_once(tmp_path: Path) -> None:
+    """It looks like an installed Flux, which may have the unknown command."""
+    wrapper, calls = tmp_path / "flux", tmp_path / "calls"
+    wrapper.write_text('#!/bin/sh\n[ -e "$CALLS" ] && exit 9\n: >"$CALLS"\neval "$OURS" \'"$@"\'\n')
+    wrapper.chmod(0o755)
+    result = run_program("nosuch", "a b", PATH=str(tmp_path), CALLS=str(calls), OURS=shlex.join(FLUX))
+    assert (result.returncode, calls.exists()) == (1, True)
+    assert "`nosuch' is not a flux command" in result.stderr
+
+
 def test_a_path_is_a_program(tmp_path: Path) -> None:
     program = tmp_path / "anything"
     program.write_text('#!/bin/sh\necho "$@"\n')
@@ -273,6 +284,18 @@ def test_parent(bed: ScriptedBroker, monkeypatch: pytest.MonkeyPatch, capsys: py
         monkeypatch.setenv("FLUX_URI", child.uri)
         assert main(["-p", "env"]) == 0
         assert 'export FLUX_KVS_NAMESPACE="job-7"' in capsys.readouterr().out
+
+
+def test_a_fake_node_has_another_rank_in_the_parent(bed: ScriptedBroker, monkeypatch, capsys) -> None:
+    nodes = {"R_lite": [{"rank": "0-3", "children": {"core": "0"}}], "nodelist": ["fake[0-3]"]}
+    bed.on("resource.status", {"R": {"version": 1, "execution": nodes}})
+    monkeypatch.setenv("PYTEST_FLUX_FAKE_HOST", "fake3")
+    monkeypatch.setenv("PYTEST_FLUX_FAKE_RANK", "1")
+    with open_broker() as child:
+        child.attributes["parent-uri"] = bed.uri
+        monkeypatch.setenv("FLUX_URI", child.uri)
+        assert main(["--parent", "getattr", "rank"]) == 0
+    assert capsys.readouterr().out == "3\n"
 
 
 def test_parent_of_the_outermost(bed: ScriptedBroker, capsys: pytest.CaptureFixture[str]) -> None:

@@ -7,7 +7,7 @@ import sys
 
 from pytest_flux.embedded.commands.broker.attr import find_attribute
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
-from pytest_flux.environment import child_environment, python_path
+from pytest_flux.environment import child_environment, fake_node, python_path
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -91,7 +91,25 @@ def enter_parent(options: Options, context: Context) -> int:
     os.environ.pop("FLUX_KVS_NAMESPACE", None)
     if namespace is not None:
         os.environ["FLUX_KVS_NAMESPACE"] = namespace
+    if fake_node.RANK in os.environ:
+        _renumber_fake_node(uri)
     return 0
+
+
+def _renumber_fake_node(uri: str) -> None:
+    """Set the rank that the fake node of this task has in another instance."""
+    from contextlib import suppress
+
+    from pytest_flux.client import Flux
+    from pytest_flux.protocol.resource_set import ResourceSet
+
+    # If the instance does not answer, that is for the command to report, which may not even need it.
+    with suppress(OSError, ValueError), Flux(uri) as flux:
+        nodes = ResourceSet.decode(flux.rpc("resource.status", nodeid=0).get()["R"]).nodes
+        for rank, node in nodes.items():
+            if node.hostname == os.environ.get(fake_node.HOST):
+                os.environ[fake_node.RANK] = str(rank)
+                return
 
 
 def enter_root(options: Options, context: Context) -> int:
