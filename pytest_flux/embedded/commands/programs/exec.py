@@ -424,16 +424,23 @@ def wait(options: Options, context: Context) -> int:
 
 def ps(options: Options, context: Context) -> int:
     """List the processes."""
+    from pytest_flux.embedded.commands.format import Format
+
+    output = Format(options.get("format") or _FORMAT, _HEADINGS)
     with connect() as flux:
         answer = _get(_ask(flux, options, context, "list", {}), "ps")
-    rows = [{**process, "label": process.get("label") or "-", "rank": answer["rank"]} for process in answer["procs"]]
-    form = options.get("format", _FORMAT) or _FORMAT
-    try:
-        for row in rows if options.has("no-header") else [_HEADINGS, *rows]:
-            print(form.format_map(row))
-    except (KeyError, ValueError, AttributeError, IndexError) as error:
-        raise CommandError(f"ps: cannot print '{form}': {error}") from None
+    rows = [_ProcessLine(process, answer["rank"]) for process in answer["procs"]]
+    output.print(rows, header=not options.has("no-header"))
     return 0
+
+
+class _ProcessLine:
+    def __init__(self, process: dict[str, Any], rank: int) -> None:
+        self._values = {**process, "label": process.get("label") or "-", "rank": rank}
+
+    def field(self, name: str) -> Any:  # noqa: ANN401
+        """Return the value of a field. Older brokers do not report all of them."""
+        return self._values.get(name, "")
 
 
 def _target(text: str) -> dict[str, Any]:

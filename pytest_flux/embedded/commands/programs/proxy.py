@@ -6,14 +6,14 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from pytest_flux.client import Flux
 from pytest_flux.client.connection import connect, relay
 from pytest_flux.client.uri import host_of, local_uri, remote_uri, resolve, resolve_argument
 from pytest_flux.embedded.commands.argument_values import positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand
-from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
+from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.pedantic.reporter import is_pedantic
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
@@ -36,8 +36,9 @@ URI_OPTIONS = (
 def print_uri(options: Options, context: Context) -> int:
     """Print the URI of an instance."""
     (target,) = positional(options, context, "TARGET")
-    force_local = "FLUX_URI_RESOLVE_LOCAL" in os.environ
-    uri = resolve(target, wait=options.has("wait"), force_local=force_local)
+    # As in flux-core, an empty value applies to the URIs of jobs, but not to others.
+    force_local = os.environ.get("FLUX_URI_RESOLVE_LOCAL")
+    uri = resolve(target, wait=options.has("wait"), force_local=force_local is not None)
     if options.has("remote"):
         uri = remote_uri(uri)
     elif options.has("local") or force_local:
@@ -64,9 +65,9 @@ def proxy(options: Options, context: Context) -> int:
         flux = Flux(uri)
         # flux-core's proxy does not wait for the instance to start, so its command can find the services missing.
         if not is_pedantic(flux):
-            flux.rpc("state-machine.wait").get()
-    except FluxError as error:
-        raise CommandError(f"state-machine.wait: {reason(error)}") from None
+            # The request fails once the instance is shutting down, but the command can still use it.
+            with suppress(FluxError):
+                flux.rpc("state-machine.wait").get()
     except (OSError, ValueError) as error:
         raise CommandError(f"{uri}: {getattr(error, 'strerror', None) or error}") from None
     with flux:
