@@ -288,9 +288,17 @@ def _read_stdin() -> dict[str, Any]:
     if isinstance(value, list):
         raise CommandError("error constructing config.load RPC: Invalid argument")
     try:
-        return load_toml(text)
+        table = load_toml(text)
+        try:
+            compact(table)
+        except TypeError:
+            # JSON has no dates: convert them as those of a file.
+            from pytest_flux.embedded.broker.core.config import parse_toml
+
+            return parse_toml(text, "stdin")
     except ValueError as error:
         raise CommandError(f"TOML parse error: {error}") from None
+    return table
 
 
 _BUILTIN_LACKING = frozenset(

@@ -154,7 +154,8 @@ def debug(options: Options, context: Context) -> int:
 
 def _parse_mask(text: str) -> int:
     try:
-        return int(text, 0)
+        # In C, a leading 0 means octal.
+        return int(text, 8 if text.startswith("0") and text.isdecimal() else 0)
     except ValueError:
         raise CommandError(f"'{text}' is not a valid flag mask") from None
 

@@ -104,9 +104,14 @@ class _Sources:
 
     def _available(self) -> list[str]:
         status = self.flux.rpc("resource.status", nodeid=0).get()
-        gone = {rank for name in ("offline", "exclude") for rank in decode_idset(status[name])}
+        gone = {rank for name in ("offline", "exclude", "torpid") for rank in decode_idset(status.get(name, ""))}
         gone |= {rank for ranks in status["drain"] for rank in decode_idset(ranks)}
-        return [host for rank, host in enumerate(self.read("local")) if rank not in gone]
+        hosts = self.read("local")
+        ranks = list(range(len(hosts)))
+        if (job := os.environ.get("FLUX_JOB_ID")) is not None:
+            answer = self.flux.rpc("job-list.list-id", {"id": parse_fluid(job), "attrs": ["ranks"]}).get()
+            ranks = decode_idset(answer["job"].get("ranks", ""))
+        return [host for rank, host in zip(ranks, hosts, strict=False) if rank not in gone]
 
 
 def _without(hosts: list[str], others: list[str]) -> list[str]:
@@ -231,7 +236,7 @@ def hostlist(options: Options, context: Context) -> int:
 
 def _line(hosts: list[str], options: Options) -> str | None:
     """Return the line to print; None to print nothing."""
-    if (text := options.get("find")) is not None:
+    if text := options.get("find"):
         return _indices(hosts, text)
     if options.has("count"):
         return str(len(hosts))

@@ -176,6 +176,7 @@ LIST_OPTIONS = (
     Option("no-header", "n", usage="Print no header"),
 )
 _ENABLE, _START = "enable", "start"
+_FOREVER = ("inf", "infinity", "INF", "INFINITY")
 
 
 def status(options: Options, context: Context) -> int:
@@ -209,7 +210,7 @@ def start(options: Options, context: Context) -> int:
 def stop(options: Options, context: Context) -> int:
     """Stop queues: none of their pending jobs starts."""
     request: dict[str, Any] = {"start": False, "nocheckpoint": options.has("nocheckpoint")}
-    if options.has("message"):
+    if options.get("message"):
         request["reason"] = options.get("message")
     return _set_started(options, request)
 
@@ -287,7 +288,8 @@ def idle(options: Options, context: Context) -> int:
 def _wait(options: Options, method: str) -> dict[str, Any]:
     from pytest_flux.embedded.commands.submit.request import parse_fsd
 
-    timeout = parse_fsd(options.get("timeout") or "") if options.has("timeout") else None
+    text = options.get("timeout")
+    timeout = None if text is None or text in _FOREVER else parse_fsd(text)
     with connect() as flux, explaining(method):
         try:
             rpc = flux.rpc(f"job-manager.{method}")

@@ -396,7 +396,8 @@ def print_events(options: Options, context: Context) -> int:
     )
     wanted = _context_of(options.all("match-context"))
     timeout = _duration(options.get("timeout") or "") if options.has("timeout") else None
-    deadline = None if timeout is None else time.monotonic() + timeout
+    # As in flux-core, 0 means no limit.
+    deadline = time.monotonic() + timeout if timeout else None
     awaited = options.get("wait")
     with connect() as flux:
         targets = _Targets(flux, options.get("include") or "") if options.has("include") else None
@@ -418,8 +419,15 @@ def print_events(options: Options, context: Context) -> int:
                 sys.stdout.write(formatter.format(event))
                 sys.stdout.flush()
                 found = event.get("context", {})
-                if event["name"] == awaited and all(found.get(key) == value for key, value in wanted.items()):
+                if event["name"] == awaited and all(_is_same(found.get(key), value) for key, value in wanted.items()):
                     return 0
+
+
+def _is_same(found: object, wanted: object) -> bool:
+    """Compare two values of a context. Like flux-core, let real numbers differ slightly: people type rounded ones."""
+    if isinstance(found, float) and isinstance(wanted, (int, float)):
+        return abs(found - wanted) <= 1e-5
+    return found == wanted
 
 
 def _duration(text: str) -> float:

@@ -94,6 +94,7 @@ def _ranks_and_hosts(options: Options) -> tuple[list[int], list[str]]:
 
 
 def _with_properties(resources: ResourceSet, settings: list[str]) -> ResourceSet:
+    """Add properties to ranks. As in flux-core, only the last setting of each property counts."""
     properties = dict(resources.properties)
     for setting in settings:
         name, colon, text = setting.partition(":")
@@ -107,7 +108,7 @@ def _with_properties(resources: ResourceSet, settings: list[str]) -> ResourceSet
         if unknown:
             which = f"rank{'s' if len(unknown) > 1 else ''} {encode_idset(unknown)}"
             raise CommandError(f"failed to assign properties: {which} not found in target resource list")
-        properties[name] = ranks
+        properties[name] = ranks | resources.properties.get(name, frozenset())
     return ResourceSet(
         resources.nodes,
         properties,
@@ -180,13 +181,15 @@ def intersection(options: Options, context: Context) -> int:
 
 
 def remap(options: Options, context: Context) -> int:
-    """Print the union of all sets, with ranks, cores and GPUs renumbered from 0."""
-    resources = _union().renumbered()
+    """Print the union of all sets, with ranks and cores renumbered from 0. GPUs keep their ids, as in flux-core."""
+    union = _union()
+    resources = union.renumbered()
     nodes = {
-        rank: Node(node.hostname, (1 << node.cores.bit_count()) - 1, (1 << node.gpus.bit_count()) - 1)
+        rank: Node(node.hostname, (1 << node.cores.bit_count()) - 1, node.gpus)
         for rank, node in resources.nodes.items()
     }
-    _print(ResourceSet(nodes, resources.properties, scheduling=resources.scheduling))
+    remapped = ResourceSet(nodes, resources.properties, scheduling=resources.scheduling)
+    _print(remapped.replace(starttime=union.starttime, expiration=union.expiration))
     return 0
 
 
@@ -207,7 +210,8 @@ def rerank(options: Options, context: Context) -> int:
     # Ranks that share a host keep their order.
     old = sorted(resources, key=lambda rank: resources.nodes[rank].hostname)
     new = sorted(range(len(hosts)), key=lambda rank: hosts[rank])
-    _print(resources.renumbered(dict(zip(old, new, strict=True))))
+    reranked = resources.renumbered(dict(zip(old, new, strict=True)))
+    _print(reranked.replace(starttime=resources.starttime, expiration=resources.expiration))
     return 0
 
 
@@ -216,7 +220,7 @@ def decode(options: Options, context: Context) -> int:
     resources = _union()
     if (names := options.get("properties")) is not None:
         try:
-            matches = compile_constraint({"properties": names.split(",")})
+            matches = compile_constraint({"properties": [name for name in names.split(",") if name]})
         except ProtocolError as error:
             raise CommandError(f"Invalid property constraint: {error}") from None
         source = resources

@@ -116,3 +116,10 @@ def test_module_load_and_remove(
     assert capsys.readouterr().err == f"flux-module: {reason}\n"
     for words in (["load"], ["remove"], ["reload"], ["remove", "a", "b"]):
         assert main(["module", *words]) == 1
+
+
+@pytest.mark.parametrize("mask", ["8", "010", "0x8"])
+def test_masks_are_numbers_of_c(mask: str, bed: ScriptedBroker) -> None:
+    bed.on("kvs.debug", {"flags": 8})
+    assert main(["module", "debug", "--set", mask, "kvs"]) == 0
+    assert bed.received[-1].json() == {"op": "set", "flags": 8}

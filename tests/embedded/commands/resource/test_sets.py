@@ -16,6 +16,7 @@ from pytest_flux import flux_instance
 from pytest_flux.client.jobspec import from_command
 from pytest_flux.embedded.commands import flux
 from pytest_flux.instance.flux_instance import FluxInstance
+from tests.client.scripted_broker import ScriptedBroker
 from tests.protocol.test_hwloc import TOPOLOGY
 
 DEADLINE = 60.0
@@ -154,3 +155,42 @@ def test_data_of_the_scheduler_stay_with_a_set(tmp_path: Path) -> None:
     for command in (["remap"], ["set-property", "x:0"], ["decode"]):
         text = subprocess.run([*flux, *command], input=text, capture_output=True, text=True, check=True).stdout
         assert json.loads(text)["scheduling"] == {"graph": 1}, command
+
+
+def test_a_property_is_added_to_more_ranks(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert _run(["R", "encode", "-r0-2", "-p", "fast:0"], "", monkeypatch) == 0
+    assert _run(["R", "set-property", "fast:1"], capsys.readouterr().out, monkeypatch) == 0
+    assert _run(["R", "decode", "-r", "-p", "fast,"], capsys.readouterr().out, monkeypatch) == 0
+    assert capsys.readouterr().out == "0-1\n"
+
+
+@pytest.mark.parametrize(("command", "core"), [(["remap"], "0"), (["rerank", "a"], "2")])
+def test_new_ranks_keep_gpus_and_times(
+    command: list[str], core: str, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rest = {"nodelist": ["a"], "starttime": 5.0, "expiration": 9.0}
+    old = {"version": 1, "execution": {"R_lite": [{"rank": "3", "children": {"core": "2", "gpu": "1"}}], **rest}}
+    assert _run(["R", *command], json.dumps(old), monkeypatch) == 0
+    new = json.loads(capsys.readouterr().out)["execution"]
+    assert new == {"R_lite": [{"rank": "0", "children": {"core": core, "gpu": "1"}}], **rest}
+
+
+def test_available_hosts(bed: ScriptedBroker, capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+    bed.on("resource.status", {"offline": "", "exclude": "0", "drain": {}, "torpid": "3"})
+    bed.on("job-list.list-id", {"job": {"ranks": "2-3", "nodelist": "node[2-3]"}})
+    monkeypatch.delenv("FLUX_JOB_ID", raising=False)
+    assert _run(["hostlist", "avail"], "", monkeypatch) == 0
+    monkeypatch.setenv("FLUX_JOB_ID", "7")
+    assert _run(["hostlist", "avail"], "", monkeypatch) == 0
+    assert capsys.readouterr().out == "node[1-2]\nnode2\n"
+
+
+def test_an_empty_list_to_find_is_ignored(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert _run(["hostlist", "--find=", "a[1-3]"], "", monkeypatch) == 0
+    assert capsys.readouterr().out == "a[1-3]\n"
+
+
+def test_a_date_in_a_configuration(bed: ScriptedBroker, monkeypatch: pytest.MonkeyPatch) -> None:
+    bed.on("config.load", {})
+    assert _run(["config", "load"], "since = 1979-05-27T07:32:00Z", monkeypatch) == 0
+    assert bed.received[-1].json() == {"since": {"iso-8601-ts": "1979-05-27T07:32:00Z"}}
