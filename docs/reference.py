@@ -42,8 +42,12 @@ This page lists the plugin's fixtures, settings, options and hooks. For classes 
 <api.rst>`_.
 """
 SETTINGS = """\
-These keywords configure an instance in a marker, a custom fixture, ``flux_instance_factory`` or ``start()``. An
-`option <#options>`_ changes the default for the fixtures of a whole run.
+These keywords configure an instance in a marker, a custom fixture, ``flux_instance_factory`` or ``start()``.
+
+An option, or its `ini key <#options>`_, changes the default for the fixtures of a whole run. It takes the same values
+as the keyword, with commas between several words or paths. ``--flux-attr=NAME=VALUE`` and
+``--flux-conf=TABLE.NAME=VALUE`` can be repeated, and take one value per line in the ini file. ``pytest --help`` shows
+the form of each option.
 
 {tables}
 Paths and inheritance
@@ -118,9 +122,9 @@ Variables that pytest-flux sets
 -------------------------------
 
 If your code builds the environment of a child itself, pass on ``PATH``, ``PYTHONPATH``, ``BASH_ENV``, and the
-variables that start with ``FLUX_`` or ``PYTEST_FLUX_``. Do not rely on the values below, which may change.
-
-{internal}"""
+variables that start with ``FLUX_`` or ``PYTEST_FLUX_``. Do not rely on their values, which may change.
+`variables.py <../pytest_flux/environment/variables.py>`_ describes each of them.
+"""
 FINDINGS = """\
 Findings
 ========
@@ -329,12 +333,9 @@ def _findings() -> str:
 
 
 def _environment() -> str:
-    def define(table: dict[str, str]) -> str:
-        indents = {"initial_indent": "    ", "subsequent_indent": "    "}
-        return "".join(f"``{name}``\n{textwrap.fill(text, 118, **indents)}\n" for name, text in table.items())
-
-    internal = "\n".join(f"{_heading(topic, '~')}\n{define(table)}" for topic, table in variables.INTERNAL.items())
-    return ENVIRONMENT.format(for_users=define(variables.FOR_USERS), internal=internal)
+    indents = {"initial_indent": "    ", "subsequent_indent": "    "}
+    entries = (f"``{name}``\n{textwrap.fill(text, 118, **indents)}\n" for name, text in variables.FOR_USERS.items())
+    return ENVIRONMENT.format(for_users="".join(entries))
 
 
 def _versions() -> str:
@@ -475,13 +476,15 @@ def _settings() -> Iterator[str]:
     marker, text = interface.FAULTS_MARKER.split(": ", 1)
     yield f"``pytest.mark.{marker}``\n    The {text}.\n"
     yield _heading("Options", "-")
+    yield "This section lists the options other than those of the `settings`_.\n"
     yield "Each option ``--flux-NAME`` can also be set as ``flux_NAME`` in the ini file. The exceptions are"
     yield f"{_names(each.option for each in OPTIONS.values() if not each.has_ini)}.\n"
     yield "In a TOML file, a setting that takes several words or paths can also be an array of them:"
     yield '``flux_wrap = ["env", "A=1"]``. An array never parametrizes tests.\n'
+    options = [each for each in OPTIONS.values() if each not in OF_INSTANCE]
     for group, title in GROUPS.items():
         yield _heading(title[0].upper() + title[1:], "~")
-        yield from (f"``{each.usage}``\n    {each.help}\n" for each in OPTIONS.values() if each.group == group)
+        yield from (f"``{each.usage}``\n    {each.help}\n" for each in options if each.group == group)
 
 
 def _setting_tables() -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""The register of our environment variables, from which ``docs/environment.rst`` is generated.
+"""The register of our environment variables. ``docs/environment.rst`` shows those for users.
 
 Features spell out the names that they use, because shell scripts and modules that import nothing need them too.
 ``tests/environment/test_child_environment.py`` fails for a name that is missing here, or that is no longer used.
