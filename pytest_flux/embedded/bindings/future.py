@@ -75,12 +75,14 @@ class Then:
         self.reactor = reactor
         self.continuation = continuation
         self.ready = ReadyWatcher(reactor, self._call, NULL)
+        self.timeout = -1.0
         self.timer: TimerWatcher | None = None
         self.is_initialized = False
 
     def set_timeout(self, timeout: float) -> None:
         """Fulfill the future with ETIMEDOUT after ``timeout`` seconds; 0 or a negative number means no timeout."""
         self.stop_timer()
+        self.timeout = timeout
         if timeout > 0:
             self.timer = TimerWatcher(self.reactor, timeout, 0.0, self._time_out, NULL)
             self.timer.start()
@@ -92,9 +94,7 @@ class Then:
 
     def restart_timer(self) -> None:
         """Start the timeout again from zero."""
-        if self.timer is not None:
-            self.timer.stop()
-            self.timer.start()
+        self.set_timeout(self.timeout)
 
     def _time_out(self, *_: Any) -> None:
         self.future.fulfill((errno.ETIMEDOUT, None, NULL))

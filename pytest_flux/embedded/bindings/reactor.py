@@ -317,16 +317,21 @@ class TimerWatcher(Watcher):
         self.repeat = repeat
         self.token = -1
         self.is_due = False
+        self._deadline: float | None = None
+        self._remaining: float | None = None
 
     def _add(self) -> None:
         self.reactor.armed += 1
-        self._arm(followed_time().monotonic() + self.after)
+        delay = self.after if self._remaining is None else self._remaining
+        self._remaining = None
+        self._arm(followed_time().monotonic() + delay)
 
     def _remove(self) -> None:
         self.reactor.armed -= 1
         self.token = -1
 
     def _arm(self, deadline: float) -> None:
+        self._deadline = deadline
         self.token = next(_order)
         self.reactor.add_timer(deadline, self.token, self)
 
@@ -335,11 +340,15 @@ class TimerWatcher(Watcher):
         if self.repeat > 0:
             self._arm(max(deadline + self.repeat, now))
         else:
-            self.stop()
+            # If this timer is started again, libev fires it immediately. We wait for `after` again, because a
+            # callback that restarts its own timer would otherwise keep a virtual clock from advancing.
+            super().stop()
         self.is_due = True
 
     def stop(self) -> None:
-        """Remove the timer from the reactor; its callback is not called, even if it is due."""
+        """Remove the timer, even if it is due. As in libev, the next start waits only for the remaining time."""
+        if (self.is_active or self.is_due) and self._deadline is not None:
+            self._remaining = max(self._deadline - followed_time().monotonic(), 0.0)
         self.is_due = False
         super().stop()
 
@@ -347,12 +356,13 @@ class TimerWatcher(Watcher):
         """Set other times. As in libev, they apply from the next start; an active timer keeps its deadline."""
         self.after = after
         self.repeat = repeat
+        self._deadline = self._remaining = None
 
     def again(self) -> None:
         """Restart the timer with its repeat interval; stop it if it has none."""
         self.stop()
         if self.repeat > 0:
-            self.after = self.repeat
+            self.reset(self.repeat, self.repeat)
             self.start()
 
 

@@ -89,7 +89,7 @@ class Rpc(Call):
         wire, matchtag = handle.wire, self.matchtag
         wire.sweep()
         deadline = None if timeout < 0 else followed_time().monotonic() + timeout
-        messages, position = wire.messages, 0
+        messages, position, has_waited = wire.messages, 0, False
         while True:
             while position < len(messages):
                 message = messages[position]
@@ -103,10 +103,12 @@ class Rpc(Call):
                 self.finish()
                 self.future.fail_for_good((wire.error, None, NULL))
                 return 0
-            remaining = None if deadline is None else deadline - followed_time().monotonic()
-            if remaining is not None and remaining <= 0:
+            remaining = None if deadline is None else max(deadline - followed_time().monotonic(), 0.0)
+            # Read at least once, or a loop with a tiny timeout would never get its response.
+            if remaining == 0 and has_waited:
                 return int(fail(errno.ETIMEDOUT))
             wire.wait(remaining)
+            has_waited = True
 
 
 def _wait_in_vain(timeout: float) -> int:

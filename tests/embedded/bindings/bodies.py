@@ -7,6 +7,7 @@ its name and what it raised, or null. If a release cannot pass a part, that is o
 """
 
 import asyncio
+import contextlib
 import errno
 import gc
 import json
@@ -217,6 +218,28 @@ def timeouts():
     raises(ValueError, handle.rpc("attr.get", SIZE).wait_for, "1")
 
 
+def tiny_timeouts():
+    future = handle.rpc("attr.get", SIZE)
+    deadline = time.monotonic() + 30
+    while not future.is_ready():
+        assert time.monotonic() < deadline
+        with contextlib.suppress(TimeoutError):
+            future.wait_for(1e-9)
+
+
+def removed_timeouts():
+    future = FutureExt(lambda _: None, flux_handle=handle)
+    future.fulfill(1)
+    future.then(lambda _: None, timeout=0.01)
+    handle.reactor_run()
+    results = []
+    future.then(lambda future: results.append(future.get()))
+    future.reset()
+    with handle.timer_watcher_create(0.05, lambda *_: future.fulfill(2)):
+        handle.reactor_run()
+    assert results == [2], results
+
+
 def contexts():
     """The init callback of a future runs in the context that the future is used in."""
     others = []
@@ -347,6 +370,22 @@ def changed_timers():
         assert handle.reactor_run() == 0
     changed.destroy()
     changed.stop()
+
+
+def paused_timers():
+    """A timer that is stopped and started again runs for the rest of its time, so that is no way to restart it."""
+    order = []
+    paused = handle.timer_watcher_create(0.2, lambda *_: order.append("paused"))
+    other = handle.timer_watcher_create(0.15, lambda *_: order.append("other"))
+
+    def pause(*_):
+        paused.stop()
+        paused.start()
+        other.start()
+
+    with paused, handle.timer_watcher_create(0.1, pause):
+        assert handle.reactor_run() == 0
+    assert order[0] == "paused", order
 
 
 def late_timers():
@@ -1025,7 +1064,8 @@ def imports():
 TOGETHER = [
     calls, streams, continuations, exceptions, nested_gets, timeouts, contexts, results, composites, timers,
     changed_timers, late_timers, loops, services, events, messages, other_loops, descriptors, attributes,
-    removed_attributes, places, keys, jobs, journal, values, arguments,
+    removed_attributes, places, keys, jobs, journal, values, arguments, paused_timers, tiny_timeouts,
+    removed_timeouts,
 ]  # fmt: skip
 ALONE = [signals, forks, threads, traces, matchtags, imports]
 LONG = [interrupts, signal_handler, executor, open_futures, many_futures, many_handles]
