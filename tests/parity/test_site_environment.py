@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -81,6 +82,13 @@ def test_plugin_option_in_a_batch_script(site: FluxInstance, tmp_path: Path) -> 
     (tmp_path / "job.sh").write_text("#!/bin/sh\n#flux: -N1\n#flux: --acme-cooling=water\ntrue\n")
     system = json.loads(flux(site, f"batch --dry-run {tmp_path}/job.sh"))["attributes"]["system"]
     assert (system["cooling"], system["job"]["name"]) == ("water", "wet")
+
+
+@pytest.mark.slow
+def test_a_job_keeps_the_subcommands_of_the_user(site: FluxInstance, tmp_path: Path) -> None:
+    command = f"FLUX_EXEC_PATH=$FLUX_EXEC_PATH:{shlex.quote(str(tmp_path))} flux submit --dry-run true"
+    jobspec = json.loads(site.run(["sh", "-c", command], check=True).stdout)
+    assert str(tmp_path) in jobspec["attributes"]["system"]["environment"]["FLUX_EXEC_PATH"].split(":")
 
 
 @pytest.mark.slow

@@ -30,8 +30,11 @@ _CLASSES = {
 
 def main(name: str) -> None:
     """Run the command ``name`` with the arguments in ``sys.argv``, and exit."""
-    # `flux run` and `flux alloc` end by executing flux-job, with this directory as the only one in PATH.
-    os.environ["FLUX_EXEC_PATH"] = os.path.join(os.path.dirname(os.path.dirname(__file__)), "libexec")
+    # `flux run` and `flux alloc` end by executing flux-job, which they look for in FLUX_EXEC_PATH. Keep the user's
+    # directories there, because the job inherits the variable.
+    libexec = os.path.join(os.path.dirname(os.path.dirname(__file__)), "libexec")
+    others = [place for place in os.environ.get("FLUX_EXEC_PATH", "").split(":") if place not in ("", libexec)]
+    os.environ["FLUX_EXEC_PATH"] = ":".join([libexec, *others])
     os.environ.setdefault("PYTEST_FLUX_PYTHON", sys.executable)
     util: Any = import_module("flux.util")
     parse_datetime = util.parse_datetime
