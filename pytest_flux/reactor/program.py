@@ -153,11 +153,12 @@ def spawn(
 
 
 def _excludes(kind: int, soft: int, streams: Mapping[int, int]) -> bool:
-    """Whether a limit on open files is lower than the descriptor numbers of the streams.
+    """Whether a limit on open files is lower than the descriptor numbers of the streams, here or in the program.
 
     If so, the streams must be opened before the limit is set. Returns False for all other kinds of limits.
     """
-    return kind == resource.RLIMIT_NOFILE and soft != resource.RLIM_INFINITY and soft <= max(streams, default=0)
+    highest = max([*streams, *streams.values()], default=0)
+    return kind == resource.RLIMIT_NOFILE and soft != resource.RLIM_INFINITY and soft <= highest
 
 
 def find_program(name: str, environ: Mapping[str, str], cwd: str = "") -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import resource
 import signal
@@ -209,3 +210,13 @@ def test_a_failure_leaves_everything_as_it_was(how: dict[str, Any]) -> None:
     with pytest.raises((OSError, ValueError)):
         spawn(Program(["true"], dict(os.environ), **how), {})
     assert (os.getcwd(), os.listdir("/dev/fd"), resource.getrlimit(resource.RLIMIT_NOFILE)) == before
+
+
+def test_the_limit_on_open_files_may_be_below_our_own_descriptors() -> None:
+    with open(os.devnull) as file:
+        high = fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, 100)
+    try:
+        limits = [(resource.RLIMIT_NOFILE, 50)]
+        assert _spawned("sh", "-c", "ulimit -n", inherited={3: high}, limits=limits) == "50\n"
+    finally:
+        os.close(high)
