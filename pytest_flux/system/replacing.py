@@ -16,8 +16,13 @@ if TYPE_CHECKING:
 def replacing(path: str) -> Iterator[IO[bytes]]:
     """Yield a new file, which replaces ``path`` if the block succeeds. Raises OSError.
 
-    A link is followed. A pipe or a device, such as /dev/null, is written to directly.
+    A link is followed. A pipe or a device, such as /dev/null, is written to directly. So is one of our
+    descriptors, such as /dev/stdout, which may have been redirected to a log.
     """
+    if (descriptor := _named_descriptor(path)) is not None:
+        with open(descriptor, "wb", closefd=False) as file:
+            yield file
+        return
     if os.path.exists(path) and not os.path.isfile(path):
         with open(path, "wb") as file:
             yield file
@@ -34,6 +39,13 @@ def replacing(path: str) -> Iterator[IO[bytes]]:
         with suppress(OSError):
             os.unlink(temporary)
         raise
+
+
+def _named_descriptor(path: str) -> int | None:
+    directory, name = os.path.split(path)
+    if directory in ("/dev/fd", "/proc/self/fd") and name.isdecimal():
+        return int(name)
+    return {"/dev/stdout": 1, "/dev/stderr": 2}.get(path)
 
 
 def create_like(path: str, model: str) -> IO[bytes]:

@@ -6,6 +6,7 @@ import pytest
 
 from pytest_flux.report import page
 from pytest_flux.storage.dump_archive import create, unpack
+from pytest_flux.system.replacing import replacing
 from tests.postmortem.damage import archive_of
 
 
@@ -27,3 +28,19 @@ def test_the_mode_is_kept(tmp_path, write, mode):
     assert path.stat().st_size
     assert path.stat().st_mode & 0o777 == mode
     assert os.listdir(tmp_path) == ["file.tar"]
+
+
+@pytest.mark.parametrize("directory", ["/dev/fd", "/proc/self/fd"])
+def test_the_file_behind_a_descriptor_is_not_replaced(tmp_path, directory):
+    with open(log := tmp_path / "log", "wb", buffering=0) as file:
+        file.write(b"before ")
+        with replacing(f"{directory}/{file.fileno()}") as report:
+            report.write(b"report ")
+        file.write(b"after")
+    assert log.read_bytes() == b"before report after"
+
+
+def test_redirected_standard_output_is_not_replaced(capfd):
+    with replacing("/dev/stdout") as report:
+        report.write(b"report")
+    assert capfd.readouterr().out == "report"
