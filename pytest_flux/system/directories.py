@@ -146,6 +146,7 @@ def _remove(path: str, identity: tuple[int, int], owner: int | None) -> OSError 
         status = os.fstat(directory)
         if (status.st_dev, status.st_ino) != identity or owner not in (None, status.st_uid):
             return None
+        _make_writable(directory, status.st_mode)
         problem = _Removal(directory, owner).run()
     finally:
         os.close(directory)
@@ -156,6 +157,12 @@ def _remove(path: str, identity: tuple[int, int], owner: int | None) -> OSError 
     except OSError as error:
         return problem or error
     return None
+
+
+def _make_writable(directory: int, mode: int) -> None:
+    # `cp -a` gives its target directory the mode of the source, which may be read-only.
+    if mode & stat.S_IRWXU != stat.S_IRWXU:
+        os.fchmod(directory, 0o700)
 
 
 class _Removal:
@@ -192,8 +199,7 @@ class _Removal:
                 raise PermissionError(errno.EPERM, os.strerror(errno.EPERM))
             if _remove_if_empty(self._directory, name):
                 return
-            if status.st_mode & stat.S_IRWXU != stat.S_IRWXU:
-                os.fchmod(directory, 0o700)
+            _make_writable(directory, status.st_mode)
             problem = _clear(directory, lambda entry: self._move_up(directory, entry))
         finally:
             os.close(directory)

@@ -62,8 +62,6 @@ def test_modes_do_not_matter(top: str, tmp_path: Path) -> None:
     for path in ("a/b/c", "a/b", "a"):
         os.chmod(f"{top}/{path}", 0)
     os.chmod(top, 0o500)
-    if not AS_ROOT:
-        os.chmod(top, 0o700)
     remove_tree(top, identity(top))
     assert os.listdir(tmp_path) == []
 
