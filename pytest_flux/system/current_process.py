@@ -147,6 +147,9 @@ def signal_leaderless_group(group: int, signum: int) -> None:
         os.kill(group, 0)
     except ProcessLookupError:
         os.killpg(group, signum)
-    else:
-        # The system reuses the id only after the whole group has exited.
-        raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
+        return
+    except PermissionError:
+        # A process of another user has the id.
+        pass
+    # The system reuses the id only after the whole group has exited.
+    raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from unittest import mock
 
 import pytest
+
+from pytest_flux.system import current_process
 
 NO_PROC = """
 listdir = os.listdir
@@ -27,3 +30,11 @@ close_all_but(kept)
 assert open_descriptors() == [0, 1, 2, kept], open_descriptors()
 """
     subprocess.run([sys.executable, "-c", code], check=True, stdin=subprocess.DEVNULL)
+
+
+def test_a_group_has_exited_if_another_user_has_its_id(monkeypatch: pytest.MonkeyPatch) -> None:
+    system = mock.Mock(**{"kill.side_effect": PermissionError, "strerror.return_value": "gone"})
+    monkeypatch.setattr(current_process, "os", system)
+    with pytest.raises(ProcessLookupError):
+        current_process.signal_leaderless_group(12345, 15)
+    system.killpg.assert_not_called()
