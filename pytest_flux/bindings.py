@@ -119,7 +119,7 @@ def import_flux(places: Sequence[str]) -> ModuleType:
             forget_failed_import()
             with contextlib.suppress(ImportError):
                 return import_module("flux")
-        enable()
+        _put_first_on_path()
     return import_module("flux")
 
 
@@ -202,6 +202,13 @@ def enable() -> None:
     If Flux's C module can be loaded, ``import flux`` still uses it unless the process needs the replacement. Raises
     ImportError, as :func:`check` does, and leaves the path unchanged in that case.
     """
+    _put_first_on_path()
+    with _path_lock:
+        # Keep the directories that an open block of importable() would remove at its end.
+        _held_places.extend([place for place in python_path.directories(os.environ) if place in _held_places])
+
+
+def _put_first_on_path() -> None:
     before = list(sys.path)
     # Files that are already on the path keep their place, as the wheel does.
     ours = [place for place in python_path.directories(os.environ) if place == directory() or place not in before]
