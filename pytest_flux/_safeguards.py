@@ -77,8 +77,10 @@ def _imported_before(name: str) -> ModuleType | None:
 
 def shadowed_names() -> set[str]:
     """Names of the standard library that Python would import from PYTHONPATH or the current directory."""
+    if _LIBRARY not in sys.path:
+        return set()
     found = set()
-    for place in sys.path[: sys.path.index(_LIBRARY)] if _LIBRARY in sys.path else ():
+    for place in sys.path[: sys.path.index(_LIBRARY)]:
         place = place or os.curdir
         try:
             entries = os.listdir(place)

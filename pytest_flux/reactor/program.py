@@ -166,7 +166,9 @@ def find_program(name: str, environ: Mapping[str, str], cwd: str = "") -> str:
     if "/" in name:
         return name
     number = errno.ENOENT
-    for directory in environ.get("PATH", os.defpath).split(":") if name else ():
+    if not name:
+        raise OSError(number, os.strerror(number), name)
+    for directory in environ.get("PATH", os.defpath).split(":"):
         path = os.path.join(cwd, f"{directory or '.'}/{name}")
         try:
             is_file = stat.S_ISREG(os.stat(path).st_mode)

@@ -257,9 +257,13 @@ class UsockServer:
         try:
             userid, pid = peer_credentials(sock)
             rolemask = self._authorize(userid)
-            refusal = errno.EPERM if rolemask == ROLE_NONE else errno.EMFILE if self._is_crowded(sock) else 0
+            refusal = 0
             if self.is_down_for(pid):
                 refusal = errno.ECONNREFUSED
+            elif rolemask == ROLE_NONE:
+                refusal = errno.EPERM
+            elif self._is_crowded(sock):
+                refusal = errno.EMFILE
             if refusal:
                 self.reactor.note_errno(refusal)
                 sock.send(bytes([refusal]))

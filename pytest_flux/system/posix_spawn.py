@@ -48,7 +48,11 @@ def posix_spawn(
     With ``instead``, the child calls that function in place of the program. It must set the environment itself, and
     close the descriptors that it does not need: we wait until it has.
     """
-    how: dict[str, Any] = {"setsid": True} if session else {} if group is None else {"setpgroup": group}
+    how: dict[str, Any] = {}
+    if session:
+        how["setsid"] = True
+    elif group is not None:
+        how["setpgroup"] = group
     if not limits and cwd is None and instead is None:
         try:
             start = os.posix_spawn if "/" in path else os.posix_spawnp

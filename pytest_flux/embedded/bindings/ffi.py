@@ -104,15 +104,23 @@ def ctype(name: str) -> CType:
     if found is None:
         words = [word for word in name.replace("*", " * ").split() if word != "const"]
         cname = " ".join(_TYPEDEFS.get(word, word) for word in words)
-        kind = "void" if cname == "void" else "pointer" if cname.endswith("*") else "primitive"
+        kind = _kind_of(cname)
         cname = _CALLBACKS.get(cname, cname)
-        if cname.endswith("]"):
-            kind = "array"
-        elif cname.startswith("struct ") and kind == "primitive":
-            kind = "struct"
         found = _types.setdefault(cname, CType(cname, kind))
         _types[name] = found
     return found
+
+
+def _kind_of(cname: str) -> str:
+    if cname == "void":
+        return "void"
+    if cname.endswith("*"):
+        return "pointer"
+    if cname.endswith("]"):
+        return "array"
+    if cname.startswith("struct "):
+        return "struct"
+    return "primitive"
 
 
 def function_type(signature: str) -> CType:
@@ -124,8 +132,10 @@ def function_type(signature: str) -> CType:
         kinds = tuple(ctype(name) for name in names if name != "...")
         returned = ctype(result.strip())
         ellipsis = names[-1:] == ["..."]
-        shown = ", ".join([kind.cname for kind in kinds] + ["..."] * ellipsis)
-        found = CType(f"{returned.cname}(*)({shown})", "function")
+        shown = [kind.cname for kind in kinds]
+        if ellipsis:
+            shown.append("...")
+        found = CType(f"{returned.cname}(*)({', '.join(shown)})", "function")
         found.args, found.ellipsis, found.result = kinds, ellipsis, returned
         _types[signature] = found
     return found
@@ -229,7 +239,11 @@ class FFI(threading.local):
             return _new_buffer(length, value)
         if base in _STRUCTS:
             return [Struct(**_STRUCTS[base]) for _ in range(int(length[:-1]))]
-        zero: Any = NULL if base.endswith("*") else 0.0 if base in ("double", "float") else 0
+        zero: Any = 0
+        if base.endswith("*"):
+            zero = NULL
+        elif base in ("double", "float"):
+            zero = 0.0
         zeros = _zeros[name] = [zero] * int(length[:-1])
         return zeros.copy()
 
@@ -238,7 +252,9 @@ class FFI(threading.local):
             if any(isinstance(member, str) for member in (value or {}).values()):
                 raise TypeError("initializer for ctype 'char *' must be a cdata pointer, not str")
             return Struct(**{**_STRUCTS[name], **(value or {})})
-        return [(NULL if name.endswith("*") else 0) if value is None else value]
+        if value is not None:
+            return [value]
+        return [NULL if name.endswith("*") else 0]
 
     def string(self, value: Any, maxlen: int = -1) -> bytes:
         """The bytes of a ``char *`` up to its NUL."""

@@ -44,12 +44,15 @@ class Module:
             "debug": (self._debug, ROLE_OWNER),
         }
         for method, (answer, roles) in methods.items():
-            for kind in (REQUEST, EVENT) if method == "stats-clear" else (REQUEST,):
-                match = Struct(typemask=kind, matchtag=0, topic_glob=chars(f"{self.name}.{method}"))
-                handler = MessageHandler(self._handle, match, self._answering(answer), NULL)
-                handler.rolemask = roles
-                handler.start()
+            self._serve(REQUEST, method, answer, roles)
+        self._serve(EVENT, "stats-clear", self._clear, ROLE_OWNER)
         self._watcher.start()
+
+    def _serve(self, kind: int, method: str, answer: Any, roles: int) -> None:
+        match = Struct(typemask=kind, matchtag=0, topic_glob=chars(f"{self.name}.{method}"))
+        handler = MessageHandler(self._handle, match, self._answering(answer), NULL)
+        handler.rolemask = roles
+        handler.start()
 
     def _begin(self, *_: object) -> None:
         self._watcher.stop()

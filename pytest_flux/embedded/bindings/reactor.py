@@ -405,8 +405,11 @@ class HandleWatcher(Watcher):
         """Call the watcher's callback, if the handle has a message or an error."""
         wire = self.wire
         wire.acknowledge()
-        ready = FLUX_POLLIN if wire.messages else FLUX_POLLERR if wire.error else 0
-        ready |= FLUX_POLLOUT
+        ready = FLUX_POLLOUT
+        if wire.messages:
+            ready |= FLUX_POLLIN
+        elif wire.error:
+            ready |= FLUX_POLLERR
         if ready & self.events:
             super().fire(ready & self.events)
 
