@@ -9,7 +9,9 @@ DIFFERENCES = {
         "discards them."
     ),
     "then() after get()": ("Calling ``then()`` on a fulfilled future does not keep ``reactor_run`` from returning."),
-    "then() after a timeout": ("You can call ``then()`` on a future after its ``wait_for`` has timed out."),
+    "then() after a timeout": (
+        "You can call ``then()`` on the future of a single RPC after its ``wait_for`` has timed out."
+    ),
     "exceptions during a blocking get()": (
         "An exception in a callback during a blocking ``get()`` propagates from that call; the C module may raise "
         "it from the next one."
@@ -20,6 +22,10 @@ DIFFERENCES = {
     ),
     "timers that are due at the same time": (
         "Timers that are due at the same time fire in the order in which they were started."
+    ),
+    "timers that are started again": (
+        "A timer that has fired and is started again waits for its full time. With the C module, it fires "
+        "immediately, unless you call its ``reset()``."
     ),
     "malformed hostlists, idsets and job ids": (
         "Hostlists with two pairs of brackets in one name, idsets with numbers over 32 bits, and job ids over 64 "
