@@ -167,3 +167,10 @@ def test_a_lost_node_is_not_online(tmp_path):
     with pytest_flux.start(broker="embedded", role="guest", cluster=write_site(tmp_path)) as flux:
         flux.owner.rpc("resource.fake-power", {"ranks": "3", "on": False})
         assert flux.rpc("groups.get", {"name": "broker.online"}) == {"members": "0-2,4-5"}
+
+
+@pytest.mark.slow
+def test_a_task_without_environment_on_a_node_that_is_not_in_the_hostlist():
+    with pytest_flux.start(broker="embedded", role="guest", conf={"fake-resources": {"nnodes": 2}}) as flux:
+        code = f"import pytest_flux; pytest_flux.Flux({flux.uri!r}).getattr('hostname')"
+        flux.submit(["env", "-i", sys.executable, "-c", code], requires="rank:1").check()

@@ -67,7 +67,8 @@ class LoginNode:
             if (host := _node_of(pid)) is not None:
                 return self._hosts.index(host) if host in self._hosts else self._rank
             if (rank := self._rank_of_task(pid)) is not None:
-                return rank
+                # Without a site's files, the attribute hostlist lacks the fake nodes.
+                return rank if rank < len(self._hosts) else self._rank
             pid = process_table.parent_of(pid)
         return self._rank
 
