@@ -81,7 +81,7 @@ class RemoteProcess:
         self.waitable = self.background and bool(flags & FLAG_WAITABLE)
         self.waiter: Request | None = None
         self.status: int | None = None
-        self.is_complete = self._has_ended = False
+        self.is_complete = self._has_ended = self._lacks_credit = False
         self.retained: list[dict[str, Any]] = []
         self._retained_size = 0
         self._closed: list[str] = []
@@ -163,6 +163,11 @@ class RemoteProcess:
             self.waitable = False
             self._finish()
 
+    def stop_expecting_credit(self) -> None:
+        """Send the remaining output as soon as the process has exited, because no credit can arrive any more."""
+        self._lacks_credit = True
+        self._resume()
+
     def destroy(self) -> None:
         """Kill the process without notifying the client."""
         self._process.destroy()
@@ -196,7 +201,8 @@ class RemoteProcess:
         self._flush_output()
 
     def _flush_output(self) -> None:
-        while self._waiting and (self.flow is None or self.flow.is_open):
+        is_last = self._lacks_credit and self.status is not None
+        while self._waiting and (self.flow is None or self.flow.is_open or is_last):
             stream, piece = self._waiting.popleft()
             if piece:
                 self._emit(stream, piece)
@@ -232,6 +238,8 @@ class RemoteProcess:
     def _exited(self, status: int) -> None:
         self.status = status
         self._tell({"type": "finished", "status": status})
+        if self._lacks_credit:
+            self._flush_output()
 
     def _ended(self, _: int) -> None:
         self._has_ended = True

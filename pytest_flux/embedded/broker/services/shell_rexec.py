@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import signal
 
 from pytest_flux.embedded.broker.lifecycle.runat import Runat
 from pytest_flux.embedded.broker.services.rexec import RexecService
@@ -21,6 +22,9 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.rexec import Command
     from pytest_flux.reactor.reactor import Reactor
 
+_KILL_TIMEOUT = 5.0
+"""Seconds to wait after SIGKILL, because a process of another group may keep the streams open."""
+
 
 class ShellRexecService(RexecService):
     """The processes that the user ``userid`` has started at this broker beside one job."""
@@ -37,6 +41,7 @@ class ShellRexecService(RexecService):
         # The broker's own programs are not visible here, hence an empty Runat.
         super().__init__(router, log, reactor, attributes, {}, Runat(reactor, attributes, log, lambda _: {}), environ)
         self._userid = userid
+        self._has_killed = False
 
     def receive(self, message: Message) -> None:
         """Handle a request of the job's user. As in flux-core, not even the instance owner may act for that user."""
@@ -48,6 +53,25 @@ class ShellRexecService(RexecService):
 
     def _find(self, request: Request) -> tuple[Handler, int, bool]:
         return self._methods.get(request.topic.rpartition(".")[2]) or super()._find(request)
+
+    def shut_down(self, done: Callable[[], None]) -> None:
+        """See RexecService. The job has ended, so no further request reaches this service."""
+        for process in list(self._processes):
+            process.stop_expecting_credit()
+        super().shut_down(done)
+
+    def _time_out(self) -> None:
+        # Unlike those of a broker that exits, these clients stay connected, and wait until they get an answer.
+        if self._has_killed:
+            for process in self._processes:
+                if process.listener is not None:
+                    process.listener.error(errno.ENOSYS)
+            super()._time_out()
+        elif self._processes:
+            self._has_killed = True
+            for process in self._processes:
+                self._end(process, signal.SIGKILL)
+            self._reactor.call_later(_KILL_TIMEOUT, self._time_out)
 
     def environ(self, command: Command, rank: int) -> dict[str, str]:
         """See RexecService. The command has the rights of the job's tasks, and the name of their node."""

@@ -5,6 +5,7 @@ from unittest import mock
 
 import pytest
 
+import pytest_flux
 from pytest_flux.embedded.broker.services.rexec import RexecService
 from pytest_flux.embedded.broker.services.shell_rexec import ShellRexecService
 from pytest_flux.environment import login_node
@@ -32,3 +33,28 @@ def test_the_environment_is_that_of_a_task(has_fake_nodes, host, name):
     with mock.patch.object(RexecService, "environ", return_value={login_node.RETRIES: login_node.BLOCKED}):
         environ = service_of(mock.Mock(), attributes).environ(mock.Mock(), 1)
     assert (environ["FLUX_URI"], environ.get("HOSTNAME"), login_node.RETRIES in environ) == ("uri", name, False)
+
+
+_BESIDE = """
+mkfifo end
+id=$(flux submit {option} cat end)
+flux job wait-event -p exec $id shell.start >/dev/null
+{{ flux exec --jobid $id sh -c '{command}'; echo $? >status; }} | {{ flux job status $id; wc -l; }}
+cat status
+"""
+
+
+@pytest.mark.slow
+def test_a_client_that_is_behind_gets_the_rest_after_the_job(tmp_path):
+    # The client blocks once its own pipe is full. The other lines exceed the window of flow control.
+    script = _BESIDE.format(option="", command="yes | head -n 50000; echo >end; exec sleep 1000")
+    with pytest_flux.start(broker="embedded") as flux:
+        assert flux.run(script, cwd=tmp_path, timeout=60).stdout.split() == ["50000", "143"]
+
+
+@pytest.mark.slow
+def test_a_process_that_ignores_sigterm_is_killed(engine, tmp_path):
+    option = "-o rexec-shutdown-timeout=1s" if engine == "system" else ""
+    script = _BESIDE.format(option=option, command='trap "" TERM; echo >end; exec sleep 1000')
+    with pytest_flux.start(broker=engine) as flux:
+        assert flux.run(script, cwd=tmp_path, timeout=60).stdout.split() == ["0", "137"]
