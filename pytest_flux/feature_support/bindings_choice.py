@@ -6,6 +6,17 @@ nothing of a virtual clock, a guest's login node or fake nodes. A process can im
 Our ``_flux`` comes first on the path (``python_path.py``). If it finds a C module that can be loaded, it calls
 :func:`keeps_c_module`. So the choice is made once, at the first import, in the same way for pytest, its children and
 jobs. Flux's own programs never get here, because the `flux` command puts its directory before ours.
+
+Together with the plugin's advice, the first of these rules that matches decides:
+
+1. Bindings that are older than ``OLDEST`` keep the C module.
+2. ``PYTEST_FLUX_BINDINGS`` names the module.
+3. A simulated environment (:func:`is_simulated`) gets the replacement.
+4. A run with ``--flux-uri``, ``--flux-attach``, or a real Flux as ``--flux-broker`` keeps the C module.
+5. An import before the tests run gets the replacement only with ``--flux-bindings``.
+6. A run in which some tests have ``broker="system"``, and none has a clock or a guest, keeps the C module.
+7. ``--flux-bindings``, or a test with a clock or a guest that uses the bindings, gets the replacement.
+8. All others keep the C module.
 """
 
 from __future__ import annotations

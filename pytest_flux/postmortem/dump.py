@@ -71,6 +71,10 @@ class DumpJob:
       0 if the job never reached the stage.
     * ``events``: the events of the main log.
     * ``jobspec`` and ``R``: objects that include all updates of the job.
+
+    The codes differ from those of a running instance in three cases. A job that never ran has None instead of -128 or
+    1. If a signal killed the job shell, ``returncode`` is 128 plus its number instead of negative. If a job failed
+    although its tasks exited with 0, ``exit_code`` is 0 instead of 1, because here it always equals ``returncode``.
     """
 
     def __init__(
