@@ -25,7 +25,7 @@ from pytest_flux.client.job_follow import (
     watch_log,
 )
 from pytest_flux.client.job_listing import list_jobs
-from pytest_flux.client.timeouts import ROUND_TRIP, optional_seconds
+from pytest_flux.client.timeouts import ROUND_TRIP, allows_no_time, optional_seconds
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import f58, parse_fluid
@@ -281,6 +281,8 @@ class Jobs(Hinting):
         try:
             return rpc.get(timeout)
         except TimeoutError as late:
+            if not allows_no_time(timeout):
+                raise
             # The job manager answers in order, so the result of a finished job arrives before this response.
             try:
                 self.flux.rpc("job-manager.ping", {}).take(ROUND_TRIP)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import errno
 
 from pytest_flux.client.hints import Hinting
-from pytest_flux.client.timeouts import ROUND_TRIP
+from pytest_flux.client.timeouts import ROUND_TRIP, allows_no_time
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import DIGEST_SIZES, blobref_of, decode_blobref, encode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -209,6 +209,8 @@ class Kvs(Hinting):
         try:
             return rpc.get(timeout)
         except TimeoutError as late:
+            if not allows_no_time(timeout):
+                raise
             try:
                 self.lookup(key, TREEOBJ).get(ROUND_TRIP)
             except (FluxError, TimeoutError):
@@ -283,7 +285,8 @@ class Kvs(Hinting):
         try:
             answer = self.flux.rpc("kvs.wait-version", request).get(timeout)
         except TimeoutError as late:
-            # The timeout may have been too short for any answer.
+            if not allows_no_time(timeout):
+                raise
             try:
                 answer = self.flux.rpc("kvs.getroot", {"namespace": self.namespace, "flags": 0}).get(ROUND_TRIP)
             except (FluxError, TimeoutError):

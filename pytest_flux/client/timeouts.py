@@ -9,7 +9,19 @@ if TYPE_CHECKING:
     Timeout = float | str | timedelta
 
 ROUND_TRIP = 1.0
-"""Seconds that a broker gets to say whether the condition of a wait holds, even if the wait's timeout is shorter."""
+"""Seconds that a broker gets to say whether the condition of a wait holds, if the wait itself allows no time."""
+
+_SHORTEST_WAIT = 0.01
+
+
+def allows_no_time(timeout: Timeout | None) -> bool:
+    """Whether a timeout, such as 0, is too short for any response. A longer one is never extended."""
+    return timeout is not None and to_seconds(timeout) < _SHORTEST_WAIT
+
+
+def time_for_response(seconds: float) -> float:
+    """The timeout for the first response of a wait."""
+    return ROUND_TRIP if allows_no_time(seconds) else seconds
 
 
 def to_seconds(timeout: Timeout) -> float:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Protocol, SupportsIndex, overload
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.jobs import signal_number
-from pytest_flux.client.timeouts import ROUND_TRIP
+from pytest_flux.client.timeouts import ROUND_TRIP, allows_no_time
 from pytest_flux.feature_support import waiting
 from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.instance.errors import InstanceError
@@ -169,7 +169,8 @@ class BrokerHandle(Hinting):
         try:
             return int(self._ask("start.wait", request, timeout)["exit_rc"])
         except TimeoutError:
-            # The timeout may have been too short for any answer.
+            if not allows_no_time(timeout):
+                raise
             if self._ask("start.status", {}, ROUND_TRIP)["procs"][self.rank]["pid"] >= 0:
                 raise
         return int(self._ask("start.wait", request, ROUND_TRIP)["exit_rc"])

@@ -13,7 +13,7 @@ from pytest_flux._moved import MOVED_TO_LIFECYCLE
 from pytest_flux.client.control_connection import connect, find_spared_uri
 from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.client.kvs import PRIMARY
-from pytest_flux.client.timeouts import ROUND_TRIP, optional_seconds
+from pytest_flux.client.timeouts import optional_seconds, time_for_response
 from pytest_flux.environment.launcher_variables import without_copied, without_inherited
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.feature_support.embedded_need import needs_embedded
@@ -542,7 +542,7 @@ class FluxInstance(Hinting):
     def events(self, topic: str = "", timeout: Timeout | None = None) -> Events:
         """Subscribe to events whose topic starts with ``topic``, using a separate connection."""
         seconds = self.lifecycle.patience(timeout)
-        return Events(connect(self.uri, max(seconds, ROUND_TRIP), as_owner=self._is_owner), topic, seconds)
+        return Events(connect(self.uri, time_for_response(seconds), as_owner=self._is_owner), topic, seconds)
 
     @property
     def clock(self) -> InstanceClock:
@@ -800,14 +800,15 @@ class FluxInstance(Hinting):
         if status not in OVERLAY_STATUS:
             raise ValueError(f"wait_status({status!r}): {nearest(status, OVERLAY_STATUS)}")
         seconds, seen = self.lifecycle.patience(timeout), "unknown"
-        deadline = time.monotonic() + seconds
+        began = time.monotonic()
+        deadline, first_deadline = began + seconds, began + time_for_response(seconds)
         try:
             # Use a separate connection: Flux ends this stream only when the connection is closed.
-            with connect(self.uri, max(seconds, ROUND_TRIP)) as client:
+            with connect(self.uri, time_for_response(seconds)) as client:
                 rpc = client.rpc("overlay.health", nodeid=rank, streaming=True)
                 with naming_rank(rpc.topic, rank, self.size):
                     # The first response is the present status.
-                    seen = str(rpc.get(max(deadline - time.monotonic(), ROUND_TRIP))["status"])
+                    seen = str(rpc.get(max(first_deadline - time.monotonic(), 0))["status"])
                     while seen != status:
                         seen = str(rpc.get(max(deadline - time.monotonic(), 0))["status"])
         except TimeoutError:
