@@ -15,6 +15,7 @@ from pytest_flux.client.aio import AsyncFlux, running_loop
 from pytest_flux.client.control_connection import SPARE, find_spared_uri
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.job_follow import JobText, check_event
+from pytest_flux.client.jobs import job_id
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import missing_attribute, naming, naming_rank
@@ -55,10 +56,17 @@ class AsyncJob(Hinting):
 
     _others = OTHER_NAMES
 
-    def __init__(self, job: Job, instance: AsyncFluxInstance) -> None:
-        self.id = job.id
+    def __init__(self, jobid: JobId, instance: AsyncFluxInstance) -> None:
+        if isinstance(jobid, AsyncJob):
+            jobid = jobid._job if jobid._is_user_known else jobid.id
         # The twin defines the job's identity, and answers whatever the connection in the event loop cannot.
-        self._job = job
+        if isinstance(jobid, Job):
+            self._job = instance.instance.job(jobid)
+        else:
+            self._job = instance.instance._own_job(job_id(jobid))
+        # Asking for the user of a job would block the event loop, so that is left to the first call in a thread.
+        self._is_user_known = isinstance(jobid, Job)
+        self.id = self._job.id
         self._instance = instance
 
     def __repr__(self) -> str:
@@ -112,7 +120,15 @@ class AsyncJob(Hinting):
         return await self._here_or_in_thread(progress, lambda job, _: job._partial_result())
 
     async def _call(self, function: Callable[[Job], _T]) -> _T:
-        return await self._instance.call(lambda _: function(self._job))
+        def call(flux: FluxInstance) -> _T:
+            if not self._is_user_known:
+                # A guest must not reach another user's job with the rights of the owner.
+                if (job := flux.job(self.id))._home is None:
+                    self._job = job
+                self._is_user_known = True
+            return function(self._job)
+
+        return await self._instance.call(call)
 
     async def _here_or_in_thread(self, wait: Callable[[], Awaitable[_T]], block: Callable[[Job, float], _T]) -> _T:
         """Await ``wait``. If the job is purged, nested or another user's, call ``block`` with the twin instead."""
@@ -375,7 +391,7 @@ class AsyncFluxInstance(Hinting):
 
     def job(self, jobid: JobId) -> AsyncJob:
         """Return the job with the given id, in any encoding (RFC 19)."""
-        return AsyncJob(self.instance.job(jobid._job if isinstance(jobid, AsyncJob) else jobid), self)
+        return AsyncJob(jobid, self)
 
     def close(self) -> None:
         """Close the connection. This does not need a running event loop."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import gc
 from collections.abc import Awaitable, Callable, Iterator
 
@@ -178,3 +179,27 @@ def test_the_fixture(run: Run) -> None:
         "no:randomly",
     )
     result.assert_outcomes(passed=3)
+
+
+def test_a_job_from_an_id(instance: pytest_flux.FluxInstance) -> None:
+    job = instance.submit("true")
+    with contextlib.closing(AsyncFluxInstance(instance)) as flux:
+        twin = pytest_flux.AsyncJob(jobid=job.id, instance=flux)
+        assert twin == job
+        asyncio.run(twin.check())
+
+
+@pytest.mark.slow
+def test_a_guest_asks_for_the_user_of_a_job_outside_the_event_loop() -> None:
+    with pytest_flux.start(broker="embedded", role="guest", timeout=10) as instance:
+        jobid = instance.other_users.submit("1h").id
+        with contextlib.closing(AsyncFluxInstance(instance)) as flux:
+            instance.brokers[0].stop()
+            try:
+                job = flux.job(jobid)
+            finally:
+                instance.brokers[0].cont()
+            with pytest.raises(FluxError) as raised:
+                asyncio.run(job.wait_event("submit"))
+            assert raised.value.errnum == errno.EPERM
+    assert flux.job(jobid).id == jobid
