@@ -23,6 +23,7 @@ _START_OF_PAGE = b"<!DOCTYPE html>"
 _SCRIPT_SUFFIXES = frozenset(
     ".py .pyi .ipynb .sh .bash .zsh .ksh .csh .tcsh .sbatch .slurm .lua .pl .rb .r .jl".split()
 )
+_DOCUMENT_SUFFIXES = frozenset(".html .htm .xhtml .txt .log".split())
 _ESCAPES = {ord("<"): "\\u003c", ord(">"): "\\u003e", ord("&"): "\\u0026"}
 _RUN_PAGE = os.path.join(os.path.dirname(__file__), "page")
 
@@ -51,7 +52,9 @@ def is_program(path: str) -> bool:
     if start.startswith(b"#!") or suffixes & _SCRIPT_SUFFIXES:
         return True
     # On some file systems, every file is executable.
-    return bool(start) and not suffixes & {".html", ".htm"} and os.access(path, os.X_OK)
+    if not start or start.lstrip().startswith(b"<") or suffixes & _DOCUMENT_SUFFIXES:
+        return False
+    return os.access(path, os.X_OK)
 
 
 def render(data: dict[str, Any], template: str = _RUN_PAGE) -> str:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import errno
 import json
 import sqlite3
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 
 from pytest_flux.protocol.blobref import DIGEST_SIZES, decode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -448,6 +448,9 @@ def replace_database(path: str, temporary: str, max_checkpoints: int = MAX_CHECK
         yield backing
         backing.close()
         copy_permissions(path, temporary)
+        # The earlier database may have been read-only, but a broker must write to this one.
+        with suppress(OSError):
+            os.chmod(temporary, os.stat(temporary).st_mode | 0o600)
         remove_database(path)
     except BaseException:
         backing.close()

@@ -108,6 +108,15 @@ def test_programs_are_not_overwritten(tmp_path, name, text, mode):
     assert path.read_text() == text
 
 
+@pytest.mark.parametrize(("name", "text"), [("report", "<html>"), ("report.txt", "old"), ("report.html", "old")])
+def test_an_executable_document_is_replaced(tmp_path, name, text):
+    """On some file systems, every file is executable."""
+    (path := tmp_path / name).write_text(text)
+    path.chmod(0o755)
+    page.write(str(path), {})
+    assert path.read_text() != text
+
+
 def test_an_executable_report_is_replaced(tmp_path):
     page.write(path := str(tmp_path / "report"), {})
     os.chmod(path, 0o755)
