@@ -118,3 +118,14 @@ def test_no_job_is_lost_among_many(monkeypatch):
         for_filters = [each.job for each in find_all(Scene({flux: "flux"}, 0.0, has_passed=True))]
         assert flux.jobs[3].id in for_filters
     assert "all-jobs-completed" not in in_report
+
+
+@pytest.mark.slow
+def test_a_retry_after_many_jobs_is_recognized(monkeypatch, tmp_path):
+    monkeypatch.setattr(jobs, "_MOST_JOBS", 2)
+    flaky = f"cd {tmp_path}; test -e tried || ! touch tried"
+    with pytest_flux.start(broker="embedded") as flux:
+        for command in (flaky, "true", "true", flaky):
+            flux.submit(command).wait()
+        found = jobs.find(flux, has_clock=False, is_complete=True)
+        assert [each.is_guess for each in found if each.code == "job-failed"] == [True]

@@ -96,9 +96,11 @@ def find(instance: FluxInstance, *, has_clock: bool, is_complete: bool) -> Itera
     rejections = list(_rejections(instance, jobs))
     yield from rejections
     for number, job in enumerate(jobs, 1):
+        # A retry follows its job soon, or after all other jobs.
+        later = jobs[number : number + _MOST_JOBS] + jobs[max(number + _MOST_JOBS, len(jobs) - _MOST_JOBS // 2) :]
         # The steps of a job are lost if its instance could not save them.
         with suppress(FluxError):
-            problems = _problems(instance, job, jobs[number : number + _MOST_JOBS])
+            problems = _problems(instance, job, later)
             yield from (each for each in problems if not (rejections and each.code == "rejected-submission"))
     yield from _of_mpi(jobs)
     yield from _of_active(instance, jobs, has_clock=has_clock, is_complete=is_complete)
