@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from pytest_flux.protocol.accelerators import encode_basestring, encode_basestring_ascii, json_encoder, json_scanner
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.limits import MAX_JSON, check_limit
+from pytest_flux.protocol.limits import MAX_JSON, Budget
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -47,18 +47,33 @@ _HARMLESS = MAX_JSON // 64
 # "{" begins an object with one member, "[" a list, and "," a further member. The numbers are the bytes of memory that
 # Python needs for each of these.
 _COSTS = (("{", 232), ("[", 88), (",", 64))
+# Quotes count too, and the text is split in chunks, so that a text full of quotes takes little time and memory.
+_QUOTE_COST = 24
+_CHUNK = 1 << 16
 
 
 def check_expansion(text: str) -> None:
     """Raise ProtocolError if the objects and lists of a JSON text would need more than MAX_JSON bytes of memory.
 
-    The estimate counts the characters ``{``, ``[`` and ``,``, even if they are part of a string. Large binary data do
-    not change the estimate: Flux encodes them in base64, which has none of these characters.
+    The estimate counts the characters ``{``, ``[`` and ``,`` outside of strings. Those in a string cost nothing, and
+    there may be millions: a jobspec contains the text of its attached files.
     """
-    if len(text) > _HARMLESS:
-        check_limit(
-            "bytes of a JSON text once expanded", sum(text.count(mark) * cost for mark, cost in _COSTS), MAX_JSON
-        )
+    # Finding the strings is slower than counting, and rarely necessary.
+    if len(text) <= _HARMLESS or _cost(text) <= MAX_JSON:
+        return
+    budget = Budget("bytes of a JSON text once expanded", MAX_JSON)
+    # Without these escapes, each quote opens or closes a string.
+    text = text.replace("\\\\", "").replace('\\"', "")
+    quotes = 0
+    for start in range(0, len(text), _CHUNK):
+        pieces = text[start : start + _CHUNK].split('"')
+        outside = pieces[quotes % 2 :: 2]
+        budget.spend(_cost("".join(outside)) + _QUOTE_COST * (len(pieces) - 1))
+        quotes += len(pieces) - 1
+
+
+def _cost(text: str) -> int:
+    return sum(text.count(mark) * cost for mark, cost in _COSTS)
 
 
 class _Decoder:

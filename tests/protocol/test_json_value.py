@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pytest_flux.protocol import json_value
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import compact, compact_ascii, compact_long, decode_json
 from pytest_flux.protocol.message import REQUEST, Message
@@ -68,3 +69,14 @@ def test_values_just_within_the_limits_of_jansson_are_accepted() -> None:
     assert decode_json("-1e308") == -1e308
     assert math.copysign(1, decode_json("-0.0")) == -1
     assert decode_json(b'"\xed\xb3\xbf"') == "\udcff"
+
+
+@pytest.mark.parametrize("line", ["1,2,[{", '\\",{', '{"a":"b,c"},\\'])
+def test_punctuation_in_strings_does_not_count_against_the_limit(monkeypatch: pytest.MonkeyPatch, line: str) -> None:
+    # A jobspec contains the text of its attached files, such as CSV or JSON.
+    monkeypatch.setattr(json_value, "MAX_JSON", 10_000)
+    monkeypatch.setattr(json_value, "_HARMLESS", 0)
+    data = line * 30_000
+    assert decode_json(compact([data, {"a": data}]), bounded=True) == [data, {"a": data}]
+    with pytest.raises(ProtocolError, match="exceeds the limit of 10000"):
+        decode_json(compact([data, *[{}] * 50]), bounded=True)
