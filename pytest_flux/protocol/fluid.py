@@ -136,7 +136,7 @@ def words(fluid: int) -> str:
 
 
 def encode_fluid(fluid: int, form: str = "f58") -> str:
-    """A FLUID in one of the :data:`FORMS`. Raises ProtocolError for an unknown form.
+    """A FLUID in one of the :data:`FORMS`, named in any letter case. Raises ProtocolError for an unknown form.
 
     The form "words" also raises ProtocolError if the package mnemonicode is not installed.
     """
@@ -150,16 +150,17 @@ def encode_fluid(fluid: int, form: str = "f58") -> str:
         "emoji": emoji,
         "words": words,
     }
-    if form not in encoders:
+    if form.lower() not in encoders:
         raise ProtocolError("unknown job id format", form[:40])
-    return encoders[form](fluid)
+    return encoders[form.lower()](fluid)
 
 
 def parse_fluid(text: str | int) -> int:
     """The FLUID in ``text``, which may have any form; integers are returned as they are. Raises ProtocolError."""
     if isinstance(text, int):
         return _checked(text)
-    stripped = text.lstrip(_SPACE)
+    # The KVS key of a job is "job." and its id in dothex. flux-core skips that prefix before any form.
+    stripped = text.lstrip(_SPACE).removeprefix("job.")
     try:
         if "." in stripped:
             return _parse_dothex(stripped)
@@ -183,8 +184,7 @@ def _checked(fluid: int) -> int:
 
 
 def _parse_dothex(text: str) -> int:
-    # Also accept the KVS key of a job, which is "job." and the job's id in dothex.
-    groups = text.removeprefix("job.").split(".")
+    groups = text.split(".")
     if len(groups) != 4 or not all(0 < len(group) <= 4 and group.isalnum() for group in groups):
         raise ValueError
     fluid = 0

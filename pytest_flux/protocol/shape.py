@@ -15,7 +15,10 @@ _TYPE = re.compile(r"[^={}\[\]/;\s\"']+")
 _KEY = re.compile(r"[^:,{}\s\"']+")
 _WORD = re.compile(r"[^,{}\[\]\"']+")
 _RANGE = r"[1-9]\d*(?:-[1-9]\d*|\+)?"
-_COUNT = re.compile(rf"{_RANGE}(?:,{_RANGE})*")
+# RFC 45: a range may have a step, and an operator for it.
+_STEPPED = r"[1-9]\d*(?:-[1-9]\d*|\+):[1-9]\d*(?::[+*^])?"
+_COUNT = re.compile(rf"{_STEPPED}|{_RANGE}(?:,{_RANGE})*")
+_CONSTANTS = {"true": True, "false": False, "null": None}
 
 
 def parse_shape(text: str) -> list[dict[str, Any]]:
@@ -114,8 +117,13 @@ class _Reader:
             return value
         is_quoted = self._rest()[:1] in ("'", '"')
         text = self._string(_WORD, "a value").strip()
+        if is_quoted:
+            return text
+        if text.lower() in _CONSTANTS:
+            return _CONSTANTS[text.lower()]
         try:
-            return text if is_quoted else json.loads(text)
+            # NaN and Infinity are ordinary words here.
+            return json.loads(text, parse_constant=str)
         except ValueError:
             return text
 

@@ -9,16 +9,29 @@ _MAX = (1 << 64) - 1
 
 def parse_size(text: str) -> int | None:
     """The number of bytes in a text such as ``1.5M``: a number with an optional unit. None for any other text."""
-    number = text.rstrip(f"k{UNITS}")
+    units = f"k{UNITS}"
+    if "0x" in text.lower():
+        # In a hexadecimal number, E is a digit.
+        units = units.replace("E", "")
+    number = text.rstrip(units)
     scale = _SCALES.get(text[len(number) :])
     if scale is None or not number.isascii() or "_" in number or number != number.rstrip() or len(number) > 30:
         return None
     try:
-        value = int(number, 16) if number[:2] in ("0x", "0X") else float(number) if "." in number else int(number)
-        size = int(value * (1 << scale))
+        size = int(_parse_number(number) * (1 << scale))
     except (ValueError, OverflowError):
         return None
     return size if 0 <= size <= _MAX and not number.startswith("-") else None
+
+
+def _parse_number(text: str) -> float:
+    """Read an integer as C does, in any of three bases, or else a real number. Raises ValueError."""
+    digits = text.lstrip().removeprefix("+")
+    if digits[:2] in ("0x", "0X"):
+        return int(text, 16)
+    if digits.startswith("0") and not digits.strip("01234567"):
+        return int(text, 8)
+    return int(text) if digits.isdigit() else float(text)
 
 
 def format_size(size: float) -> str:

@@ -187,3 +187,12 @@ def test_generator_out_of_range() -> None:
 )
 def test_f58_follows_the_locale(environ: dict[str, str], prefix: str) -> None:
     assert f58_for(58, environ) == f"{prefix}21"
+
+
+def test_the_name_of_a_form_may_have_any_letter_case() -> None:
+    assert encode_fluid(1234, "HEX") == "0x4d2"
+
+
+@pytest.mark.parametrize("text", ["job.0000.0000.0000.0001", "job.f2", " job.1"])
+def test_any_form_may_have_the_prefix_of_a_key(text: str) -> None:
+    assert parse_fluid(text) == 1

@@ -9,6 +9,8 @@ from pytest_flux.protocol.size import format_size, parse_size
         *[("0", 0), ("17", 17), ("1k", 1024), ("1K", 1024), ("2M", 2 << 20), ("1.5G", 3 << 29), ("0x10", 16)],
         *[("15E", 15 << 60), ("16E", None), ("1m", None), ("-1", None), ("-0", None), ("", None), ("K", None)],
         *[("1KK", None), ("1_0", None), ("nan", None), ("1 M", None), ("9" * 5000, None)],
+        *[("1e3", 1000), ("1E3", 1000), ("25e-1K", 2560), ("1e", None), ("1e999", None), ("inf", None)],
+        *[("0x1E", 30), ("0x1K", 1024), ("010", 8), ("010K", 8192), ("09", 9), ("010.0", 10), ("0b1", None)],
     ],
 )
 def test_flux_core_reads_the_same(text: str, size: int | None) -> None:

@@ -131,7 +131,7 @@ def convert(options: Options, context: Context) -> int:
             jobid = parse_fluid(word)
         except ValueError:
             raise CommandError(f"{word}: malformed input") from None
-        if form not in FORMS:
+        if form.lower() not in FORMS:
             raise CommandError(f"Unknown to={form}")
         print(encode_fluid(jobid, form))
     return 0 if words else 1
