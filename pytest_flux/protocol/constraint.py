@@ -115,7 +115,8 @@ class _Compiler:
         ranges = []
         for text in texts:
             found = decode_host_ranges(text)
-            self._values.spend(len(found))
+            # The text itself has already been counted as one value.
+            self._values.spend(max(len(found) - 1, 0))
             ranges += found
         wanted = HostSet(ranges)
         if self._hosts is not None and (unknown := wanted.first_unknown(self._hosts)) is not None:
@@ -125,7 +126,7 @@ class _Compiler:
     def _ranks(self, texts: list[str]) -> Matcher:
         check_limit("values in a constraint", sum(text.count(",") for text in texts), MAX_CONSTRAINT_VALUES)
         ranges = merge_ranges(found for text in texts for found in decode_ranges(text))
-        self._values.spend(len(ranges))
+        self._values.spend(max(len(ranges) - len(texts), 0))
         return lambda node: in_ranges(node.rank, ranges)
 
 

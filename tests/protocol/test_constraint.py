@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from pytest_flux.protocol.constraint import Node, compile_constraint, parse_constraint, validate_constraint
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.limits import MAX_CONSTRAINT_VALUES
 
 NODES = [
     Node(0, "a0", frozenset(("ssd",))),
@@ -137,3 +138,11 @@ def test_each_hostlist_counts_once_against_the_limit() -> None:
     assert [node.rank for node in NODES if matches(node)] == [0, 1]
     with pytest.raises(ProtocolError, match="values in a constraint"):
         compile_constraint({"hostlist": ["a," * 5000, "b," * 5000]})
+
+
+@pytest.mark.parametrize(("operator", "template"), [("hostlist", "a{}"), ("ranks", "{}")])
+def test_a_list_can_have_as_many_values_as_the_limit_says(operator: str, template: str) -> None:
+    values = [template.format(2 * number) for number in range(MAX_CONSTRAINT_VALUES)]
+    assert compile_constraint({operator: values})(NODES[0])
+    with pytest.raises(ProtocolError, match="values in a constraint"):
+        compile_constraint({operator: [*values, ""]})
