@@ -57,6 +57,10 @@ LENIENCIES = {
         "a job has {path} as its input or output file, which flux-core's job shell cannot open; omit the option",
     ),
     "fsck beside the KVS": (EBUSY, "`flux fsck --repair` ran with the kvs module loaded; flux-core refuses to"),
+    "host names are properties": (
+        EINVAL,
+        "a constraint has the host name {host} as a property, which no node has in flux-core; use host:{host}",
+    ),
     "hosts of --test-hosts are believed": (
         EINVAL,
         "the resource configuration names fake hosts; flux-core drains them unless resource.noverify is true",
@@ -191,6 +195,7 @@ _CODES = {
     "a dependency may be repeated": "job-not-portable",
     "a step may be as long as its allocation": "step-too-long",
     "bulksubmit accepts more": "job-not-portable",
+    "host names are properties": "job-not-portable",
     "input is not held back": "input-not-buffered",
     "jobs share an output file": "output-file-shared",
     "modules may stay loaded": "module-left-loaded",
@@ -204,6 +209,9 @@ _CODES = {
 ADOPTED = {"logs are followed to their end": "0.89", "virtual queues": "0.89"}
 """The leniencies that flux-core has adopted, with the first release that behaves as embedded brokers do."""
 
+DROPPED = {"host names are properties": "0.84"}
+"""The leniencies that flux-core used to have, with the first release that lacks them."""
+
 
 def code_of(name: str) -> str:
     """The code of the finding that reports a leniency."""
@@ -212,4 +220,6 @@ def code_of(name: str) -> str:
 
 def is_adopted(name: str) -> bool:
     """Whether the release that the site declares has this leniency too, so that there is nothing to report."""
+    if name in DROPPED:
+        return parse_release(site_environ.version()) < parse_release(DROPPED[name])
     return name in ADOPTED and parse_release(site_environ.version()) >= parse_release(ADOPTED[name])

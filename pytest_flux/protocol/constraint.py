@@ -57,16 +57,21 @@ def validate_constraint(constraint: object, hosts: Collection[str] | None = None
     _Compiler(hosts).compile(constraint, 0)
 
 
-def compile_constraint(constraint: object) -> Matcher:
-    """A function that returns whether a node fulfils ``constraint``. Raises as :func:`validate_constraint` does."""
-    return _Compiler(None).compile(constraint, 0)
+def compile_constraint(constraint: object, host_is_property: Callable[[str], bool] | None = None) -> Matcher:
+    """A function that returns whether a node fulfils ``constraint``. Raises as :func:`validate_constraint` does.
+
+    The name of a node counts as one of its properties in ``flux R``, but not in flux-core's schedulers. If the
+    constraint uses a name in this way, ``host_is_property`` is asked whether it counts. By default it does.
+    """
+    return _Compiler(None, host_is_property).compile(constraint, 0)
 
 
 class _Compiler:
     """Compiles one constraint, and counts its terms and values against the limits."""
 
-    def __init__(self, hosts: Collection[str] | None) -> None:
+    def __init__(self, hosts: Collection[str] | None, host_is_property: Callable[[str], bool] | None = None) -> None:
         self._hosts = hosts
+        self._host_is_property = host_is_property or (lambda _: True)
         self._terms = Budget("operators in a constraint", MAX_CONSTRAINT_TERMS)
         self._values = Budget("values in a constraint", MAX_CONSTRAINT_VALUES)
 
@@ -103,11 +108,10 @@ class _Compiler:
         unwanted = frozenset(name[1:] for name in names if name.startswith("^"))
 
         def match(node: Node) -> bool:
-            # In flux-core, the host name counts as a property.
-            present = node.properties
-            if len(wanted) > len(present) + 1 or not all(name in present or name == node.hostname for name in wanted):
-                return False
-            return node.hostname not in unwanted and unwanted.isdisjoint(present)
+            present, host = node.properties, node.hostname
+            if (host in wanted or host in unwanted) and host not in present and self._host_is_property(host):
+                present = {*present, host}
+            return wanted.issubset(present) and unwanted.isdisjoint(present)
 
         return match
 

@@ -330,6 +330,12 @@ DIFFERENCES = {
         "Host names in the resource configuration need not match the machine's real name.",
         "The rank is drained, unless `resource.noverify` is set.",
     ),
+    "host names are properties": Difference(
+        LENIENT,
+        "`--requires=NAME` selects the node with that host name, and `--requires=^NAME` avoids it.",
+        "The first is unsatisfiable, and the second has no effect. Write `host:NAME` or `-host:NAME`.",
+        since="0.84",
+    ),
     "hosts of --test-hosts can be required": Difference(
         LENIENT,
         "The names given with `--test-hosts` also work in `--requires=host:NAME` and a fault's `host=`.",

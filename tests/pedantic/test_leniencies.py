@@ -14,10 +14,12 @@ from typing import NamedTuple
 import pytest
 
 import pytest_flux
+from pytest_flux.embedded.broker.jobs.request import make_request
 from pytest_flux.faults import fill_disk
 from pytest_flux.pedantic import PREFIX, ignored
 from pytest_flux.pedantic.leniencies import LENIENCIES
 from pytest_flux.protocol.fluid import kvs_key
+from pytest_flux.protocol.resource_set import resources_from_config
 from tests.parity.differences import DIFFERENCES, LENIENT
 from tests.pedantic.printed import find_reports
 
@@ -188,6 +190,9 @@ CASES = {
         "flux start -s2 --test-hosts='a[0-1]' flux run --requires='host:a1 or host:a0' true",
         "requires the fake host a",
     ),
+    "host as property": Case(
+        "host names are properties", "flux run --requires=$(flux hostlist -n0 instance) true", "as a property"
+    ),
     "J": Case(
         "J is read after a restart only",
         "id=$(flux submit --urgency=0 true); flux kvs put $(flux job id --to=kvs $id).J=x\n"
@@ -307,6 +312,17 @@ def test_mock_job_on_a_lost_node(clock, is_reported):
         flux.kill(rank=1)
         assert job.wait() == "FAILED"
         assert ("ended by the loss of a node" in flux.log) == is_reported
+
+
+@pytest.mark.parametrize(("version", "ranks"), [("0.83.1", [1]), ("0.84.0", [0, 1])])
+def test_a_negated_host_name_is_a_property_only_at_older_sites(monkeypatch, version, ranks):
+    monkeypatch.setenv("PYTEST_FLUX_PEDANTIC", "1")
+    monkeypatch.setenv("PYTEST_FLUX_SITE_VERSION", version)
+    slot = {"type": "slot", "count": 1, "with": [{"type": "core", "count": 1}]}
+    system = {"duration": 0, "constraints": {"properties": ["^n0"]}}
+    request = make_request({"resources": [slot], "attributes": {"system": system}})
+    wanted = request.wanted(resources_from_config([{"hosts": "n[0-1]", "cores": "0"}]))
+    assert list(filter(wanted, [0, 1])) == ranks
 
 
 def test_every_lenient_difference_is_detected_and_tested():

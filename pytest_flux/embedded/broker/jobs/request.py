@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import json
 
+from pytest_flux import pedantic
 from pytest_flux.protocol.constraint import Matcher, Node, compile_constraint
+from pytest_flux.protocol.containers import Cache
 from pytest_flux.protocol.jobspec import all_resources, jobspec_counts, system_attributes
+from pytest_flux.protocol.limits import MAX_CONSTRAINT_VALUES
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_pool import Need, Wanted
 from pytest_flux.protocol.resource_set import ResourceSet
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
 
@@ -46,6 +50,14 @@ def make_request(jobspec: dict[str, Any], *, exclusive_types: tuple[str, ...] = 
     exclusive = any(each.get("exclusive") and each["type"] in exclusive_types for each, _ in all_resources(jobspec))
     need = Need(*counts[:4], exclusive)
     constraint = system_attributes(jobspec).get("constraints")
-    matcher = compile_constraint(constraint) if constraint else None
+    matcher = compile_constraint(constraint, _ask_once_per_host()) if constraint else None
     constraint_key = json.dumps(constraint, sort_keys=True) if constraint else ""
     return Request(need, matcher, counts.duration, repr(need) + constraint_key, constraint_key)
+
+
+def _ask_once_per_host() -> Callable[[str], bool]:
+    """Whether a host's name counts as a property. The answers are kept, because each pass matches the nodes again."""
+    answers: Cache[str, bool] = Cache(
+        lambda host: pedantic.tolerate("host names are properties", host=host), MAX_CONSTRAINT_VALUES
+    )
+    return answers.__getitem__
