@@ -78,7 +78,8 @@ CODES = {
     "config-not-portable": Code(
         NOTICE,
         "may not pass on a real Flux (try --flux-pedantic)",
-        "A setting that was loaded after the start has taken effect, although flux-core reads it only at its start.",
+        "A configuration has worked only because embedded brokers are lenient. Examples are a setting that flux-core "
+        "reads only at its start, and a core that ``resource.config`` lists twice.",
     ),
     "output-file-shared": Code(
         NOTICE,

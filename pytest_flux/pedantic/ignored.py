@@ -12,6 +12,7 @@ from pytest_flux.environment import topology
 from pytest_flux.environment.login_shell import kept_directories
 from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.protocol import schedulers
+from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.system.unpatched import os
 
@@ -146,6 +147,21 @@ def check_config(config: Mapping[str, Any], before: Mapping[str, Any]) -> None:
         for name, table in queues.items():
             if isinstance(table, dict) and "parent" in table:
                 pedantic.check("virtual queues", queue=name)
+    entries = value_at(config, "resource", "config")
+    if entries and entries != value_at(before, "resource", "config"):
+        _check_resource_entries(entries)
+
+
+def _check_resource_entries(entries: object) -> None:
+    from pytest_flux.protocol.resource_set import find_host_with_repeats
+
+    try:
+        host = find_host_with_repeats(entries)
+    except ProtocolError:
+        # The resource module reports malformed entries.
+        return
+    if host is not None:
+        pedantic.check("resources may be configured twice", host=host)
 
 
 def _check_setting(name: str, value: object, effect: str) -> None:

@@ -154,6 +154,10 @@ LENIENCIES = {
         EEXIST,
         "the module {module} is already loaded; flux-core answers: File exists; use `flux module reload`",
     ),
+    "resources may be configured twice": (
+        EINVAL,
+        "resource.config assigns a core or GPU to {host} more than once, which flux-core rejects; list each one once",
+    ),
     "signals reach what a task has left": (
         EINVAL,
         "a signal was sent to the background processes of a task that has exited; flux-core does not deliver it",
@@ -203,6 +207,7 @@ _CODES = {
     "nodes can be excluded after the start": "config-not-portable",
     "paths of initial programs may have spaces": "job-not-portable",
     "personalities have all services": "beyond-personality",
+    "resources may be configured twice": "config-not-portable",
 }
 """The filter ``error`` covers ``not-portable``, so a leniency that 0.4.0 did not report needs another code."""
 

@@ -375,6 +375,21 @@ def resources_from_config(entries: object) -> ResourceSet:
     return ResourceSet(nodes, {name: frozenset(of_name) for name, of_name in properties.items()})
 
 
+def find_host_with_repeats(entries: object) -> str | None:
+    """The first host to which ``[[resource.config]]`` assigns a core or gpu twice, which flux-core rejects.
+
+    Raises ProtocolError for malformed entries.
+    """
+    assigned: dict[str, tuple[int, int]] = {}
+    for host_ranges, cores, gpus, _ in _read_entries(entries):
+        for host in expand(host_ranges):
+            earlier_cores, earlier_gpus = assigned.get(host, (0, 0))
+            if cores & earlier_cores or gpus & earlier_gpus:
+                return host
+            assigned[host] = cores | earlier_cores, gpus | earlier_gpus
+    return None
+
+
 def _read_entries(entries: object) -> list[tuple[list[HostRange], int, int, list[str]]]:
     """Check all entries and their total size, without expanding any. Return hosts, cores, gpus and properties."""
     if not isinstance(entries, list):

@@ -130,6 +130,11 @@ DIFFERENCES = {
         "A `resource.exclude` that `flux config load` or `reload` adds takes effect if the instance is still unused.",
         "It is ignored until the `resource` module is reloaded.",
     ),
+    "resources may be configured twice": Difference(
+        LENIENT,
+        "Several entries of `resource.config` may assign the same core or GPU to a host.",
+        "The instance does not start.",
+    ),
     "Fluxion has no resource graph": Difference(
         STRICT,
         "With `scheduler=fluxion`, the only resources are nodes, cores and GPUs, and `flux ion-resource` is missing.",

@@ -193,6 +193,12 @@ CASES = {
     "host as property": Case(
         "host names are properties", "flux run --requires=$(flux hostlist -n0 instance) true", "as a property"
     ),
+    "cores listed twice": Case(
+        "resources may be configured twice",
+        """flux alloc -n1 --conf=resource.noverify=true --conf="resource.config=[$(
+            printf '{"hosts":"%s","cores":"0"},{"hosts":"%s","cores":"0-1"}' $(hostname) $(hostname))]" true""",
+        "more than once",
+    ),
     "J": Case(
         "J is read after a restart only",
         "id=$(flux submit --urgency=0 true); flux kvs put $(flux job id --to=kvs $id).J=x\n"

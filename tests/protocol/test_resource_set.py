@@ -14,6 +14,7 @@ from pytest_flux.protocol.limits import MAX_CORES
 from pytest_flux.protocol.resource_set import (
     Node,
     ResourceSet,
+    find_host_with_repeats,
     ids_of,
     lowest,
     mask_of,
@@ -195,6 +196,21 @@ def test_configuration() -> None:
 def test_malformed_configuration(entries: object, error_message: str) -> None:
     with pytest.raises(ProtocolError, match=error_message):
         resources_from_config(entries)
+
+
+@pytest.mark.parametrize(
+    ("second", "host"),
+    [
+        ({"hosts": "a[1-2]", "cores": "3-7"}, "a1"),
+        ({"hosts": "a1", "gpus": "0"}, "a1"),
+        ({"hosts": "b,b", "cores": "0"}, "b"),
+        ({"hosts": "a1", "cores": "4-7", "gpus": "1"}, None),
+        ({"hosts": "a[0-1],a0", "properties": ["fast"]}, None),
+    ],
+)
+def test_resources_that_are_configured_twice(second: dict[str, object], host: str | None) -> None:
+    entries = [{"hosts": "a[0-1]", "cores": "0-3", "gpus": "0"}, second]
+    assert find_host_with_repeats(entries) == host
 
 
 def test_properties_of_the_instance_alone_are_not_in_the_r_of_a_job() -> None:
