@@ -129,8 +129,8 @@ def decode_accounts(config: Mapping[str, Any]) -> Accounts | None:
     if BANKS not in config:
         if QUEUES in config:
             raise BankError((QUEUES,), "these limits apply to banks, but there are none: add [banks.NAME]")
-        for table in config.keys() & {TREE, PROJECTS}:
-            raise BankError((table,), "the user has no bank: add [banks.NAME], or the output of view-user")
+        if tables := config.keys() & {TREE, PROJECTS}:
+            raise BankError((min(tables),), "the user has no bank: add [banks.NAME], or the output of view-user")
         return None
     rows = _read_rows(config, BANKS, (*Bank._fields[1:], "default"))
     if not rows:
@@ -195,7 +195,9 @@ def _read_rows(config: Mapping[str, Any], table: str, columns: tuple[str, ...]) 
 def _read_value(key: tuple[str, ...], value: object) -> object:
     column = key[-1]
     if column in ("queues", "projects"):
-        names = (value.split(",") if value.strip() else []) if isinstance(value, str) else value
+        names = value
+        if isinstance(value, str):
+            names = value.split(",") if value.strip() else []
         if isinstance(names, list) and value != [] and len(names) <= MAX_BANKS and all(map(_is_name, names)):
             return tuple(names)
         expected = f"a list of 1 to {MAX_BANKS} names"

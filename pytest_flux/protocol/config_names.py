@@ -128,17 +128,17 @@ def find_mistake(conf: Mapping[str, Any]) -> str:
             continue
         if not isinstance(table, Mapping):
             return f"{name}={table!r}: expected a table"
-        if name == "queues":
-            mistakes = (
-                _in_table(f"queues.{queue}", values, _QUEUE)
-                if isinstance(values, Mapping)
-                else f"queues.{queue}={values!r}: expected a table"
-                for queue, values in table.items()
-            )
-            mistake = next(filter(None, mistakes), "")
-        else:
-            mistake = _in_table(name, table, _TABLES[name])
+        mistake = _in_queues(table) if name == "queues" else _in_table(name, table, _TABLES[name])
         if mistake:
+            return mistake
+    return ""
+
+
+def _in_queues(queues: Mapping[str, Any]) -> str:
+    for queue, values in queues.items():
+        if not isinstance(values, Mapping):
+            return f"queues.{queue}={values!r}: expected a table"
+        if mistake := _in_table(f"queues.{queue}", values, _QUEUE):
             return mistake
     return ""
 

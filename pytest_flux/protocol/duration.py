@@ -105,7 +105,14 @@ def format_duration(seconds: float, digits: int = 6) -> str:
         return "infinity"
     if seconds < 0.1 and seconds != 0:
         return f"{seconds * 1000:.{digits}g}ms"
-    unit = "s" if seconds < 60 else "m" if seconds < 3600 else "h" if seconds < 86400 else "d"
+    if seconds < 60:
+        unit = "s"
+    elif seconds < 3600:
+        unit = "m"
+    elif seconds < 86400:
+        unit = "h"
+    else:
+        unit = "d"
     return f"{seconds / _SECONDS[unit]:.{digits}g}{unit}"
 
 

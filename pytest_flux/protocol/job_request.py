@@ -72,4 +72,4 @@ def task_count(jobspec: Jobspec, nodes: int | None, cores: int) -> int | None:
 
 def counted(count: int, noun: str) -> str:
     """Return ``1 core`` or ``4 cores``."""
-    return f"{count} {noun}" + "s" * (count != 1)
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

@@ -55,10 +55,10 @@ def validate_jobspec(jobspec: Jobspec, hosts: Collection[str] | None = None) -> 
     ``hosts`` are the names of the instance's hosts. A constraint that names another host is refused, unless ``hosts``
     is None.
     """
-    for key in sorted(_KEYS - jobspec.keys()):
-        raise ProtocolError(f"Missing key ({key})")
-    for key in sorted(jobspec.keys() - _KEYS):
-        raise ProtocolError(f"Extraneous key ({key[:80]})")
+    if missing := _KEYS - jobspec.keys():
+        raise ProtocolError(f"Missing key ({min(missing)})")
+    if extra := jobspec.keys() - _KEYS:
+        raise ProtocolError(f"Extraneous key ({min(extra)[:80]})")
     resources, tasks, attributes = jobspec["resources"], jobspec["tasks"], jobspec["attributes"]
     version = jobspec["version"]
     if version != 1 or isinstance(version, bool):
@@ -161,8 +161,8 @@ def _validate_task(task: object) -> None:
 
 
 def _validate_attributes(attributes: dict[str, Any], hosts: Collection[str] | None) -> None:
-    for key in sorted(attributes.keys() - {"system", "user"}):
-        raise ProtocolError(f"Extraneous key ({key[:80]})")
+    if extra := attributes.keys() - {"system", "user"}:
+        raise ProtocolError(f"Extraneous key ({min(extra)[:80]})")
     if "system" not in attributes:
         raise ProtocolError("attributes.system is a required key")
     system = attributes["system"]
@@ -242,7 +242,9 @@ def all_resources(jobspec: Jobspec) -> Iterator[tuple[dict[str, Any], tuple[obje
     levels: list[tuple[object, tuple[object, ...]]] = [(jobspec.get("resources"), ())]
     while levels:
         level, parents = levels.pop()
-        for resource in level if isinstance(level, list) else ():
+        if not isinstance(level, list):
+            continue
+        for resource in level:
             if isinstance(resource, dict):
                 yield resource, parents
                 levels.append((resource.get("with"), (*parents, resource.get("type"))))

@@ -119,7 +119,8 @@ def _blobs(load: Load, entry: TreeObject) -> tuple[bytes | FluxError, ...]:
     for ref in entry.data:
         blob = _try(load, ref) if room >= 0 else FluxError(errno.EFBIG, "the value is too large")
         found.append(blob)
-        room -= 0 if isinstance(blob, FluxError) else len(blob)
+        if not isinstance(blob, FluxError):
+            room -= len(blob)
     return tuple(found)
 
 

@@ -143,7 +143,8 @@ class _Reader:
 
     def _take(self, mark: str) -> bool:
         is_next = self._rest().startswith(mark)
-        self._place += is_next
+        if is_next:
+            self._place += 1
         return is_next
 
     def _expect(self, mark: str) -> None:

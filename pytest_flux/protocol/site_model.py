@@ -42,7 +42,9 @@ def _unmet_expectation(key: str, value: object) -> str:
         return 'a version such as "0.75.0"'
     if key in ("ascii-only", "host-names") and not isinstance(value, bool):
         return "true or false"
-    return 'a finite duration such as "30s"' if key in SCRIPTS and not _is_finite_duration(value) else ""
+    if key in SCRIPTS and not _is_finite_duration(value):
+        return 'a finite duration such as "30s"'
+    return ""
 
 
 def _is_finite_duration(value: object) -> bool:
