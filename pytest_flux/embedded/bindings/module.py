@@ -42,6 +42,8 @@ class Module:
             "stats-get": (self._stats, ROLE_OWNER | ROLE_USER),
             "stats-clear": (self._clear, ROLE_OWNER),
             "debug": (self._debug, ROLE_OWNER),
+            # There is nothing to update: Flux.conf_get() asks the broker.
+            "config-reload": (lambda _: None, ROLE_OWNER),
         }
         for method, (answer, roles) in methods.items():
             self._serve(REQUEST, method, answer, roles)
@@ -81,6 +83,7 @@ class Module:
 
     def _rusage(self, message: Message) -> dict[str, Any]:
         who = {"self": resource.RUSAGE_SELF, "children": resource.RUSAGE_CHILDREN}
+        who["thread"] = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
         usage = resource.getrusage(who[message.json().get("who", "self") if message.payload else "self"])
         return {name[3:]: getattr(usage, name) for name in dir(usage) if name.startswith("ru_")}
 

@@ -42,7 +42,7 @@ def _run(path: str, handle: object, words: list[str]) -> int:
     An OSError gives its own errno, a ValueError gives EINVAL, and other exceptions give ECONNRESET, as in flux-core.
     """
     try:
-        module = import_module("flux.importer").import_path(path)
+        module = _import(path)
         import_module("flux.brokermod").resolve_entry_point(module)(handle, *words)
     except ValueError as error:
         sys.stderr.write(f"{os.path.basename(path)}: {error}\n")
@@ -53,6 +53,15 @@ def _run(path: str, handle: object, words: list[str]) -> int:
         traceback.print_exc()
         return errno.ECONNRESET
     return 0
+
+
+def _import(path: str) -> object:
+    try:
+        return import_module("flux.importer").import_path(path)
+    except OSError:
+        # The errno alone would read as if the module's own file were missing.
+        traceback.print_exc()
+        raise
 
 
 def _print_error(error: object) -> int:
