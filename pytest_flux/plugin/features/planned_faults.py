@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
@@ -85,7 +86,8 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
 
 def pytest_flux_after_call(item: pytest.Item) -> None:
     """After the test function has passed, raise the error of a fault or condition, unless the test has caught it."""
-    code = getattr(getattr(item, "function", None), "__code__", None)
+    # An error that the test catches never reaches the wrapper of a decorator such as mock.patch.
+    code = getattr(inspect.unwrap(getattr(item, "function", object)), "__code__", None)
     for held in run.of_fixtures(item):
         if (faults := held.instance.lifecycle.use.faults) is not None:
             faults.check(caught_in=code)

@@ -45,3 +45,23 @@ def test_missed_faults_and_broken_conditions_are_reported(run: Run) -> None:
         ]
     )
     result.stdout.no_fnmatch_line("*kill(job=1*never*")
+
+
+def test_a_decorated_test_may_catch_a_broken_condition(run: Run) -> None:
+    result = run(
+        """
+        import time
+        from unittest import mock
+        import pytest
+        from pytest_flux.faults import Broken
+
+        @pytest.mark.flux(clock="manual")
+        @mock.patch("os.getlogin", lambda: "alice")
+        def test_caught(flux_instance):
+            flux_instance.faults.always(lambda flux: not flux.client.jobs.list())
+            with pytest.raises(Broken), flux_instance.clock.follow():
+                flux_instance.submit_mock("1h")
+                time.sleep(60)
+        """
+    )
+    result.assert_outcomes(passed=1)
