@@ -24,3 +24,21 @@ def test_a_passing_test_waits_for_a_busy_broker(monkeypatch):
         found = search.find_in_instance(search.Scene({flux: "flux"}, 0.0, has_passed=True), flux)
         resume.join()
         assert "job-failed" in [each.code for each in found]
+
+
+@pytest.mark.slow
+def test_the_search_for_bypassed_stand_ins_waits_too(monkeypatch, tmp_path):
+    real = tmp_path / "solver"
+    real.write_text("#!/bin/sh\n")
+    real.chmod(0o755)
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.program("solver")
+        flux.submit([str(real)]).wait()
+        pid = int(flux.getattr("broker.pid"))
+        monkeypatch.setattr(type(flux), "is_suspended", False)
+        resume = threading.Timer(search._TIMEOUT + 0.5, os.kill, [pid, signal.SIGCONT])
+        os.kill(pid, signal.SIGSTOP)
+        resume.start()
+        found = list(search.find_bypassed([flux]))
+        resume.join()
+        assert [each.code for each in found] == ["stand-in-bypassed"]

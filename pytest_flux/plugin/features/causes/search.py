@@ -118,14 +118,16 @@ def find_all(scene: Scene) -> list[Finding]:
 
 def find_in_instance(scene: Scene, instance: FluxInstance) -> list[Finding]:
     """Return the findings about one of the test's instances."""
-    timeout = _TIMEOUT
-    # A fault may delay each response on purpose.
-    if scene.has_passed and instance.lifecycle.use.faults is None:
-        timeout = _VERDICT_TIMEOUT
+    timeout = _verdict_timeout(instance) if scene.has_passed else _TIMEOUT
     return [
         *_ask(instance, _of_instance(scene, instance, clock.state_of(instance)), timeout),
         *stand_ins.find_unused(instance),
     ]
+
+
+def _verdict_timeout(instance: FluxInstance) -> float:
+    # A fault may delay each response on purpose.
+    return _VERDICT_TIMEOUT if instance.lifecycle.use.faults is None else _TIMEOUT
 
 
 def _of_instance(scene: Scene, instance: FluxInstance, clock_state: dict[str, Any]) -> Iterator[Finding]:
@@ -142,10 +144,12 @@ def find_bypassed(instances: Collection[FluxInstance]) -> Iterator[Finding]:
     """The findings that concern a passing test too."""
     for instance in instances:
         if instance.lifecycle.use.programs:
-            yield from filter(is_notice, _ask(instance, stand_ins.find_bypassed(instance)))
+            yield from filter(
+                is_notice, _ask(instance, stand_ins.find_bypassed(instance), _verdict_timeout(instance))
+            )
 
 
-def _ask(instance: FluxInstance, search: Iterator[Finding], timeout: float = _TIMEOUT) -> Iterator[Finding]:
+def _ask(instance: FluxInstance, search: Iterator[Finding], timeout: float) -> Iterator[Finding]:
     """Run a search that sends requests. The test may have broken the instance in any way."""
 
     def run() -> Iterator[Finding]:
