@@ -55,6 +55,9 @@ class Attempt:
         self.is_hit = False
         self._wanted: Settings | None = None
         self._changed: Settings | None = None
+        # The target while a fixture holds it, and the block in which we follow its clock.
+        self._held: tuple[FluxInstance, ExitStack] | None = None
+        self._is_following = False
 
     @property
     def has_instance(self) -> bool:
@@ -90,25 +93,40 @@ class Attempt:
         if flux.settings != self._changed or self.has_more:
             yield
             return
+        self.length = 0
         try:
             with ExitStack() as stack:
-                stack.enter_context(self._happening(flux))
+                stack.enter_context(self.day.happen(flux))
+                stack.enter_context(self._measuring(flux))
+                self._held = flux, stack
                 # A test that stops the instance itself must not go on with a clock that no longer exists.
                 flux.lifecycle.before_stop = stack.close
                 yield
         finally:
             # A plugin that reruns the test gets the same day again.
-            self._started = 0
+            self._started, self._held = 0, None
+
+    def follow_restart(self, flux: FluxInstance) -> None:
+        """Use the clock of the target again if the test has restarted it. Its faults have outlived the stop."""
+        if self._held is None or self._is_following:
+            return
+        target, stack = self._held
+        if flux is target:
+            stack.enter_context(flux.clock.follow())
+            stack.enter_context(self._measuring(flux))
 
     @contextmanager
-    def _happening(self, flux: FluxInstance) -> Iterator[None]:
-        with self.day.happen(flux):
-            start = time.time()
+    def _measuring(self, flux: FluxInstance) -> Iterator[None]:
+        start, self._is_following = time.time(), True
+        try:
             yield
-            self.length = math.ceil(time.time() - start)
-            with suppress(Exception):
-                # Ignore errors, because the test may have ended the instance.
-                stats = flux.owner.rpc("job-list.job-stats", {}, timeout=_TIMEOUT)
-                listed = flux.lifecycle.client.jobs.list(["userid"], timeout=_TIMEOUT)
-                self.jobs = sum(job["userid"] not in SIMULATED_USERIDS for job in listed) + stats["inactive_purged"]
-            self.is_hit = bool(flux.lifecycle.use.fault_history)
+        finally:
+            self._is_following = False
+        self.length += math.ceil(time.time() - start)
+        with suppress(Exception):
+            # Ignore errors, because the test may have ended the instance.
+            stats = flux.owner.rpc("job-list.job-stats", {}, timeout=_TIMEOUT)
+            listed = flux.lifecycle.client.jobs.list(["userid"], timeout=_TIMEOUT)
+            jobs = sum(job["userid"] not in SIMULATED_USERIDS for job in listed) + stats["inactive_purged"]
+            self.jobs = max(self.jobs, jobs)
+        self.is_hit = bool(flux.lifecycle.use.fault_history)

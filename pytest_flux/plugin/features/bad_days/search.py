@@ -20,6 +20,7 @@ Invariants:
 from __future__ import annotations
 
 import random
+import threading
 from collections.abc import Callable, Generator, Sequence
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.fault_injection.base import Fault
     from pytest_flux.faults import BadDay
+    from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import Settings
     from pytest_flux.plugin.instances.sharing.held import Held
 
@@ -173,6 +175,12 @@ class BadDays:
     def pytest_flux_holding(self, config: pytest.Config, held: Held) -> AbstractContextManager[None] | None:
         """Cause the faults while a fixture holds that instance."""
         return None if self._attempt is None or state_of(config).is_teardown else self._attempt.live(held.instance)
+
+    def pytest_flux_after_start(self, config: pytest.Config, instance: FluxInstance) -> None:
+        """Follow that instance after a restart. The block must begin in the thread that will end it."""
+        is_main = threading.current_thread() is threading.main_thread()
+        if self._attempt is not None and is_main and not state_of(config).is_teardown:
+            self._attempt.follow_restart(instance)
 
     # -- reports
 

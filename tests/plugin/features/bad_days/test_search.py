@@ -333,3 +333,20 @@ def test_flaky_tests_get_their_reruns_on_each_day(run: Run) -> None:
     )
     assert result.parseoutcomes() == {"failed": 1, "passed": 1, "rerun": 2}
     result.stdout.fnmatch_lines(["*_ test_fragile _*", "bad_day(kill(job=1*"])
+
+
+def test_a_restarted_instance_is_followed_again(run: Run) -> None:
+    result = run(
+        """
+        import time
+
+        def test_restart(flux_instance):
+            flux_instance.stop()
+            with flux_instance:
+                assert time.time() == flux_instance.clock.now().timestamp()
+                assert flux_instance.submit_mock("10m").wait()
+            assert time.localtime().tm_year > 2001
+        """,
+        "--flux-bad-days=1",
+    )
+    result.assert_outcomes(passed=1)
