@@ -98,6 +98,8 @@ class _Guard:
         self._tops: dict[str, tuple[str, ...]] = {}
         # For each sandbox, the last test that has got one of the directories outside it.
         self._tests: dict[str, str] = {}
+        # For each sandbox, the links that the test has created while the sandbox's files were gone.
+        self._later_links: dict[str, set[str]] = {}
         self._is_installed = False
         self._lock = _thread.allocate_lock()
         # Entering a real directory through a link is harmless, but later paths may be relative to it.
@@ -114,9 +116,11 @@ class _Guard:
             tops = self._tops.get(sandbox.directory, (sandbox.directory,))
             is_new = not any(is_within(directory, top) for top in tops)
             self._tops[sandbox.directory] = (*tops, directory) if is_new else tops
-            if not is_within(directory, sandbox.directory):
+            if not is_within(directory, sandbox.directory) and _host.current() is not _host.NO_HOST:
                 self._tests[sandbox.directory] = _host.current().current_test()
             self._sandboxes[sandbox.directory] = sandbox
+            # A new sandbox may have the directory of an earlier one.
+            self._later_links[sandbox.directory] = set()
             wrap_functions()
             if not self._is_installed:
                 self._install()
@@ -149,6 +153,8 @@ class _Guard:
                     f"the link {link} leads out of the sandbox, to the real {route.place}; pass the file's full name "
                     "to flux_instance.path(), which follows links as jobs do",
                 )
+            if event == "os.symlink":
+                self._note_link(route.place)
             if event == "os.chmod":
                 keep_permissions(route.place)
             elif event in _CHANGES_OF_DIRECTORIES or not os.path.lexists(route.place):
@@ -156,6 +162,11 @@ class _Guard:
             if event == "os.rename":
                 # A directory that moves must be writable itself, because its entry ".." changes.
                 self._unlock(route.place)
+
+    def _note_link(self, link: str) -> None:
+        for directory, links in [*self._later_links.items()]:
+            if not os.path.isdir(directory):
+                links.add(link)
 
     def _unlock(self, directory: str) -> None:
         for sandbox in [*self._sandboxes.values()]:
@@ -168,6 +179,7 @@ class _Guard:
             self._sandboxes.pop(directory, None)
             self._tops.pop(directory, None)
             self._tests.pop(directory, None)
+            self._later_links.pop(directory, None)
         self._opened.clear()
 
     def _routes_of(self, event: str, arguments: tuple[Any, ...], caller: FrameType | None) -> list[_Route]:
@@ -221,6 +233,8 @@ class _Guard:
         """The link by which a route leaves a sandbox, if any."""
         for link in route.links:
             for sandbox in [*self._sandboxes.values()]:
+                if link in self._later_links.get(sandbox.directory, ()):
+                    continue
                 tops = self._tops.get(sandbox.directory, ())
                 if any(is_within(link, top) for top in tops) and sandbox.protects(route.place):
                     return link

@@ -335,6 +335,26 @@ def test_links_in_tmp_path_stay_guarded_until_the_test_ends(real, tmp_path, monk
     assert directory not in link_guard.guard_links.__self__._sandboxes
 
 
+@pytest.mark.slow
+def test_a_removed_sandbox_does_not_guard_later_links(tmp_path):
+    for name in ("first", "second"):
+        with pytest_flux.start(broker="embedded", sandbox="/p/scratch") as site:
+            link = site.path(tmp_path) / name
+            link.symlink_to(site.path("/p/scratch"))
+            (link / "input").write_text(name)
+            assert site.run(["cat", "/p/scratch/input"]).stdout == name
+
+
+@pytest.mark.slow
+def test_without_tests_the_guard_ends_with_the_sandbox(tmp_path, tmp_path_factory, monkeypatch):
+    monkeypatch.setattr(_host, "_hosts", [_host.NO_HOST])
+    with pytest_flux.start(broker="embedded", sandbox=True, attrs={"statedir": tmp_path}) as site:
+        (site.path(tmp_path) / "latest").symlink_to(tmp_path_factory.mktemp("results"))
+        with pytest.raises(PermissionError, match="leads out of the sandbox"):
+            (tmp_path / "latest/result").write_text("refused")
+    (tmp_path / "latest/result").write_text("wanted")
+
+
 def reachable(top, depth):
     """The names that a careless test could form below ``top``, with the content of a directory before it."""
     with suppress(OSError):
