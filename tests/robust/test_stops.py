@@ -117,6 +117,7 @@ def test_report_does_not_ask_a_suspended_rank_0(run: Run, pytester: pytest.Pytes
     result.stdout.fnmatch_lines(["*rank 0 is not responding: *it is suspended"])
 
 
+@pytest.mark.slow
 def test_canceled_tasks_that_flood() -> None:
     """Each leaves tens of thousands of lines in its pipe. An event for each would hold up the end of the job."""
     conf = {"resource": {"noverify": True, "config": [{"hosts": "a", "cores": "0-99"}]}}
