@@ -61,12 +61,12 @@ class AsyncJob(Hinting):
             jobid = jobid._job if jobid._is_user_known else jobid.id
         # The twin defines the job's identity, and answers whatever the connection in the event loop cannot.
         if isinstance(jobid, Job):
-            self._job = instance.instance.job(jobid)
+            self._job: Job = instance.instance.job(jobid)
         else:
             self._job = instance.instance._own_job(job_id(jobid))
         # Asking for the user of a job would block the event loop, so that is left to the first call in a thread.
-        self._is_user_known = isinstance(jobid, Job)
-        self.id = self._job.id
+        self._is_user_known: bool = isinstance(jobid, Job)
+        self.id: int = self._job.id
         self._instance = instance
 
     def __repr__(self) -> str:
