@@ -210,8 +210,10 @@ class Lasting(Fault):
 
     needs_jobs: ClassVar[bool] = True
     """False for a kind that also affects clients while the instance has no jobs."""
-    is_saved: ClassVar[bool] = False
-    """Whether a statedir saves the effect. Otherwise a restart of the instance ends the fault."""
+
+    def has_survived(self, flux: Instance) -> bool:
+        """Whether a restarted instance has found the effect in its saved state. Otherwise the fault is over."""
+        return False
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)

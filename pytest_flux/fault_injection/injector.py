@@ -48,7 +48,8 @@ class _Pause(NamedTuple):
 class Faults:
     """Causes faults in an instance: ``flux_instance.faults.add(drain(rank=2, at="3m"))``.
 
-    Times count from the first use of ``flux_instance.faults``; without a virtual clock they are real times.
+    Times count from the first use of ``flux_instance.faults``; without a virtual clock they are real times. For
+    faults that are added after a restart, they count from the first call of ``add()`` or ``always()`` since then.
     ``history`` lists what has happened: the time, and the fault with "begins" or "ends".
     """
 
@@ -81,6 +82,7 @@ class Faults:
             for fault in faults:
                 self._check_possible(fault)
             self._plan.catch_up()
+            self._plan.note_use()
             now = time_of(self._flux)
             for fault in faults:
                 self._plan.add(fault, now, is_expected=not optional)
@@ -101,6 +103,7 @@ class Faults:
                 raise TypeError(f"faults.always(): expected a function that takes the instance, got {condition!r}")
         with self._editing_plan():
             self._follow_jobs_if_any()
+            self._plan.note_use()
             self._plan.conditions += conditions
 
     @property

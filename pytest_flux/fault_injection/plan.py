@@ -83,7 +83,8 @@ class Plan:
         self.journal: Journal | None = None
         self.is_over = False
         self._flux = flux
-        self._start = time_of(flux)
+        # The time from which ``at=`` counts; None from a restart until the test uses the faults again.
+        self._start: float | None = time_of(flux)
         # A heap of timed actions. The counter keeps those of the same time in order.
         self._timed: list[tuple[float, int, Callable[[], None]]] = []
         self._counter = itertools.count()
@@ -105,11 +106,17 @@ class Plan:
         """Whether a fault lasts that clients notice without having a job."""
         return any(isinstance(entry.fault, Lasting) and not entry.fault.needs_jobs for entry in self._lasting)
 
+    def note_use(self) -> float:
+        """Return the time of the first use in this run of the brokers, which may be now."""
+        if self._start is None:
+            self._start = time_of(self._flux)
+        return self._start
+
     def add(self, fault: Fault, now: float, *, is_expected: bool) -> None:
         """Plan a fault, and cause it immediately if it is due."""
         entry = Entry(fault, fault, is_expected)
         self.entries.append(entry)
-        due = now if fault.at is None else self._start + seconds_of(fault.at)
+        due = now if fault.at is None else self.note_use() + seconds_of(fault.at)
         if self.is_over:
             entry.obstacle = _EXPIRED
         elif due > now:
@@ -163,7 +170,7 @@ class Plan:
     def continue_after_restart(self, highest_jobid: float, time_lost: float) -> None:
         """Adapt the plan to new brokers. They have the jobs up to ``highest_jobid``, and their clock has moved on."""
         self.is_over = False
-        self._start += time_lost
+        self._start = None
         self._timed = [(time + time_lost, number, action) for time, number, action in self._timed]
         for entry in self.entries:
             entry.has_lost_job |= any(jobid > highest_jobid for jobid in entry.job_ids)
@@ -172,10 +179,18 @@ class Plan:
                 with suppress(ValueError, FluxError):
                     entry.fault.validate(self._flux)
         for entry in list(self._lasting):
-            assert isinstance(entry.fault, Lasting)
-            if not entry.fault.is_saved or (entry.has_lost_job and isinstance(entry.fault, OfJob)):
+            if not self._has_survived(entry):
                 self._lasting.remove(entry)
                 self._add_to_history(entry, "ends")
+
+    def _has_survived(self, entry: Entry) -> bool:
+        assert isinstance(entry.bound, Lasting)
+        if entry.has_lost_job and isinstance(entry.fault, OfJob):
+            return False
+        # The job may have been purged, and new settings may lack the service.
+        with suppress(FluxError):
+            return entry.bound.has_survived(self._flux)
+        return False
 
     def abandon(self) -> None:
         """Forget all that is still to be done, because the instance has stopped for good."""

@@ -8,13 +8,14 @@ import os
 import shutil
 import signal
 import subprocess
+from functools import partial
 from unittest import mock
 
 import psutil
 import pytest
 
 import pytest_flux
-from pytest_flux.faults import drain, hold, kill, outage
+from pytest_flux.faults import drain, hold, kill, outage, refuse, stop_queue
 from pytest_flux.launcher import detached
 from tests.capabilities import require
 
@@ -114,6 +115,33 @@ def test_the_faults_of_a_standalone_instance_end_with_its_stop():
         with pytest.raises(RuntimeError, match="earlier run"):
             faults.add(drain(rank=0))
         assert flux.faults.missed == []
+
+
+@pytest.mark.parametrize("is_saved", [False, True])
+def test_a_fault_lasts_only_if_its_effect_was_saved(flux_instance_factory, tmp_path, is_saved):
+    flux = flux_instance_factory(**MANUAL, statedir=tmp_path if is_saved else None)
+    kinds = (partial(drain, rank=0), stop_queue, refuse)
+    flux.faults.add(*(kind() for kind in kinds))
+    restart(flux)
+    assert len(flux.faults.history) == (3 if is_saved else 6)
+    flux.faults.add(*(kind(lasts="1m") for kind in kinds))
+    flux.clock.advance("2h" if is_saved else "2m")
+    job = flux.submit_mock(1)
+    flux.clock.advance("1m")
+    assert job.status == "COMPLETED"
+
+
+def test_times_of_new_faults_count_from_their_use_after_the_restart(flux_instance_factory):
+    flux = flux_instance_factory(**MANUAL)
+    faults = flux.faults
+    flux.clock.advance("1h")
+    restart(flux)
+    flux.clock.advance("1h")
+    faults.add(refuse(at="10m"))
+    flux.clock.advance("9m")
+    assert faults.history == []
+    flux.clock.advance("2m")
+    assert len(faults.history) == 1
 
 
 def test_only_the_jobs_of_a_restored_dump_keep_their_handles(flux_instance_factory, tmp_path):

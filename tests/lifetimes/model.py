@@ -103,7 +103,7 @@ class Sequence:
 
     def start(self):
         self.flux.start()
-        self.run = self.run or Run()
+        self.note_start()
 
     def stop(self):
         self.prepare_stop()
@@ -116,7 +116,7 @@ class Sequence:
 
     def use_with(self):
         with self.flux:
-            self.run = self.run or Run()
+            self.note_start()
             self.check()
             self.take(self.random.choice(self.steps_of_a_run()))
             self.prepare_stop()
@@ -128,6 +128,12 @@ class Sequence:
             for job in self.pending_jobs():
                 job.handle.cancel()
                 job.status = "CANCELED"
+
+    def note_start(self):
+        self.run = self.run or Run()
+        if self.has_fault and not self.is_drained:
+            self.fault_events += 1
+            self.has_fault = False
 
     def note_stop(self):
         self.run = None

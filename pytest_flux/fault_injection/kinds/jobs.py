@@ -79,7 +79,6 @@ class hold(OfJob, Lasting):  # noqa: N801
     """A submitted job is held: it does not start, even if resources are free. Jobs that have started are not held."""
 
     ends_job = False
-    is_saved = True
 
     def can_hit(self, job: KnownJob) -> bool:
         """Whether the job is waiting. Raises TooLate if it has started."""
@@ -101,6 +100,10 @@ class hold(OfJob, Lasting):  # noqa: N801
             urgencies = self._read_urgencies(flux, self.job_id)
             if urgencies[-1] == URGENCY_HOLD:
                 flux.client.jobs.urgency(self.job_id, urgencies[-2])
+
+    def has_survived(self, flux: Instance) -> bool:
+        """Whether the job is still held."""
+        return self._read_urgencies(flux, self.job_id)[-1] == URGENCY_HOLD
 
     def is_redundant(self, flux: Instance, others: Sequence[hold]) -> bool:
         """Whether another fault holds the job. If it were held twice, :meth:`end` would restore the urgency 0."""

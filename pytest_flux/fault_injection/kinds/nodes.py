@@ -173,12 +173,14 @@ def _switch_fake_nodes(flux: Instance, ranks: set[int], *, on: bool) -> None:
 class drain(OfNodes):  # noqa: N801
     """Nodes are drained: their jobs continue, but no new jobs start on them. Select them as for :class:`lose`."""
 
-    is_saved = True
-
     def begin(self, flux: Instance) -> None:
         """Drain the nodes. Those that are drained already keep their reason."""
         if ranks := self._ranks - nodes.read_status(flux.client).drains.keys():
             flux.rpc("resource.drain", {"targets": encode_idset(ranks), "reason": REASON, "mode": "update"}, rank=0)
+
+    def has_survived(self, flux: Instance) -> bool:
+        """Whether one of the nodes is still drained."""
+        return not self._ranks.isdisjoint(nodes.read_status(flux.client).drains)
 
     def end(self, flux: Instance, others: Sequence[drain]) -> None:
         """Undrain the nodes that only a fault has drained."""

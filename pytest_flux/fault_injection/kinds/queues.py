@@ -26,7 +26,6 @@ class OfQueues(Lasting):
 
     switch: ClassVar[str]
     reason_key: ClassVar[str]
-    is_saved = True
 
     def validate(self, flux: Instance) -> None:
         """Raise FluxError if the instance has no job manager."""
@@ -39,6 +38,10 @@ class OfQueues(Lasting):
             is_hidden = self.switch == "start" and ("blocked" in status or status.get("stop_reason") == _NO_SCHEDULER)
             if status[self.switch] or is_hidden:
                 self._set_switch(flux, {**which, self.switch: False, "reason": REASON})
+
+    def has_survived(self, flux: Instance) -> bool:
+        """Whether one of the queues is still closed."""
+        return any(not status[self.switch] for _, status in _read_queues(flux))
 
     def end(self, flux: Instance, others: Sequence[Self]) -> None:
         """Open the queues that a fault has closed."""
