@@ -64,8 +64,12 @@ def newest_submit_times(flux: Connection, known: Collection[int], count: int) ->
     """
     if not 0 < count * _COST_OF_LOOKUP <= len(known):
         return None
-    # One more id shows that there are no other new jobs.
-    latest = flux.rpc("job-manager.history.get", {"slice": f"[:{count + 1}]"}, nodeid=0).get()["jobs"]
+    try:
+        # One more id shows that there are no other new jobs.
+        latest = flux.rpc("job-manager.history.get", {"slice": f"[:{count + 1}]"}, nodeid=0).get()["jobs"]
+    except FluxError:
+        # A test may have removed the jobtap plugin that answers.
+        return None
     if [jobid in known for jobid in latest] != [False] * count + [True]:
         return None
     times = {}

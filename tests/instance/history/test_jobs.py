@@ -215,6 +215,9 @@ def test_only_new_jobs_are_read_unless_others_were_purged(engine):
             flux.run(f"flux job purge --force {expected[0]}", check=True)
             expected += [flux.submit(["true"], urgency=0) for _ in range(2)]
             assert (flux.jobs, read_all.call_count) == (expected, 1)
+            flux.run("flux jobtap remove .history", check=True)
+            expected.append(flux.submit(["true"], urgency=0))
+            assert (flux.jobs, read_all.call_count) == (expected, 2)
 
 
 @pytest.mark.slow
