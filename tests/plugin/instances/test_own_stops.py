@@ -41,9 +41,20 @@ def test_filters_see_a_stopped_instance(run):
             with flux_instance:
                 flux_instance.program("solver")
                 flux_instance.submit(["solver"]).check()
+
+        @pytest.mark.flux(findings="error:job-held")
+        @pytest.mark.parametrize("is_saved", [True, False])
+        def test_held_job(flux_instance_factory, tmp_path, is_saved):
+            with flux_instance_factory(statedir=tmp_path if is_saved else None) as flux:
+                job = flux.submit(["true"], urgency=0)
+            flux = flux_instance_factory(statedir=tmp_path)
+            if is_saved:
+                flux.client.jobs.urgency(job.id, 16)
+                flux.job(job).check()
     """
     result = run(source)
-    result.assert_outcomes(failed=3, passed=1)
+    result.assert_outcomes(failed=4, passed=2)
+    result.stdout.fnmatch_lines(["FAILED *test_held_job[[]False]*"])
     result.stdout.fnmatch_lines(["[[]job-failed] is an error*"] * 2 + ["[[]stand-in-bypassed] is an error*"])
 
 

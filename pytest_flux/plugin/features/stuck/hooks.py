@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 from contextlib import suppress
 from functools import partial
@@ -28,6 +29,12 @@ from pytest_flux.simtime.errors import was_moving_clock
 
 _ONLY_OF_LAST_RUN = ("no-jobs", "stand-in-unused")
 """A test that starts its instance again may still do what these findings miss."""
+
+_OF_WAITING_JOBS = (
+    *("job-held", "job-pending", "queue-stopped", "nodes-unavailable", "resources-busy"),
+    *("real-time-wait", "clock-stopped", "clock-held"),
+)
+"""A job that waits during a stop may still run in an instance that starts from the saved state."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -72,9 +79,17 @@ class StuckTests:
         """Watch the rest of the current phase."""
         if earlier := self._of_stopped.get(instance):
             self._of_stopped[instance] = [each for each in earlier if each.code not in _ONLY_OF_LAST_RUN]
+        self._forget_saved_jobs(instance)
         item = current.current_item(self._config)
         if item is not None and threading.current_thread() is threading.main_thread():
             self._begin(item)
+
+    def _forget_saved_jobs(self, started: FluxInstance) -> None:
+        """Drop the findings about waiting jobs if an instance has started with jobs."""
+        has_waiting = any(each.code in _OF_WAITING_JOBS for found in self._of_stopped.values() for each in found)
+        if has_waiting and 0 < started.lifecycle.run.highest_jobid() < math.inf:
+            for found in self._of_stopped.values():
+                found[:] = [each for each in found if each.code not in _OF_WAITING_JOBS]
 
     def _begin(self, item: pytest.Item) -> None:
         is_wide = any(request.scope != "function" for request in state_of(self._config).requests)
