@@ -149,16 +149,16 @@ filters in the ini file:
         error:rejected-submission
 
 The actions are ``error``, ``ignore`` and ``default``. Without a code, ``ignore`` and ``default`` apply to all
-notices, and ``error`` to all that are not marked otherwise below. If several filters match a code, the last one wins.
-Filters on the command line override those in the ini file.
+notices. If several filters match a code, the last one wins.
 
 To filter for one test, class or module, use the marker, as in
 ``@pytest.mark.flux(findings="default:rejected-submission")``. It takes one filter or a list of them. The filters from
 the ini file and the command line apply first, then those of the module, the class and the test.
 
-So that an upgrade cannot fail your suite, ``error`` without a code never covers a notice that a new release adds. To
-make such a notice an error, name it: ``error:table-replaced``.
+So that an upgrade cannot fail your suite, ``error`` without a code covers a fixed set of notices. To make any other
+notice an error, name it, as in ``error:table-replaced``.
 
+{covered}
 Notices
 -------
 
@@ -220,12 +220,24 @@ A test that relies on one of these differences can pass on the embedded broker a
 Lenient and reported
 --------------------
 
-The terminal summary names the tests that rely on these differences. `Pedantic mode <pedantic.rst>`_ removes the
-differences, and also exposes the races that embedded brokers hide by responding sooner than flux-core.
+If a test relies on one of these differences, the terminal summary names the test and describes the difference.
+`Pedantic mode <pedantic.rst>`_ removes `nearly all <limits.rst#pedantic-mode>`_ of them, and also exposes the races
+that embedded brokers hide by responding sooner than flux-core. Some of the differences are:
 
-{lenient}
+* ``flux job cancel``, which flux-core 0.79 has removed;
+* a date with a ``T`` in ``--begin-time``, which flux-core misreads;
+* two running jobs with the same ``--output`` file, which overwrite each other's lines on flux-core;
+* a task that opens ``/dev/stderr``, which fails on flux-core. This is reported only if the command or script
+  spells out the path;
+* a mock job that is ended by a signal or a node failure, which flux-core's mock jobs ignore. This is not
+  reported with a virtual clock.
+
+`differences.py <../tests/parity/differences.py>`_ has the complete list, as the entries of the kind ``LENIENT``.
+
 Ignored settings
 ~~~~~~~~~~~~~~~~
+
+These settings are also reported, because they take effect only on flux-core:
 
 {ignored}
 Strict
@@ -325,11 +337,10 @@ def render() -> dict[str, str]:
 def _findings() -> str:
     entries = dict.fromkeys((codes.NOTICE, codes.ERROR, codes.CAUSE), "")
     for name, code in sorted(codes.CODES.items()):
-        is_newer = code.kind == codes.NOTICE and name not in codes.COVERED_BY_BARE_ERROR
-        note = " (Not covered by ``error`` without a code.)" if is_newer else ""
-        meaning = textwrap.fill(code.meaning + note, 114, break_on_hyphens=False)
+        meaning = textwrap.fill(code.meaning, 114, break_on_hyphens=False)
         entries[code.kind] += f"``{name}``\n{textwrap.indent(meaning, '    ')}\n"
-    return FINDINGS.format(**entries)
+    covered = textwrap.fill(f"The set is: {_names(codes.COVERED_BY_BARE_ERROR)}.", 118, break_on_hyphens=False)
+    return FINDINGS.format(covered=f"{covered}\n", **entries)
 
 
 def _environment() -> str:
@@ -352,15 +363,12 @@ def _versions() -> str:
 def _embedded() -> str:
     known = runpy.run_path(str(DIFFERENCES))
     differences = known["DIFFERENCES"].values()
-
-    def table(kind: str) -> str:
-        rows = [(each.here, each.there + _releases(each.since)) for each in differences if each.kind == kind]
-        return _table([("Embedded", "flux-core"), *rows])
-
+    undetected = [
+        (each.here, each.there + _releases(each.since)) for each in differences if each.kind == "undetected"
+    ]
     return EMBEDDED.format(
         supported=_supported(),
-        undetected=table("undetected"),
-        lenient=table("lenient"),
+        undetected=_table([("Embedded", "flux-core"), *undetected]),
         ignored="".join(
             _item("* ", f"{title}: {', '.join(f'`{name}`' for name in names)}")
             for title, names in (
