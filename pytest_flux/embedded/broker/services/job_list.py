@@ -111,8 +111,8 @@ class JobListService(Service):
         pending = [job for job in active if job.state & PENDING]
         running = [job for job in active if job.state & RUNNING]
         pending.sort(key=lambda job: (-job.priority, job.id))
-        # On a virtual clock, many jobs have the same start time. Those with higher priority started first.
-        running.sort(key=lambda job: (job.t_run, -job.priority, job.id), reverse=True)
+        # On a virtual clock, many jobs have the same start time. They stay in the order of their submission.
+        running.sort(key=lambda job: job.t_run, reverse=True)
         yield from pending
         yield from running
         for job in _latest_first(self._table.inactive.values()):

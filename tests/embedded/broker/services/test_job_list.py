@@ -7,12 +7,12 @@ import pytest
 import pytest_flux
 
 
-def test_jobs_that_start_at_the_same_virtual_time_are_listed_latest_first() -> None:
+def test_jobs_that_start_at_the_same_virtual_time_are_listed_in_the_order_of_submission() -> None:
     with pytest_flux.start(broker="embedded", clock="manual", conf={"fake-resources": {"nnodes": 1}}) as instance:
         jobs = [instance.submit_mock("1h") for _ in range(3)]
         jobs[-1].wait("RUN")
         listed = instance.rpc("job-list.list", {"max_entries": 0, "attrs": []})["jobs"]
-        assert [each["id"] for each in listed] == [job.id for job in reversed(jobs)]
+        assert [each["id"] for each in listed] == [job.id for job in jobs]
 
 
 @pytest.mark.slow
