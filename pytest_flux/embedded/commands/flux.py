@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 _VARIABLES = ("PATH", "FLUX_URI", "FLUX_KVS_NAMESPACE", "FLUX_EXEC_PATH")
 # The name of a command that is missing here, followed by the other `flux` programs that were asked to run it.
 _ASKED = "PYTEST_FLUX_ASKED"
+_MOST_NESTED_CALLS = 8
 _PY_RUNNER = os.path.join(os.path.dirname(os.path.dirname(__file__)), "libexec", "py-runner")
 
 
@@ -190,7 +191,8 @@ def _execute_python(path: str, arguments: Sequence[str], verbose: bool) -> str:
 
 def _try_next_flux(name: str, arguments: Sequence[str], verbose: bool) -> None:
     """Run the next `flux` on PATH that is not from pytest-flux: it may have commands that are missing here."""
-    # That program may be a user's wrapper of this one. Ask it only once, or the two would call each other forever.
+    # That program may be a user's wrapper of this one. Limit the depth, or the two would call each other forever.
+    # One call is not enough: a command may run itself again, for example in a job.
     asked = os.environ.get(_ASKED, "").split(os.pathsep)
     if asked[0] != name:
         asked = [name]
@@ -202,7 +204,7 @@ def _try_next_flux(name: str, arguments: Sequence[str], verbose: bool) -> None:
                 is_ours = b"pytest_flux" in file.read(4096)
         except OSError:
             continue
-        if not is_ours and path not in asked[1:] and os.access(path, os.X_OK):
+        if not is_ours and asked.count(path) < _MOST_NESTED_CALLS and os.access(path, os.X_OK):
             asked.append(path)
             os.environ[_ASKED] = os.pathsep.join(asked)
             if uri := login_node.instance_uri(os.environ):

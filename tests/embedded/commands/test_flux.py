@@ -251,14 +251,23 @@ def test_python_programs_called_flux_something_are_commands(tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-def test_a_wrapper_of_this_flux_is_asked_only_once(tmp_path: Path) -> None:
+def test_a_wrapper_of_this_flux_is_not_asked_forever(tmp_path: Path) -> None:
     """It looks like an installed Flux, which may have the unknown command."""
     wrapper, calls = tmp_path / "flux", tmp_path / "calls"
-    wrapper.write_text('#!/bin/sh\n[ -e "$CALLS" ] && exit 9\n: >"$CALLS"\neval "$OURS" \'"$@"\'\n')
+    wrapper.write_text('#!/bin/sh\n[ $((DEPTH += 1)) = 20 ] && exit 9\n: >"$CALLS"\neval "$OURS" \'"$@"\'\n')
     wrapper.chmod(0o755)
-    result = run_program("nosuch", "a b", PATH=str(tmp_path), CALLS=str(calls), OURS=shlex.join(FLUX))
+    result = run_program("nosuch", "a b", PATH=str(tmp_path), CALLS=str(calls), DEPTH="0", OURS=shlex.join(FLUX))
     assert (result.returncode, calls.exists()) == (1, True)
     assert "`nosuch' is not a flux command" in result.stderr
+
+
+@pytest.mark.slow
+def test_a_command_of_another_flux_may_call_itself(tmp_path: Path) -> None:
+    other = tmp_path / "flux"
+    other.write_text('#!/bin/sh\n[ "$INNER" ] && echo "$@" && exit\nexport INNER=1\neval "$OURS" \'"$@"\'\n')
+    other.chmod(0o755)
+    result = run_program("tool", "a b", PATH=str(tmp_path), OURS=shlex.join(FLUX))
+    assert (result.stdout, result.returncode) == ("tool a b\n", 0)
 
 
 def test_a_path_is_a_program(tmp_path: Path) -> None:
