@@ -19,7 +19,8 @@ def replacing(path: str) -> Iterator[IO[bytes]]:
     A link is followed. A pipe or a device, such as /dev/null, is written to directly. So is one of our
     descriptors, such as /dev/stdout, which may have been redirected to a log.
     """
-    if (descriptor := _named_descriptor(path)) is not None:
+    # A pipe is opened again, because our descriptor of it may be non-blocking.
+    if (descriptor := _named_descriptor(path)) is not None and os.path.isfile(path):
         with open(descriptor, "wb", closefd=False) as file:
             yield file
         return

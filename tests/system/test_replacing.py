@@ -44,3 +44,11 @@ def test_redirected_standard_output_is_not_replaced(capfd):
     with replacing("/dev/stdout") as report:
         report.write(b"report")
     assert capfd.readouterr().out == "report"
+
+
+def test_a_report_waits_for_the_reader_of_a_pipe_that_does_not_block():
+    reader, writer = os.pipe()
+    with open(reader, "rb"), open(writer, "wb"):
+        os.set_blocking(writer, False)
+        with replacing(f"/dev/fd/{writer}") as report:
+            assert os.get_blocking(report.fileno())
