@@ -10,9 +10,11 @@ from functools import partial
 import pytest
 
 from pytest_flux.findings import Finding
+from pytest_flux.findings.codes import ERROR
 from pytest_flux.findings.text import is_notice
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.plugin.features.causes.errors import has_ended_wait, listed_by
+from pytest_flux.plugin.features.causes.jobs import mark_retry
 from pytest_flux.plugin.features.causes.search import Scene, find_all, find_bypassed, find_causes, find_in_instance
 from pytest_flux.plugin.features.stuck import location
 from pytest_flux.plugin.features.stuck.threads import StalledThreads
@@ -29,6 +31,9 @@ from pytest_flux.simtime.errors import was_moving_clock
 
 _ONLY_OF_LAST_RUN = ("no-jobs", "stand-in-unused")
 """A test that starts its instance again may still do what these findings miss."""
+
+_WITHOUT_JOBS = ("no-jobs", "no-job-services", "no-response")
+"""An instance has one of these findings unless we have seen a job in it."""
 
 _OF_WAITING_JOBS = (
     *("job-held", "job-pending", "queue-stopped", "nodes-unavailable", "resources-busy"),
@@ -54,10 +59,11 @@ class StuckTests:
         self._threads = StalledThreads()
         # The findings about the instances that the current test has stopped, until they are added to a phase.
         self._of_stopped: dict[FluxInstance, list[Finding]] = {}
+        self._has_stopped_jobs = False
 
     def pytest_flux_before_setup(self) -> None:
         """Forget the instances of a run that has ended before its call."""
-        self._of_stopped = {}
+        self._of_stopped, self._has_stopped_jobs = {}, False
 
     def pytest_flux_before_orderly_stop(self, instance: FluxInstance) -> None:
         """Examine an instance now, as it would have been examined after the test function."""
@@ -71,6 +77,7 @@ class StuckTests:
         if filters.forbids_a_cause(config, item):
             started = 0.0 if self._watch is None else self._watch.started
             found = find_in_instance(Scene(instances, started, is_waiting=False, has_passed=True), instance)
+            self._has_stopped_jobs |= not any(each.code in _WITHOUT_JOBS for each in found)
         else:
             found = list(find_bypassed([instance]))
         self._of_stopped.setdefault(instance, []).extend(found)
@@ -133,17 +140,31 @@ class StuckTests:
     @pytest.hookimpl(trylast=True)
     def pytest_flux_add_facts(self, phase: Phase) -> None:
         """Search for the causes of a failure. For a stall, the watch has done that before interrupting the test."""
+        examined = []
         if not phase.interruption:
             phase.listed += listed_by(phase.error)
-            phase.findings += self._examine(phase, self._ended)
+            examined = self._examine(phase, self._ended)
         if phase.is_test_call and not phase.obstacle:
             stopped, self._of_stopped = self._of_stopped, {}
             found = [each for of_instance in stopped.values() for each in of_instance]
             if phase.outcome == "passed":
-                phase.findings += found
+                examined = self._for_filters(phase.item, examined, found)
             elif phase.failed:
                 # The causes were searched for without regard to the failure, so they may be misleading.
-                phase.findings += filter(is_notice, found)
+                examined += filter(is_notice, found)
+        phase.findings += examined
+
+    def _for_filters(self, item: pytest.Item, of_running: list[Finding], of_stopped: list[Finding]) -> list[Finding]:
+        """Combine the findings about the instances of a passing test."""
+        found = [*of_running, *of_stopped]
+        without_jobs = sum(each.code in _WITHOUT_JOBS for each in of_running)
+        if self._has_stopped_jobs or without_jobs < len(users.instances_of(item)):
+            found = [each for each in found if each.code != "no-jobs"]
+        # A failure that was retried keeps its own code too, for the filters that name that.
+        retried = [each for each in map(mark_retry, found) if each.code == "retried"]
+        if retried and filters.kinds_of(self._config, item)["retried"] == ERROR:
+            found += retried
+        return found
 
     def _examine(self, phase: Phase, watch: Watch | None) -> list[Finding]:
         item, error = phase.item, phase.error
