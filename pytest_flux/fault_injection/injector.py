@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 import traceback
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from types import CodeType
 
@@ -75,6 +75,9 @@ class Faults:
         If one of the faults is impossible in this instance, none is planned. A fault that never happens is named in
         pytest's terminal summary, unless it is ``optional``.
         """
+        self._add(faults, optional=optional)
+
+    def _add(self, faults: Sequence[Fault], *, optional: bool = False, counts_from_now: bool = False) -> None:
         for fault in faults:
             if not isinstance(fault, Fault):
                 raise TypeError(f"faults.add(): expected a fault such as drain(rank=2, at='3m'), got {fault!r}")
@@ -85,7 +88,7 @@ class Faults:
             self._plan.note_use()
             now = time_of(self._flux)
             for fault in faults:
-                self._plan.add(fault, now, is_expected=not optional)
+                self._plan.add(fault, now, is_expected=not optional, counts_from_now=counts_from_now)
 
     def end(self) -> None:
         """End all lasting faults now: undrain nodes, start queues, and so on."""

@@ -102,6 +102,11 @@ class Plan:
         return bool(self._waiting or self.conditions)
 
     @property
+    def unfinished(self) -> int:
+        """A count that grows with each condition, and with each fault that has yet to begin or end."""
+        return len(self._timed) + len(self._waiting) + len(self._lasting) + len(self.conditions)
+
+    @property
     def affects_clients(self) -> bool:
         """Whether a fault lasts that clients notice without having a job."""
         return any(isinstance(entry.fault, Lasting) and not entry.fault.needs_jobs for entry in self._lasting)
@@ -112,11 +117,12 @@ class Plan:
             self._start = time_of(self._flux)
         return self._start
 
-    def add(self, fault: Fault, now: float, *, is_expected: bool) -> None:
+    def add(self, fault: Fault, now: float, *, is_expected: bool, counts_from_now: bool = False) -> None:
         """Plan a fault, and cause it immediately if it is due."""
         entry = Entry(fault, fault, is_expected)
         self.entries.append(entry)
-        due = now if fault.at is None else self.note_use() + seconds_of(fault.at)
+        start = now if counts_from_now else self.note_use()
+        due = now if fault.at is None else start + seconds_of(fault.at)
         if self.is_over:
             entry.obstacle = _EXPIRED
         elif due > now:

@@ -75,9 +75,10 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
     marked = read_marker(item)
     if marked is None or not marked.faults:
         return
-    instances = [held.instance for held in run.of_fixtures(item)]
-    for instance in instances:
-        instance.faults.add(*marked.faults)
+    instances = run.of_fixtures(item)
+    for held in instances:
+        # With restore=False, an earlier test may have made the first use, from which times otherwise count.
+        held.instance.faults._add(marked.faults, counts_from_now=held.keeps_state)
     if not instances:
         for fault in marked.faults:
             fact = f"{fault!r} never happened: the test had no instance when it started"

@@ -65,3 +65,66 @@ def test_a_decorated_test_may_catch_a_broken_condition(run: Run) -> None:
         """
     )
     result.assert_outcomes(passed=1)
+
+
+def test_the_end_of_a_wide_fixtures_faults_is_reported(run: Run) -> None:
+    result = run(
+        """
+        import pytest
+        import pytest_flux
+        from pytest_flux.faults import disconnect, outage
+
+        flux = pytest_flux.flux_instance(scope="module", clock="manual")
+
+        @pytest.fixture(scope="module")
+        def checked(flux):
+            flux.faults.always(lambda flux: True)
+
+        @pytest.fixture(scope="module")
+        def unreachable(flux):
+            flux.faults.add(outage(lasts=None))
+
+        @pytest.fixture(scope="module")
+        def over(flux):
+            flux.faults.add(disconnect())
+
+        @pytest.fixture(scope="module")
+        def unrelated(flux):
+            pass
+
+        def test_first(checked, unreachable, over, unrelated): pass
+        def test_checked(checked): pass
+        def test_unreachable(unreachable): pass
+        def test_others(over, unrelated): pass
+        """,
+        "--flux-findings=error:fixture-state-lost",
+    )
+    result.assert_outcomes(passed=2, failed=2)
+    result.stdout.fnmatch_lines(
+        [
+            "*_ test_checked _*",
+            "*fixture 'checked' has prepared: its faults and conditions have ended*",
+            "*_ test_unreachable _*",
+        ]
+    )
+
+
+def test_each_step_counts_the_times_of_its_marker_from_its_own_start(run: Run) -> None:
+    result = run(
+        """
+        from datetime import timedelta
+        import pytest
+        import pytest_flux
+        from pytest_flux.faults import drain
+
+        flux = pytest_flux.flux_instance(scope="module", clock="manual", restore=False)
+
+        @pytest.mark.flux_faults(drain(rank=0, at="1h", lasts="1m"))
+        @pytest.mark.parametrize("step", [1, 2])
+        def test_step(flux, step):
+            start = flux.clock.now()
+            flux.clock.advance("2h")
+            assert flux.faults.history[-2][0] - start == timedelta(hours=1)
+        """
+    )
+    result.assert_outcomes(passed=2)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from functools import partial
+from itertools import chain
 from traceback import walk_tb
 
 import pytest
@@ -47,7 +48,7 @@ def pytest_flux_add_facts(phase: Phase) -> None:
 
 
 def _report_loss(request: pytest.FixtureRequest) -> None:
-    if reason := next(_lost_instances(request), "") or next(_lost_jobs(request), ""):
+    if reason := next(chain(_lost_instances(request), _lost_jobs(request), _lost_faults(request)), ""):
         fact = f"the test ran without the state that {notices.describe(request)} has prepared: {reason}"
         findings.report(findings.Finding("fixture-state-lost", fact, "prepare this state for each test"))
 
@@ -67,6 +68,12 @@ def _lost_jobs(request: pytest.FixtureRequest) -> Iterator[str]:
     for held, work in by_fixture(request.config)[request].items():
         for jobid in sorted(work.jobs & held.lost_jobs.keys()):
             yield f"job {held.instance.lifecycle.history.f58(jobid)} was {held.lost_jobs[jobid]}"
+
+
+def _lost_faults(request: pytest.FixtureRequest) -> Iterator[str]:
+    for held, work in by_fixture(request.config)[request].items():
+        if work.faults is not None and work.faults is not held.instance.lifecycle.use.faults:
+            yield "its faults and conditions have ended with an earlier test"
 
 
 # -- teardowns

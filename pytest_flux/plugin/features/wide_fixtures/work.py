@@ -19,6 +19,7 @@ from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
+    from pytest_flux.fault_injection.injector import Faults
     from pytest_flux.plugin.instances.sharing.held import Held
     from pytest_flux.plugin.instances.sharing.state import State
 
@@ -32,7 +33,10 @@ class Work:
     generation: int
     earlier_state: State | None = None
     earlier_jobs: set[int] = field(default_factory=set)
+    earlier_faults: int = 0
     has_changes: bool = False
+    faults: Faults | None = None
+    """The injector, if the fixture has left a condition or an unfinished fault in it."""
     jobs: set[int] = field(default_factory=set)
     completed: set[int] = field(default_factory=set)
 
@@ -56,6 +60,7 @@ def pytest_flux_before_wide_fixture(request: pytest.FixtureRequest) -> None:
     for held in _watched(request.config):
         work = _work_of(request, held)
         work.earlier_state, work.earlier_jobs = _state_of(held, is_at_baseline=is_restored), _jobs_of(held)
+        work.earlier_faults = _count_faults(held)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -64,6 +69,8 @@ def pytest_flux_wide_fixture_ran(request: pytest.FixtureRequest) -> None:
     for held in _watched(request.config):
         work = _work_of(request, held)
         work.jobs |= _jobs_of(held) - work.earlier_jobs
+        if _count_faults(held) > work.earlier_faults:
+            work.faults = held.instance.lifecycle.use.faults
 
 
 @pytest.hookimpl(trylast=True)
@@ -108,6 +115,11 @@ def _jobs_of(held: Held) -> set[int]:
     with suppress(Exception), history.answering_within(_TIMEOUT):
         return set(history.ids())
     return set()
+
+
+def _count_faults(held: Held) -> int:
+    faults = held.instance.lifecycle.use.faults
+    return 0 if faults is None else faults._plan.unfinished
 
 
 def _state_of(held: Held, *, is_at_baseline: bool) -> State | None:
