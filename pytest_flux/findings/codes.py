@@ -129,6 +129,12 @@ CODES = {
         "the teardown of such a fixture was suppressed because the instance had been replaced. See "
         "`scopes <scopes.rst>`_.",
     ),
+    "fixture-faults-ended": Code(
+        NOTICE,
+        "state that fixtures have prepared and lost",
+        "A class, module, package or session fixture has added faults or ``always()`` conditions to a reused "
+        "instance. They have ended with an earlier test, so this test ran without them.",
+    ),
     "fixture-jobs-omitted": Code(
         NOTICE,
         "empty job lists that omit the jobs of a fixture",

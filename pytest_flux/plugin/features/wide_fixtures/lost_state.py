@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from functools import partial
-from itertools import chain
 from traceback import walk_tb
 
 import pytest
@@ -48,9 +47,12 @@ def pytest_flux_add_facts(phase: Phase) -> None:
 
 
 def _report_loss(request: pytest.FixtureRequest) -> None:
-    if reason := next(chain(_lost_instances(request), _lost_jobs(request), _lost_faults(request)), ""):
+    if reason := next(_lost_instances(request), "") or next(_lost_jobs(request), ""):
         fact = f"the test ran without the state that {notices.describe(request)} has prepared: {reason}"
         findings.report(findings.Finding("fixture-state-lost", fact, "prepare this state for each test"))
+    if _has_lost_faults(request):
+        fact = f"the faults and conditions of {notices.describe(request)} have ended with an earlier test"
+        findings.report(findings.Finding("fixture-faults-ended", fact, "add them for each test"))
 
 
 def _lost_instances(request: pytest.FixtureRequest) -> Iterator[str]:
@@ -70,10 +72,11 @@ def _lost_jobs(request: pytest.FixtureRequest) -> Iterator[str]:
             yield f"job {held.instance.lifecycle.history.f58(jobid)} was {held.lost_jobs[jobid]}"
 
 
-def _lost_faults(request: pytest.FixtureRequest) -> Iterator[str]:
-    for held, work in by_fixture(request.config)[request].items():
-        if work.faults is not None and work.faults is not held.instance.lifecycle.use.faults:
-            yield "its faults and conditions have ended with an earlier test"
+def _has_lost_faults(request: pytest.FixtureRequest) -> bool:
+    return any(
+        work.faults is not None and work.faults is not held.instance.lifecycle.use.faults
+        for held, work in by_fixture(request.config)[request].items()
+    )
 
 
 # -- teardowns
