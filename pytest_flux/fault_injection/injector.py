@@ -115,10 +115,10 @@ class Faults:
         with waiting.real_time, self._lock:
             return [text for entry in self._plan.entries if entry.is_expected and (text := entry.why_missed())]
 
-    def check(self, *, caught_in: CodeType | None = None) -> None:
+    def check(self, *, caught_in: CodeType | tuple[CodeType, ...] | None = None) -> None:
         """Check the conditions now, and raise the first error of a condition or fault, if there was one.
 
-        An error that has already reached the function whose code is ``caught_in`` is not raised again.
+        An error that has already reached a function whose code is, or is in, ``caught_in`` is not raised again.
         """
         self._raise_pending_error(caught_in)
         if not self._plan.conditions or not self._is_reachable():
@@ -132,11 +132,12 @@ class Faults:
                 self._raise_pending_error(caught_in)
                 self._plan.check_conditions()
 
-    def _raise_pending_error(self, caught_in: CodeType | None) -> None:
+    def _raise_pending_error(self, caught_in: CodeType | tuple[CodeType, ...] | None) -> None:
+        codes = caught_in if isinstance(caught_in, tuple) else (caught_in,)
         with waiting.real_time, self._lock:
             error, self._error = self._error, None
         if error is not None and all(
-            frame.f_code is not caught_in for frame, _ in traceback.walk_tb(error.__traceback__)
+            frame.f_code is not code for frame, _ in traceback.walk_tb(error.__traceback__) for code in codes
         ):
             raise error
 

@@ -87,8 +87,10 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
 
 def pytest_flux_after_call(item: pytest.Item) -> None:
     """After the test function has passed, raise the error of a fault or condition, unless the test has caught it."""
-    # An error that the test catches never reaches the wrapper of a decorator such as mock.patch.
-    code = getattr(inspect.unwrap(getattr(item, "function", object)), "__code__", None)
+    # Either the test or one of its decorators may have caught the error. unwrap() shows each wrapper to ``stop``.
+    wrappers: list[object] = []
+    test = inspect.unwrap(getattr(item, "function", object), stop=wrappers.append)
+    codes = tuple(each.__code__ for each in (*wrappers, test) if hasattr(each, "__code__"))
     for held in run.of_fixtures(item):
         if (faults := held.instance.lifecycle.use.faults) is not None:
-            faults.check(caught_in=code)
+            faults.check(caught_in=codes)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tests.findings.support import avoids, produces
 from tests.plugin.conftest import Run
 
 
@@ -50,6 +51,7 @@ def test_missed_faults_and_broken_conditions_are_reported(run: Run) -> None:
 def test_a_decorated_test_may_catch_a_broken_condition(run: Run) -> None:
     result = run(
         """
+        import functools
         import time
         from unittest import mock
         import pytest
@@ -62,11 +64,28 @@ def test_a_decorated_test_may_catch_a_broken_condition(run: Run) -> None:
             with pytest.raises(Broken), flux_instance.clock.follow():
                 flux_instance.submit_mock("1h")
                 time.sleep(60)
+
+        def breaks_within_a_minute(test):
+            @functools.wraps(test)
+            def wrapper(flux_instance):
+                with pytest.raises(Broken), flux_instance.clock.follow():
+                    test(flux_instance)
+                    time.sleep(60)
+            return wrapper
+
+        @pytest.mark.flux(clock="manual")
+        @breaks_within_a_minute
+        def test_caught_by_the_decorator(flux_instance):
+            start = flux_instance.clock.now()
+            flux_instance.faults.always(lambda flux: (flux.clock.now() - start).total_seconds() < 5)
+            flux_instance.submit_mock("10s")
         """
     )
-    result.assert_outcomes(passed=1)
+    result.assert_outcomes(passed=2)
 
 
+@produces("fixture-faults-ended")
+@avoids("fixture-faults-ended")
 def test_the_end_of_a_wide_fixtures_faults_is_reported(run: Run) -> None:
     result = run(
         """
@@ -97,16 +116,38 @@ def test_the_end_of_a_wide_fixtures_faults_is_reported(run: Run) -> None:
         def test_unreachable(unreachable): pass
         def test_others(over, unrelated): pass
         """,
-        "--flux-findings=error:fixture-state-lost",
+        "--flux-findings=error:fixture-faults-ended",
     )
     result.assert_outcomes(passed=2, failed=2)
     result.stdout.fnmatch_lines(
         [
             "*_ test_checked _*",
-            "*fixture 'checked' has prepared: its faults and conditions have ended*",
+            "*the faults and conditions of *fixture 'checked' have ended*",
             "*_ test_unreachable _*",
         ]
     )
+
+
+def test_the_end_of_a_wide_fixtures_faults_is_no_error_for_other_filters(run: Run) -> None:
+    result = run(
+        """
+        import pytest
+        import pytest_flux
+
+        flux = pytest_flux.flux_instance(scope="module", clock="manual")
+
+        @pytest.fixture(scope="module")
+        def checked(flux):
+            flux.faults.always(lambda flux: True)
+
+        def test_first(checked): pass
+        def test_second(checked): pass
+        """,
+        "--flux-findings=error",
+        "--flux-findings=error:fixture-state-lost",
+    )
+    result.assert_outcomes(passed=2)
+    result.stdout.fnmatch_lines(["*::test_second: the faults and conditions of *"])
 
 
 def test_each_step_counts_the_times_of_its_marker_from_its_own_start(run: Run) -> None:
