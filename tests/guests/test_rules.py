@@ -45,7 +45,8 @@ def attributes_with(values):
 @pytest.fixture
 def site(monkeypatch):
     """The broker of a site. ``environments`` and ``tasks`` say on which nodes processes run."""
-    site = SimpleNamespace(environments={}, tasks={}, exclude="0-1", router=mock.Mock(size=1, rank=0))
+    router = mock.Mock(size=1, rank=0, powered_off=set())
+    site = SimpleNamespace(environments={}, tasks={}, exclude="0-1", router=router)
     parents = {PROCESS: PARENT, PARENT: os.getpid(), os.getpid(): 1}
     table = SimpleNamespace(environment_of=lambda pid: site.environments.get(pid, b""), parent_of=parents.get)
     monkeypatch.setattr(login, "process_table", table)

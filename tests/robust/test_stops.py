@@ -14,6 +14,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.launcher.signal_pipe import COPY_INTERVAL
+from pytest_flux.protocol.fluid import kvs_key
 from tests.plugin.conftest import Run, run
 
 __all__ = ["run"]
@@ -129,5 +130,6 @@ def test_canceled_tasks_that_flood() -> None:
         events.close()
         job.cancel()
         job.wait_event("clean")
-        output = flux.client.jobs.lookup(job.id, "guest.output")["guest.output"]
-        assert "y\\ny\\n" in output
+        # The output has tens of megabytes, which the broker would have to encode for a lookup.
+        output = flux.kvs.get(kvs_key(job.id, "guest.output"))
+        assert b"y\\ny\\n" in output

@@ -45,6 +45,11 @@ def fixture_definitions(item: pytest.Item) -> list[pytest.FixtureDef[object]]:
     return [each for definitions in by_name.values() for each in definitions]
 
 
+def is_of_plugin(definition: pytest.FixtureDef[object]) -> bool:
+    """Whether a fixture is defined by pytest itself, or by a module that is named like a plugin."""
+    return str(getattr(definition.func, "__module__", "")).startswith(("_pytest", "pytest_"))
+
+
 def watch_lookups(config: pytest.Config, before: Callable[[pytest.FixtureRequest, str], None]) -> None:
     """Call ``before`` whenever a fixture is requested. No hook is called for a cached one.
 

@@ -35,7 +35,9 @@ SOURCE = """
 
 
 @pytest.fixture
-def items(pytester):
+def items(pytester, monkeypatch):
+    # The inner session runs in this process, whose fork server must outlive it.
+    monkeypatch.setattr("pytest_flux.launcher.forkserver.close", lambda: None)
     return pytester.getitems(SOURCE)
 
 
