@@ -321,7 +321,10 @@ class JobOutput(_Streams):
 
 
 class JobText(_Streams):
-    """As JobOutput, but ``stdout`` and ``stderr`` are text. Bytes that are not UTF-8 are replaced by U+FFFD."""
+    """As JobOutput, but ``stdout`` and ``stderr`` are text. Bytes that are not UTF-8 are replaced by U+FFFD.
+
+    ``redirects`` and ``log`` are the same as in JobOutput.
+    """
 
     __slots__ = ()
 

@@ -151,14 +151,14 @@ class Faults:
                 with self._lock:
                     self._plan.journal.wait_for_job_list(_SETTLE_TIMEOUT)
 
-    def pause(self) -> None:
+    def _pause_plan(self) -> None:
         """Internal: cause no faults while the instance is stopped."""
         self._stop_watcher()
         if self._pause is None:
             self._pause = _Pause(self._virtual_time(), follows_jobs=self._plan.journal is not None)
         self._close_journal()
 
-    def resume(self, highest_jobid: float | None) -> None:
+    def _resume_plan(self, highest_jobid: float | None) -> None:
         """Internal: continue with new brokers, which have the jobs up to ``highest_jobid``, or else the same ones."""
         pause, self._pause = self._pause, None
         if pause is None:
@@ -190,7 +190,7 @@ class Faults:
             self._plan.journal = None
             journal.close()
 
-    def retire(self) -> None:
+    def _retire(self) -> None:
         """Internal: :meth:`close` for good, so that nothing acts on a later run of the instance."""
         self.close()
         self._plan.abandon()

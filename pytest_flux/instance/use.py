@@ -33,24 +33,24 @@ class Use:
         """Cause no more faults, and keep the injector from acting on a later run."""
         faults, self.faults = self.faults, None
         if faults is not None:
-            faults.retire()
+            faults._retire()
 
     def pause(self) -> None:
         """Cause no faults, and take the stand-ins off PATH, while the instance is stopped."""
         if self.faults is not None:
-            self.faults.pause()
+            self.faults._pause_plan()
         for program in self.programs:
-            program.pause()
+            program._pause()
 
     def resume_programs(self) -> None:
         """Offer the stand-ins to a new run."""
         for program in self.programs:
-            program.resume()
+            program._resume()
 
     def resume_faults(self, highest_jobid: float | None) -> None:
-        """Continue the faults. See ``Faults.resume``."""
+        """Continue the faults. See ``Faults._resume_plan``."""
         if self.faults is not None:
-            self.faults.resume(highest_jobid)
+            self.faults._resume_plan(highest_jobid)
 
     def end(self) -> None:
         """Report the faults that never happened, and remove the stand-ins."""

@@ -210,7 +210,7 @@ class Program(Hinting):
             self.close()
         self.check()
 
-    def pause(self) -> None:
+    def _pause(self) -> None:
         """Internal: withdraw the program, because the instance stops."""
         self._is_offered = False
         self.remove_from(os.environ)
@@ -225,7 +225,7 @@ class Program(Hinting):
             self._uninstall()
         self._abandon_inputs()
 
-    def resume(self) -> None:
+    def _resume(self) -> None:
         """Internal: offer the program again, because the instance has started."""
         if self._is_offered:
             return
@@ -240,7 +240,7 @@ class Program(Hinting):
 
     def close(self) -> None:
         """Internal: remove the program."""
-        self.pause()
+        self._pause()
         if self._process == os.getpid():
             self._uninstall()
             self._abandon_inputs()
