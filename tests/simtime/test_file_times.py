@@ -14,6 +14,7 @@ import pytest
 
 from pytest_flux import flux_instance, start
 from pytest_flux.environment import following
+from pytest_flux.sandbox import link_calls
 from pytest_flux.system import unpatched
 from tests.simtime.test_members import HOUR, output_of
 
@@ -210,6 +211,8 @@ def test_find_knows_a_virtual_time_from_an_archive(flux, tmp_path):
 
 
 def test_functions_that_were_imported_from_os(instance, tmp_path, monkeypatch):
+    # Any earlier sandbox has wrapped os.utime for good.
+    link_calls.wrap_functions()
     monkeypatch.setitem(sys.modules, "tool", tool := ModuleType("tool"))
     exec("from os import lstat, scandir, stat, utime; real_stat = stat", vars(tool))
     path = tmp_path / "heartbeat"

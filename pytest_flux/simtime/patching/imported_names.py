@@ -21,7 +21,8 @@ _LEFT_ALONE = frozenset((*sys.stdlib_module_names, *TOOLS, "pytest_flux"))
 @contextmanager
 def replacing_imported(replacements: Replacements) -> Iterator[None]:
     """During a with statement, extend the ``replacements`` of functions of `os`, which must have been applied."""
-    changes = [each for each in replacements.changes_of(os) if type(each[1]) is BuiltinFunctionType]
+    # This includes the wrappers that a sandbox leaves in `os`.
+    changes = [each for each in replacements.changes_of(os) if isinstance(each[1], BuiltinFunctionType)]
     try:
         _swap(changes)
         yield
