@@ -197,17 +197,23 @@ class Lifecycle:
     # -- stopping
 
     def stop(self, *, is_patient: bool = False) -> None:
-        """Shut the instance down in an orderly way. Raises InstanceError if it ends with an error."""
+        """Shut the instance down in an orderly way. Raises InstanceError if it ends with an error.
+
+        If the stop ``is_patient``, only ``timeout`` limits it, and not ``exit_timeout``.
+        """
         try:
-            self.begin_stop(is_patient=is_patient)
+            self._begin_stop(is_patient=is_patient)
         except BaseException:
             # The stop was interrupted. Kill the instance, so that it does not stay behind.
             self.kill()
             raise
         self.finish_stop()
 
-    def begin_stop(self, *, is_patient: bool = False) -> None:
-        """Begin an orderly shutdown without waiting for it. If it ``is_patient``, only ``timeout`` limits it."""
+    def begin_stop(self) -> None:
+        """Begin an orderly shutdown without waiting for it."""
+        self._begin_stop(is_patient=False)
+
+    def _begin_stop(self, *, is_patient: bool) -> None:
         self._disconnect()
         if self.started_by is None and self.pid is not None and self.is_running:
             started_by.report_daemons(self.rundir)
@@ -252,7 +258,7 @@ class Lifecycle:
         try:
             self.end_use()
         finally:
-            self.begin_stop(is_patient=True)
+            self._begin_stop(is_patient=True)
 
     def end_use(self) -> None:
         """End the stand-ins and faults, because the instance's fixture gives it up."""
