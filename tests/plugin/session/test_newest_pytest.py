@@ -64,6 +64,11 @@ def test_fixture_definitions(request, outer):
     assert "outer" in [each.argname for each in private.fixture_definitions(request.node)]
 
 
+def test_is_of_plugin(request, outer, tmp_path):
+    answers = {each.argname: private.is_of_plugin(each) for each in private.fixture_definitions(request.node)}
+    assert (answers["tmp_path"], answers["outer"]) == (True, False)
+
+
 def test_watch_lookups(request, monkeypatch):
     assert hasattr(pytest.FixtureRequest, "_get_active_fixturedef")
     names = []
