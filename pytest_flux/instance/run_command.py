@@ -12,6 +12,7 @@ Stand-ins must outlive a run directory too, so they share the cleanup of the com
 
 from __future__ import annotations
 
+import re
 import sys
 from contextlib import suppress
 
@@ -29,6 +30,11 @@ PREFIX = "pytest-flux-bin-"
 
 _STAND_INS = "programs"
 _PREAMBLE = "from pytest_flux.embedded.commands.of_run import find_instance\nfind_instance({link!a})\n"
+
+
+def is_of_stand_in(path: str) -> bool:
+    """Whether a path is in the :meth:`RunCommand.stand_in_directory` of any pytest run."""
+    return re.search(rf"/{PREFIX}[^/]+/{_STAND_INS}/", path) is not None
 
 
 class RunCommand:

@@ -80,4 +80,5 @@ def _without(name: str, value: str, ours: tuple[str, ...]) -> list[str]:
     entries = value.split(":") if name.endswith("PATH") else [value]
     # The command `flux` moves its own directory to the front of PATH.
     entries = [each for each in entries if name != "PATH" or not _provides_flux(each)]
+    entries = [each for each in entries if not run_command.is_of_stand_in(each)]
     return [each for each in entries if not f"{each}/".startswith(ours) and not _LIBRARIES_OF_FLUX.search(each)]
