@@ -12,6 +12,7 @@ from pytest_flux.client.story import suggest_words
 from pytest_flux.findings import Finding
 from pytest_flux.findings.exceptions import describe
 from pytest_flux.instance.errors import ProgramFailed, of_failed_program
+from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.plugin.session.tracebacks import chain_of, lacks_bindings
 from pytest_flux.simtime.errors import ClockError, NothingDue, was_moving_clock
 from pytest_flux.system.unpatched import subprocess
@@ -59,8 +60,7 @@ def has_ended_wait(error: BaseException) -> bool:
 def find(error: BaseException | None, stderr: str) -> Iterator[Finding]:
     """Examine the error of a test, and its causes. ``stderr`` is what pytest has captured."""
     for each in chain_of(error):
-        is_of_program = any(frame.f_code.co_name == "_execute_child" for frame, _ in walk_tb(each.__traceback__))
-        if isinstance(each, FileNotFoundError) and is_of_program:
+        if isinstance(each, FileNotFoundError) and _is_of_program(each):
             if each.filename == "flux":
                 yield _OUTSIDE
             elif advice := suggest_words(str(each.filename)):
@@ -79,6 +79,12 @@ def find(error: BaseException | None, stderr: str) -> Iterator[Finding]:
             yield Finding("virtual-timeout", fact, is_guess=True)
         elif isinstance(each, OSError) and (known := _recognize(str(each.strerror))):
             yield known
+
+
+def _is_of_program(error: BaseException) -> bool:
+    """Whether starting a program has raised an error. ``FluxInstance.run`` drops the frames of subprocess."""
+    codes = [frame.f_code for frame, _ in walk_tb(error.__traceback__)]
+    return any(code.co_name == "_execute_child" or code is FluxInstance.run.__code__ for code in codes)
 
 
 def listed_by(error: BaseException | None) -> list[Finding]:
