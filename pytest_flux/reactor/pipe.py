@@ -126,10 +126,10 @@ class PipeWriter:
 class LineBuffer:
     """Cuts a stream into complete lines, with their newlines. Lines longer than ``longest`` come in pieces."""
 
-    __slots__ = ("_longest", "_partial", "_size")
+    __slots__ = ("_partial", "_size", "longest")
 
     def __init__(self, longest: int) -> None:
-        self._longest = longest
+        self.longest = longest
         self._partial: list[bytes] = []
         self._size = 0
 
@@ -143,7 +143,7 @@ class LineBuffer:
         if data:
             self._partial.append(data)
             self._size += len(data)
-        if self._partial and (self._size >= self._longest or not (data or end)):
+        if self._partial and (self._size >= self.longest or not (data or end)):
             whole.append(b"".join(self._partial))
             self._partial, self._size = [], 0
         return whole

@@ -30,6 +30,9 @@ else:
 _LONGEST_LINE = 1 << 22
 """Longer lines, in bytes, are passed on in pieces. This is the size of the buffer in flux-core's libsubprocess."""
 
+_LONGEST_BINARY_LINE = 1 << 18
+"""The limit for a stream that contains NUL, which has six characters in JSON. 4 MiB of it would take 250 MB."""
+
 _DEADLY = (signal.SIGKILL, signal.SIGTERM)
 
 _FIRST_READ = 1 << 12
@@ -178,6 +181,8 @@ class Task:
         lines = LineBuffer(_LONGEST_LINE if output.by_line(stream) else 1)
 
         def read(data: bytes) -> None:
+            if b"\0" in data:
+                lines.longest = min(lines.longest, _LONGEST_BINARY_LINE)
             pieces = lines.feed(data)
             if self.status is not None and os.WIFSIGNALED(self.status):
                 pieces = output.condense_leftovers(stream, rank, pieces)
