@@ -198,6 +198,14 @@ def forbids_programs(directory: str) -> bool:
         return False
 
 
+def usage_targets() -> dict[str, int]:
+    """The arguments of getrusage(2), by Flux's names. Without RUSAGE_THREAD, the whole process counts."""
+    import resource
+
+    thread = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
+    return {"self": resource.RUSAGE_SELF, "children": resource.RUSAGE_CHILDREN, "thread": thread}
+
+
 def read_umask() -> int:
     """The umask of this process."""
     try:

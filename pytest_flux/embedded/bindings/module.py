@@ -18,6 +18,7 @@ from pytest_flux.embedded.bindings.reactor import PrepareWatcher
 from pytest_flux.embedded.bindings.rpc import NORESPONSE, call_json
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.message import EVENT, REQUEST, ROLE_OWNER, ROLE_USER, Message, encode_json
+from pytest_flux.system.optional_features import usage_targets
 
 _RUNNING, _FINALIZING, _EXITED = 1, 2, 3
 
@@ -82,8 +83,7 @@ class Module:
         return {**message.json(), "route": route, "rank": int(self._handle.aux["attributes"]["rank"]), **sender}
 
     def _rusage(self, message: Message) -> dict[str, Any]:
-        who = {"self": resource.RUSAGE_SELF, "children": resource.RUSAGE_CHILDREN}
-        who["thread"] = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
+        who = usage_targets()
         usage = resource.getrusage(who[message.json().get("who", "self") if message.payload else "self"])
         return {name[3:]: getattr(usage, name) for name in dir(usage) if name.startswith("ru_")}
 

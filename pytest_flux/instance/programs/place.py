@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from pytest_flux.environment import scratch
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.directories import make_socket_directory
+from pytest_flux.system.optional_features import forbids_programs
 from pytest_flux.system.unpatched import os, tempfile, time
 
 if TYPE_CHECKING:
@@ -34,11 +35,7 @@ def is_usable(parent: str, run: BrokerRun) -> bool:
     sandbox = run.sandbox
     if sandbox is not None and not sandbox.has_directory(parent):
         return False
-    return _allows_programs(parent) or not _allows_programs(run.rundir)
-
-
-def _allows_programs(directory: str) -> bool:
-    return not os.statvfs(directory).f_flag & getattr(os, "ST_NOEXEC", 0)
+    return not forbids_programs(parent) or forbids_programs(run.rundir)
 
 
 def make_lasting_place(parent: str) -> Place:

@@ -20,6 +20,7 @@ from pytest_flux.protocol.message import (
     encode_text,
 )
 from pytest_flux.protocol.stdlog import LOG_ERR
+from pytest_flux.system.optional_features import usage_targets
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -321,9 +322,7 @@ class Service:
     def rusage(self, request: Request) -> Answer:
         """Return getrusage(2) of the broker, its thread or its children."""
         who = request.field("who", str, "self") if request.message.payload else "self"
-        known = {"self": resource.RUSAGE_SELF, "children": resource.RUSAGE_CHILDREN}
-        if hasattr(resource, "RUSAGE_THREAD"):
-            known["thread"] = resource.RUSAGE_THREAD
+        known = usage_targets()
         if who not in known:
             raise FluxError(errno.EINVAL, f"unknown target '{who}'")
         usage = resource.getrusage(known[who])
