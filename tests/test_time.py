@@ -45,6 +45,7 @@ IN_REAL_TIME = {
     "embedded.broker.races.windows": "racy clients",
     "embedded.broker.subsystems": "the first heartbeat of an instance that was just started",
     "embedded.broker.services.rexec": "the clean-up at the end",
+    "embedded.broker.services.shell_rexec": "the clean-up at the end of a job",
     "embedded.broker.lifecycle.state_machine": "warnings about a missing quorum, and the clean-up at the end",
     "embedded.broker.lifecycle.slurm": "polls of Slurm, which has its own time",
     "embedded.broker.clock.inspection": "ranks that may never become idle",

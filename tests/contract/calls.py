@@ -266,6 +266,7 @@ SEQUENCES = {
     "argv": VALUES["argv"],
     "attrs": lambda w: ["name"],
     "broker_opts": lambda w: ["-Sa=1", "-Sb=2"],
+    "caught_in": lambda w: [write.__code__],
     "cluster": lambda w: [str(write(w.path / "site.toml", SITE))],
     "command": VALUES["command"],
     "dependency": lambda w: ["begin-time:1"],

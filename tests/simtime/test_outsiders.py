@@ -49,7 +49,7 @@ def impatient(flux, monkeypatch):
                 pytest.skip("cannot see the system calls of other processes")
             time.sleep(0.01)
     monkeypatch.setattr(
-        "pytest_flux.simtime.driving.slow_time.SlowTime._is_hopeless", lambda self, _: self._arbiter.waited > 1
+        "pytest_flux.simtime.driving.slow_time.SlowTime._is_hopeless", lambda self, *_: self._arbiter.waited > 1
     )
     return flux
 
@@ -135,7 +135,7 @@ def test_guards_and_traps_are_not_reported(flux, command):
 )
 def test_time_jumps_while_a_program_waits_for_a_file(flux, impatient, script, monkeypatch):
     monkeypatch.setattr(
-        "pytest_flux.simtime.driving.slow_time.SlowTime._is_hopeless", lambda self, _: self._arbiter.waited > 20
+        "pytest_flux.simtime.driving.slow_time.SlowTime._is_hopeless", lambda self, *_: self._arbiter.waited > 20
     )
     with flux.clock.follow(processes=True):
         begin = time.time()

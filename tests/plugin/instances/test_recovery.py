@@ -239,7 +239,7 @@ def test_an_instance_that_cannot_be_dumped(run: Run) -> None:
     result = run(
         """
         def test(flux_instance):
-            flux_instance.stop()
+            flux_instance.kill()
             assert 0
         """,
         "--flux-dump=failed",
