@@ -287,7 +287,8 @@ class Brokers:
         self._notify(f"ended {broker.rank} {broker.exit_code}")
         if self._control is not None:
             self._control.ended(broker.rank)
-        self._reaper.update(self._running)
+        if code or not self._stopping.is_patient:
+            self._reaper.update(self._running)
         self._stopping.broker_ended(broker.rank, code)
         self._cancel_bootstrap()
         if not self._running:
@@ -332,9 +333,8 @@ class Brokers:
         self._cancel_bootstrap()
 
     def lift_timeouts(self) -> None:
-        """Let the shutdown take any time, because the owner of the session has a deadline of its own."""
+        """Let the shutdown take any time, unless a broker fails. The owner of the session has a deadline."""
         self._stopping.lift_timeout()
-        self._reaper.lift_timeout()
 
     def _cancel_bootstrap(self) -> None:
         """During a stop, let nobody wait for a dead broker in the PMI barrier, where real brokers block signals."""

@@ -78,6 +78,7 @@ class Stopping:
         self._job_timer: Timer | None = None
         self._shell_timer: Timer | None = None
         self._has_lost_rank = False
+        self.is_patient = False
         self._departed: set[int] = set()
         self._queries: dict[int, BrokerQuery] = {}
         self.signum = 0
@@ -120,6 +121,8 @@ class Stopping:
 
     def broker_ended(self, rank: int, code: int) -> None:
         """Handle the end of a broker. ``code`` is its exit code, or a negative signal number."""
+        if code:
+            self.is_patient = False
         if rank == 0:
             self._leader.cancel()
             if (probe := self._queries.pop(0, None)) is not None:
@@ -137,8 +140,8 @@ class Stopping:
             self._reactor.call_later(_FOLLOW_GRACE if code >= 0 else 0, self._forward)
 
     def lift_timeout(self) -> None:
-        """Never kill the brokers for being slow."""
-        self._timeout = math.inf
+        """Let the brokers take any time, until one of them fails."""
+        self.is_patient = True
         self._wait()
 
     def close(self) -> None:
@@ -219,7 +222,7 @@ class Stopping:
     def _wait(self, delay: float = 0) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        if math.isfinite(self._timeout):
+        if not self.is_patient:
             self._timer = self._reactor.call_later(delay + self._timeout, self._time_out)
 
     def _time_out(self) -> None:
@@ -257,11 +260,6 @@ class ExitReaper:
         elif not leaving:
             self.cancel()
         self._leaving = leaving
-
-    def lift_timeout(self) -> None:
-        """Never expire."""
-        self._timeout = math.inf
-        self.cancel()
 
     def cancel(self) -> None:
         """Stop the timer."""

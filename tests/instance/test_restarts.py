@@ -232,6 +232,16 @@ def test_the_stop_of_a_fixture_has_more_time_than_exit_timeout(pytester, size):
     pytester.runpytest_subprocess("-p", "no:randomly", "-p", "no:asyncio").assert_outcomes(passed=1)
 
 
+def test_a_broker_that_fails_during_that_stop_brings_exit_timeout_back(tmp_path):
+    (rc3 := tmp_path / "rc3").write_text(
+        '[ "$(flux getattr rank)" = 0 ] && exec sleep 600\nkill -9 "$(flux getattr broker.pid)"\n'
+    )
+    flux = pytest_flux.start(2, broker="embedded", exit_timeout=0.5, attrs={"broker.rc3_path": f"sh {rc3}"})
+    with pytest.raises(pytest_flux.InstanceError) as caught:
+        flux.lifecycle.stop(is_patient=True)
+    assert "killed rank 0" in str(caught.value)
+
+
 def test_an_explicit_stop_has_only_exit_timeout(flux_instance_factory):
     flux = flux_instance_factory(broker="embedded", exit_timeout=0.05, attrs={"broker.rc3_path": "sleep 600"})
     with pytest.raises(pytest_flux.InstanceError, match="No broker exited in time"):
