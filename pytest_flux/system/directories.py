@@ -183,13 +183,17 @@ class _Removal:
 
     def run(self) -> OSError | None:
         """Remove everything, and return the first problem."""
+        # Remove these links last. If we are killed, one of them proves who may remove the rest (scratch.MARK).
+        with os.scandir(self._directory) as scan:
+            links = {entry.name for entry in scan if entry.is_symlink()}
         problem: OSError | None = None
         moved = -1
         while moved < self._moved:
             moved = self._moved
-            latest = _clear(self._directory, self._remove_below)
+            latest = _clear(self._directory, self._remove_below, lambda name: name not in links)
             problem = problem or latest
-        return problem
+        latest = _clear(self._directory, self._remove_below, lambda name: name in links)
+        return problem or latest
 
     def _remove_below(self, name: str) -> None:
         directory = _open_below(self._directory, name)
@@ -218,10 +222,12 @@ class _Removal:
         self._moved += 1
 
 
-def _clear(directory: int, remove_directory: Callable[[str], None]) -> OSError | None:
+def _clear(
+    directory: int, remove_directory: Callable[[str], None], is_due: Callable[[str], bool] = lambda _: True
+) -> OSError | None:
     """Remove the files in an open directory; call back for each subdirectory. Return the first problem."""
     with os.scandir(directory) as scan:
-        entries = [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in scan]
+        entries = [(entry.name, entry.is_dir(follow_symlinks=False)) for entry in scan if is_due(entry.name)]
     problem: OSError | None = None
     for name, is_directory in entries:
         try:

@@ -134,3 +134,17 @@ def test_the_package_has_no_other_way_to_remove_trees():
     calls = re.compile(rb"rmtree\(|import .*\brmtree|TemporaryDirectory")
     sources = Path(pytest_flux.__file__).parent.rglob("*.py")
     assert [str(path) for path in sources if calls.search(path.read_bytes())] == []
+
+
+def test_the_links_at_the_top_are_removed_last(tmp_path: Path) -> None:
+    """A nested broker may be killed halfway. A link then proves that the enclosing instance may remove the rest."""
+    (top := tmp_path / "top").mkdir()
+    for number in range(10):
+        (top / f"link{number}").symlink_to("nowhere")
+        (top / f"directory{number}" / "inner").mkdir(parents=True)
+        (top / f"directory{number}" / "inner" / "file").touch()
+        (top / f"file{number}").touch()
+    with mock.patch.object(unpatched.os, "unlink", wraps=unpatched.os.unlink) as unlink:
+        discard_tree(str(top))
+    removed = [call.args[0][:4] for call in unlink.call_args_list]
+    assert (removed, top.exists()) == (["file"] * 20 + ["link"] * 10, False)
