@@ -75,6 +75,14 @@ def test_a_stand_in_in_the_rundir_is_made_again(flux_instance_factory, monkeypat
     assert (flux.run("solver").stdout, solver.path.startswith(flux.rundir)) == ("solved", True)
 
 
+def test_snapshots_omit_the_directory_of_a_stand_in_but_not_the_variables_that_mention_it(flux_instance_factory):
+    flux = flux_instance_factory(broker="embedded")
+    solver = flux.program("solver")
+    flux.submit(["solver"], env={"SOLVER": solver.path, "LAUNCH": f"/usr/bin/valgrind -q {solver.path}"})
+    changes = [line.split()[1] for line in flux.wait_all().summary(full=True).splitlines() if "env: " in line]
+    assert changes == ["LAUNCH=/usr/bin/valgrind"]
+
+
 def test_a_planned_fault_keeps_its_remaining_delay(flux_instance_factory):
     flux = flux_instance_factory(**MANUAL)
     flux.faults.add(drain(rank=0, at="1h"))
