@@ -75,12 +75,11 @@ class SessionHost(_host.Host):
 
     def start_another(self, size: int | None, given: Mapping[str, Any]) -> FluxInstance:
         from pytest_flux.plugin.instances import run
+        from pytest_flux.plugin.instances.fixture_setup import FluxInstanceFactory
 
-        instance = run.make_factory(self._config)(size, **given)
-        for held in run.pool_of(self._config).held:
-            if held.instance is instance:
-                # Reports must not name the factory, which the test has never seen.
-                held.name = "flux_instance()"
+        # Messages must not name the factory, which the test has never seen.
+        factory = FluxInstanceFactory(run.pool_of(self._config), self._config, name="flux_instance()")
+        instance = factory(size, **given)
         self._config.hook.pytest_flux_started_another(config=self._config, instance=instance)
         return instance
 

@@ -110,7 +110,7 @@ def _holding(
         is_fresh=wanted.is_fresh,
         is_harmful=wanted.is_harmful,
         is_shared=shared,
-        is_of_factory=name == NAME,
+        is_of_factory=keywords is not None,
     )
     provision = decide(settings, asked, _circumstances(config, shared=shared))
     if isinstance(provision, Skip):
@@ -288,18 +288,16 @@ def _settings_of(instance: FluxInstance, *, with_counts: bool) -> dict[str, obje
     return found
 
 
-NAME = "flux_instance_factory"
-
-
 class FluxInstanceFactory:
     """The type of the ``flux_instance_factory`` fixture."""
 
-    def __init__(self, pool: Pool, config: pytest.Config) -> None:
+    def __init__(self, pool: Pool, config: pytest.Config, name: str = "flux_instance_factory") -> None:
         self._pool = pool
         self._config = config
+        self._name = name
 
     def __repr__(self) -> str:
-        instances = [held.instance for held in self._pool.held if held.name == NAME]
+        instances = [held.instance for held in self._pool.held if held.keywords is not None]
         running = [f"({describe(each.settings)})" for each in instances if each.is_running]
         return f"<FluxInstanceFactory, running: {', '.join(running) or 'none'}>"
 
@@ -309,7 +307,7 @@ class FluxInstanceFactory:
         item = current_item(self._config)
         node: Any = item if request is None or request.scope == "function" else request.node
         if uri := attached_uri(self._config):
-            skip(f"{NAME} cannot start instances, because this run uses the one at {uri}", DETACH)
+            skip(f"{self._name} cannot start instances, because this run uses the one at {uri}", DETACH)
         keywords = resolve_settings.with_size(size, given)
         running = _occupants(self._pool.everything())
         settings = resolve_settings.of_node(node, self._config, keywords, running=running)
@@ -322,7 +320,7 @@ class FluxInstanceFactory:
             sandbox = {name: value for name in names if marked and (value := getattr(marked.settings, name))}
             return Wanted(replace(settings, **sandbox), is_fresh=state_of(self._config).is_repeated)
 
-        steps = _holding(self._pool, NAME, request, node, wanted_by(item), keywords=keywords)
+        steps = _holding(self._pool, self._name, request, node, wanted_by(item), keywords=keywords)
         with _placing(self._pool, request, wanted_by):
             instance = next(steps)
         # Finalizers run in reverse order, so the teardown of earlier fixtures can check what the instance has left.

@@ -135,14 +135,19 @@ def test_what_would_harm_an_attached_instance_is_refused(run: Run, outside: pyte
         def test_factory(flux_instance_factory):
             flux_instance_factory()
 
+        def test_call(flux_instance):
+            flux_instance()
+
         @pytest.mark.flux(size=2)
         def test_size(flux_instance): pass
         """,
         f"--flux-uri={outside.uri}",
         "-rs",
     )
-    result.assert_outcomes(passed=1, skipped=2)
+    result.assert_outcomes(passed=1, skipped=3)
     result.stdout.fnmatch_lines(["*size=2 was requested, but the instance at * differs (size 1, no clock)"])
+    for name in ("flux_instance_factory", "flux_instance()"):
+        result.stdout.fnmatch_lines([f"*: {name} cannot start instances, because this run uses the one at *"])
 
 
 @pytest.mark.slow
