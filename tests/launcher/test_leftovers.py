@@ -124,6 +124,18 @@ def test_a_forged_record_removes_nothing(rundir, tmp_path, mark):
     assert (victim / "data").exists()
 
 
+def test_a_nested_directory_is_removed_if_its_broker_has_only_emptied_it(rundir, tmp_path):
+    prepared = claimed(rundir)
+    for name, mode in {"flux-abcdef": 0o700, "flux-shared": 0o750, "results": 0o700}.items():
+        directory = tmp_path / "outside" / name
+        directory.mkdir(parents=True)
+        directory.chmod(mode)
+        scratch.record(str(rundir), str(directory))
+        (directory / scratch.MARK).unlink()
+    remove_leftovers([prepared])
+    assert sorted(os.listdir(tmp_path / "outside")) == ["flux-shared", "results"]
+
+
 def test_the_nested_directories_of_the_next_session_are_spared(rundir):
     first, second, nested = claimed(rundir), claimed(rundir), rundir / "flux-abcdef"
     nested.mkdir(0o700)
