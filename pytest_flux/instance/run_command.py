@@ -35,7 +35,7 @@ _PREAMBLE = "from pytest_flux.embedded.commands.of_run import find_instance\nfin
 def is_of_stand_in(path: str) -> bool:
     """Whether a path is in the :meth:`RunCommand.stand_in_directory` of any pytest run."""
     # A text in which a later word or entry is such a path, as in "valgrind PATH", does not count.
-    return re.match(rf"(?:(?![\s:=,]/).)*/{PREFIX}[^/]+/{_STAND_INS}/", path) is not None
+    return re.match(rf"(?=/)(?:(?![\s:=,;'\"]/).)*/{PREFIX}[^/]+/{_STAND_INS}/", path) is not None
 
 
 class RunCommand:

@@ -5,6 +5,7 @@ import contextlib
 import dataclasses
 import errno
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -78,9 +79,9 @@ def test_a_stand_in_in_the_rundir_is_made_again(flux_instance_factory, monkeypat
 def test_snapshots_omit_the_directory_of_a_stand_in_but_not_the_variables_that_mention_it(flux_instance_factory):
     flux = flux_instance_factory(broker="embedded")
     solver = flux.program("solver")
-    flux.submit(["solver"], env={"SOLVER": solver.path, "LAUNCH": f"/usr/bin/valgrind -q {solver.path}"})
-    changes = [line.split()[1] for line in flux.wait_all().summary(full=True).splitlines() if "env: " in line]
-    assert changes == ["LAUNCH=/usr/bin/valgrind"]
+    forms = {"A": "/usr/bin/valgrind {}", "B": "/usr/bin/valgrind '{}'", "C": '["{}"]', "D": "-x{}", "SOLVER": "{}"}
+    flux.submit(["solver"], env={name: form.format(solver.path) for name, form in forms.items()})
+    assert re.findall(r"env: (\w+)", flux.wait_all().summary(full=True)) == ["A", "B", "C", "D"]
 
 
 def test_a_planned_fault_keeps_its_remaining_delay(flux_instance_factory):
