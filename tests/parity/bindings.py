@@ -220,8 +220,9 @@ def expired():
         flux.job.kill(handle, allocation, signal.SIGKILL)
         attempt("running", lambda: running.result(60))
         attempt("later", lambda: pool.submit(command("true")))
-        attempt("rpc", lambda: inside.rpc("attr.get", {"name": "size"}).get())
+        # A dying broker closes its sockets one by one. Until it has closed ours, a request fails with another errno.
         flux.job.event_wait(handle, allocation, "clean")
+        attempt("rpc", lambda: inside.rpc("attr.get", {"name": "size"}).get())
 
 
 PARTS = (submission, waiting, control, questions, store, resources, handles, executor, expired)
