@@ -77,6 +77,7 @@ def test_a_configured_heartbeat_starts_at_once() -> None:
         assert instance.rpc("heartbeat.stats-get")["count"] > 0
 
 
+@pytest.mark.since("0.66", "earlier brokers lack module.remove")
 def test_kvs_without_merging(engine: str) -> None:
     with pytest_flux.start(size=1, broker=engine, personality="kvs") as instance:
         instance.rpc("module.remove", {"name": "kvs"})
