@@ -196,12 +196,14 @@ def test_jobs_that_keep_changing_are_no_stall(run_stuck, clock):
 @pytest.mark.slow
 @pytest.mark.heavy
 def test_endless_retries_are_explained(pytester, engine, command, explanations):
+    # The explanation ends the loop. It comes later on a busy machine, where waiting for a CPU does not count.
+    patience = 30 if explanations else 5
     source = f"""
         def test(flux_instance):
             for _ in range(5):
                 flux_instance.submit([{command!r}]).wait()
             shorten(flux_instance, 3)
-            end = time.monotonic() + 5
+            end = time.monotonic() + {patience}
             while time.monotonic() < end and not os.path.getsize("stderr"):
                 flux_instance.submit([{command!r}]).wait(timeout=20)
                 time.sleep(0.1)
