@@ -81,7 +81,9 @@ def test_snapshots_omit_the_directory_of_a_stand_in_but_not_the_variables_that_m
     solver = flux.program("solver")
     forms = {"A": "/usr/bin/valgrind {}", "B": "/usr/bin/valgrind '{}'", "C": '["{}"]', "D": "-x{}", "SOLVER": "{}"}
     flux.submit(["solver"], env={name: form.format(solver.path) for name, form in forms.items()})
-    assert re.findall(r"env: (\w+)", flux.wait_all().summary(full=True)) == ["A", "B", "C", "D"]
+    summary = flux.wait_all().summary(full=True)
+    assert re.findall(r"env: (\w+)", summary) == ["A", "B", "C", "D"]
+    assert "env: A=/usr/bin/valgrind " in summary
 
 
 def test_a_planned_fault_keeps_its_remaining_delay(flux_instance_factory):
