@@ -73,7 +73,6 @@ def remove_scratch(rundir: str, token: str) -> None:
     except (FileNotFoundError, NotADirectoryError):
         return
     remove_files_of_brokers(rundir, found, _SOCKET)
-    _remove_emptied(rundir)
     paths = [*_job_directories(rundir, found), *_recorded(rundir)]
     paths += [f"{directory}/{name}" for name in _entries(directory) if name != claim]
     problem = None
@@ -123,39 +122,20 @@ def _job_directories(rundir: str, found: Collection[str]) -> list[str]:
     ]
 
 
-def _records(rundir: str) -> dict[str, os.stat_result]:
-    """The existing files that the records name, whether or not they are ours."""
-    links, records = f"{rundir}/{scratch.NAME}/{scratch.OUTSIDE}", {}
+def _recorded(rundir: str) -> list[str]:
+    links, paths = f"{rundir}/{scratch.NAME}/{scratch.OUTSIDE}", []
     for link in _entries(links):
         try:
             path = os.readlink(f"{links}/{link}")
-            records[path] = os.lstat(path)
+            status = os.lstat(path)
         except OSError:
             continue
-    return records
-
-
-def _recorded(rundir: str) -> list[str]:
-    paths = []
-    for path, status in _records(rundir).items():
-        is_socket = stat.S_ISSOCK(status.st_mode) and os.path.dirname(path) == rundir
-        if is_socket or (_is_like_a_rundir(path, status) and _is_marked(path, rundir)):
+        parent, name = os.path.split(path)
+        is_socket = stat.S_ISSOCK(status.st_mode) and parent == rundir
+        is_rundir = _matches(_RECORDED_DIRECTORY, name) and _is_private_directory(status)
+        if is_socket or (is_rundir and _is_marked(path, rundir)):
             paths.append(path)
     return paths
-
-
-def _remove_emptied(rundir: str) -> None:
-    """Remove the directories of nested brokers that were killed between removing their mark and their directory."""
-    for path, status in _records(rundir).items():
-        if _is_like_a_rundir(path, status) and status.st_uid == os.geteuid():
-            try:
-                os.rmdir(path)
-            except OSError:
-                continue
-
-
-def _is_like_a_rundir(path: str, status: os.stat_result) -> bool:
-    return _matches(_RECORDED_DIRECTORY, os.path.basename(path)) and _is_private_directory(status)
 
 
 def _is_marked(path: str, rundir: str) -> bool:

@@ -124,16 +124,13 @@ def test_a_forged_record_removes_nothing(rundir, tmp_path, mark):
     assert (victim / "data").exists()
 
 
-def test_a_nested_directory_is_removed_if_its_broker_has_only_emptied_it(rundir, tmp_path):
+def test_a_forged_record_does_not_remove_an_empty_directory(rundir, tmp_path):
     prepared = claimed(rundir)
-    for name, mode in {"flux-abcdef": 0o700, "flux-shared": 0o750, "results": 0o700}.items():
-        directory = tmp_path / "outside" / name
-        directory.mkdir(parents=True)
-        directory.chmod(mode)
-        scratch.record(str(rundir), str(directory))
-        (directory / scratch.MARK).unlink()
-    remove_leftovers([prepared])
-    assert sorted(os.listdir(tmp_path / "outside")) == ["flux-shared", "results"]
+    victim = tmp_path / "flux-output"
+    victim.mkdir(0o700)
+    (rundir / scratch.NAME / scratch.OUTSIDE / victim.name).symlink_to(victim)
+    remove_leftovers([prepared, *prepared.nested()])
+    assert victim.exists()
 
 
 def test_the_nested_directories_of_the_next_session_are_spared(rundir):
