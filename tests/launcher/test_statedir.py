@@ -55,6 +55,9 @@ class Broker:
         return answers
 
     def _receive(self, connection: Connection, message: Message) -> None:
+        # A supervisor also asks to be told when the broker runs, which this one never does.
+        if message.topic == "state-machine.wait":
+            return
         value = self.attributes.get(message.json()["name"])
         response = message.response(None, 2) if value is None else message.response(encode_json({"value": value}))
         connection.send(response)
