@@ -19,6 +19,7 @@ import pytest_flux
 from pytest_flux.faults import drain, hold, kill, outage, refuse, stop_queue
 from pytest_flux.launcher import detached
 from tests.capabilities import require
+from tests.parity.instances import eventually
 
 pytestmark = pytest.mark.slow
 MANUAL = {"broker": "embedded", "clock": "manual", "attrs": {"clock.start": "1893456000"}}
@@ -197,12 +198,21 @@ def test_the_async_instance_follows_a_restart(flux_instance_factory):
     asyncio.run(main())
 
 
+def responds(uri):
+    with contextlib.suppress(OSError), pytest_flux.Flux(uri, timeout=60) as client:
+        client.getattr("size")
+        return True
+    return False
+
+
 def test_connections_follow_a_restart_of_rank_0(flux_instance_factory):
     flux = flux_instance_factory(2, broker="embedded", personality="system", exit_timeout=600)
     dead = flux.client
     flux.brokers[1].stop()
     flux.brokers[0].kill()
     flux.brokers[0].start()
+    # start() does not wait, and a new connection retries for only half a second.
+    eventually(lambda: responds(flux.uri), "rank 0 responds again")
     assert (flux.getattr("size"), flux.client is dead) == ("2", False)
     flux.kill()
 
