@@ -1,5 +1,7 @@
 """Only a wait that allows no time at all gives the broker longer to respond."""
 
+import threading
+
 import pytest
 
 import pytest_flux
@@ -10,12 +12,14 @@ from pytest_flux.client.connection import Rpc
 def test_a_short_timeout_is_not_extended(monkeypatch):
     with pytest_flux.start(broker="embedded") as flux:
         job = flux.submit("true", urgency=0, flags="waitable")
-        timeouts = []
+        timeouts, thread = [], threading.get_ident()
         for name in ("get", "take"):
             original = getattr(Rpc, name)
 
             def record(rpc, timeout=None, original=original):
-                timeouts.append(timeout or 0)
+                # The watch for stuck tests sends its own requests from another thread.
+                if threading.get_ident() == thread:
+                    timeouts.append(timeout or 0)
                 return original(rpc, timeout)
 
             monkeypatch.setattr(Rpc, name, record)
