@@ -39,7 +39,9 @@ def test_a_new_configuration_excludes_nodes_only_outside_pedantic_mode(option: s
 @avoids("config-not-portable")
 @pytest.mark.slow
 @pytest.mark.parametrize("case", ["unused", "used", "reloaded", "pedantic"])
-def test_a_late_exclusion_is_reported_if_flux_core_ignores_it(case: str) -> None:
+def test_a_late_exclusion_is_reported_if_flux_core_ignores_it(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    # After a few seconds, the watch for stuck tests would use the instance.
+    monkeypatch.setattr("pytest_flux.plugin.features.stuck.progress.measure", lambda _: None)
     with recorded() as found, pytest_flux.start(2, broker="embedded", pedantic=case == "pedantic") as instance:
         if case == "used":
             instance.rpc("resource.status")
@@ -74,6 +76,8 @@ def test_a_removed_heartbeat_does_not_start() -> None:
 def test_a_configured_heartbeat_starts_at_once() -> None:
     with pytest_flux.start(size=1, broker="embedded", conf={"heartbeat": {"period": "0.01s"}}) as instance:
         instance.run(["sleep", "0.05"], check=True)
+        # A broker that wakes up late answers a waiting request before it runs its overdue timers.
+        instance.rpc("broker.ping", {})
         assert instance.rpc("heartbeat.stats-get")["count"] > 0
 
 
