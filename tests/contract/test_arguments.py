@@ -19,8 +19,6 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
-from pytest_flux.client import jobs, kvs, timeouts
-from pytest_flux.instance import brokers
 from tests.contract import calls
 from tests.contract.parameters import REQUIRED, signatures
 from tests.contract.world import World
@@ -270,15 +268,11 @@ def test_arguments_are_neither_changed_nor_aliased(check):
     check.finish()
 
 
-def test_satisfied_wait_accepts_any_timeout(check_both, monkeypatch):
+def test_satisfied_wait_accepts_any_timeout(check_both):
     check = check_both
-    # With a timeout of 0, a broker gets a second or two to respond. On a loaded machine, it may need longer.
-    for module in brokers, jobs, kvs, timeouts:
-        monkeypatch.setattr(module, "ROUND_TRIP", module.ROUND_TRIP * 60)
-    monkeypatch.setattr(jobs, "_LAST_LOOK", jobs._LAST_LOOK * 60)
-    for rule, values in ("zero", [0]), ("long", [datetime.timedelta.max, math.inf]):
+    for rule, timeouts in ("zero", [0]), ("long", [datetime.timedelta.max, math.inf]):
         for signature, parameter in check.each(rule, "timeout"):
-            for timeout in values:
+            for timeout in timeouts:
                 what = f"{signature.name}({parameter.name}={timeout!r})"
                 check.succeed(what, check.outcome(signature, parameter.name, timeout))
     check.finish()
