@@ -129,7 +129,7 @@ class InstanceClock:
         self._stepper = stepper = Stepper(self._look, self._mover(), seconds, self._timeout)
         while not is_true(predicate(), "run_until()"):
             if not only_reads:
-                stepper.forget_state()
+                stepper.note_check()
             reason = stepper.step()
             # In the mode "auto", time may have jumped since the last check.
             if reason and not is_true(predicate(), "run_until()"):

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
+import threading
 import time
+from contextlib import ExitStack
 from datetime import date, datetime, timedelta, timezone
 from pathlib import Path
 
@@ -126,6 +128,36 @@ def test_the_condition_of_run_until_may_submit_jobs(instance: FluxInstance) -> N
 
     begin = instance.clock.now()
     assert instance.clock.run_until(submit_next) - begin == timedelta(hours=3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("held", [0, 0.2])
+@pytest.mark.parametrize("mode", ["alone", "follow", "thread"])
+def test_run_until_sees_what_happens_just_after_a_check(instance, tmp_path, mode, held):
+    """A job holds time until it ends, after ``held`` seconds. Its successor is only running before the next jump."""
+    flag, clock, is_over = tmp_path / "flag", instance.clock, threading.Event()
+    first = instance.submit(["sh", "-c", 'while [ ! -e "$0" ]; do :; done', flag])
+    second = instance.submit_mock("1h", dependency=f"afterok:{first.id}")
+    first.wait_event("start")
+    begin = clock.now()
+
+    def is_running():
+        state = second.state
+        if not flag.exists() and clock.now() - begin >= timedelta(seconds=held):
+            flag.touch()
+            second.wait_event("start")
+        return state == "RUN"
+
+    with ExitStack() as stack:
+        if mode != "alone":
+            pytest.importorskip("time_machine")
+            stack.enter_context(clock.follow())
+        if mode == "thread":
+            thread = threading.Thread(target=is_over.wait)
+            thread.start()
+            stack.callback(thread.join)
+            stack.callback(is_over.set)
+        assert clock.run_until(is_running) - begin < timedelta(hours=1)
 
 
 def test_the_condition_of_run_until_sees_the_time_of_each_event(instance: FluxInstance) -> None:

@@ -49,6 +49,9 @@ class Stepper:
         self._state = None if mover else look({})
         now = mover.driver.now if mover else round((self._state or {})["now"] * MICROSECONDS)
         self._last = seconds if seconds == math.inf else now + round(seconds * MICROSECONDS)
+        # Whether everything that happens without a jump had happened when the caller last had control.
+        self._is_at_rest = self._state is not None and not self._state["holds"]
+        self._must_stay = False
         self._own = self._arbiter = Arbiter()
         self._passive: list[int] = []
         self._steps = 0
@@ -60,9 +63,14 @@ class Stepper:
         """The holds for which the clock runs in real time; empty if it does not."""
         return explain(self._arbiter.holds) if self._arbiter.is_running else ""
 
-    def forget_state(self) -> None:
-        """Look again before the next step, because the caller may have changed the instance."""
+    def note_check(self) -> None:
+        """Called when the caller has checked its condition, which may have changed the instance.
+
+        If time was held during the check, the condition may become true when the holds end. The next step does not
+        jump then, so that the caller can check it again.
+        """
         self._state = None
+        self._must_stay = not self._is_at_rest
 
     def step(self) -> str:
         """Move to the next deadline, or as far as the holds allow. Return the reason if that is the end."""
@@ -92,6 +100,8 @@ class Stepper:
     def _step_with(self, mover: Mover, force: Force) -> str:
         driver, step = mover.driver, Step(self._last, force)
         self._state, self._arbiter = None, mover.arbiter
+        # A step that has already moved ends as soon as nothing holds time.
+        step.has_moved = self._must_stay
         self._steps += 1
         started = time.monotonic()
         if driver.members is None:
@@ -104,7 +114,8 @@ class Stepper:
             mover.step(step)
         except NothingDue:
             return NOTHING_DUE
-        if not mover.arbiter.is_running and step.gives_up_at != math.inf:
+        self._is_at_rest = not mover.arbiter.is_running
+        if self._is_at_rest and step.gives_up_at != math.inf:
             self._budget -= time.monotonic() - started
         if time.monotonic() > step.gives_up_at:
             self._mover = None
@@ -128,6 +139,11 @@ class Stepper:
                 time.sleep(arbiter.pause)
         elif due == math.inf or due > self._last:
             goal, reason = now, NOTHING_DUE if due == math.inf else TOO_LATE
+        elif self._must_stay:
+            goal = now
         self._passive = find_passive(self._passive, holds, sees_input=False)
         self._state = self._look({"to": goal / MICROSECONDS, "passive": self._passive})
+        # The holds that allow a jump, such as a long sleep in real time, may still be there.
+        lasting = state["holds"] if how == JUMP else []
+        self._is_at_rest = all(hold in lasting for hold in self._state["holds"])
         return reason
