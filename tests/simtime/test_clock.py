@@ -160,6 +160,60 @@ def test_run_until_sees_what_happens_just_after_a_check(instance, tmp_path, mode
         assert clock.run_until(is_running) - begin < timedelta(hours=1)
 
 
+@pytest.mark.slow
+def test_the_condition_of_run_until_may_submit_a_job_after_a_process(instance: FluxInstance, tmp_path: Path) -> None:
+    flag, begin = tmp_path / "flag", instance.clock.now()
+    jobs = [instance.submit(["sh", "-c", 'while [ ! -e "$0" ]; do :; done', flag])]
+    jobs[0].wait_event("start")
+
+    def submit_next() -> bool:
+        is_over = jobs[-1].state == "INACTIVE"
+        if not flag.exists():
+            flag.touch()
+            jobs[0].wait()
+            instance.clock.advance(0)
+        if is_over and len(jobs) == 1:
+            jobs.append(instance.submit_mock("1h"))
+            return False
+        return is_over
+
+    assert instance.clock.run_until(submit_next) - begin == timedelta(hours=1)
+
+
+@pytest.mark.slow
+def test_the_condition_of_run_until_may_ask_a_process_of_a_job(instance: FluxInstance, tmp_path: Path) -> None:
+    """The process has run during each check, which must not keep time from jumping."""
+    os.mkfifo(tmp_path / "questions")
+    os.mkfifo(tmp_path / "answers")
+    worker = "while read -r _ <&3; do if [ -e done ]; then echo yes; else echo no; fi; done 3<questions >answers"
+    with open(tmp_path / "questions", "r+b", 0) as questions, open(tmp_path / "answers", "r+b", 0) as answers:
+
+        def ask() -> bool:
+            questions.write(b"\n")
+            return answers.readline() == b"yes\n"
+
+        instance.submit(["sh", "-c", f'cd "$0"; {worker} & sleep 3600; touch done; sleep 3600', tmp_path])
+        ask()
+        instance.clock.advance(0)
+        begin = instance.clock.now()
+        assert instance.clock.run_until(ask) - begin == timedelta(hours=1)
+
+
+def test_run_until_checks_once_at_each_event_if_nothing_is_busy(instance: FluxInstance) -> None:
+    pytest.importorskip("time_machine")
+    begin, hours = instance.clock.now(), []
+    instance.submit_mock("1h")
+    last = instance.submit_mock("2h")
+
+    def sample() -> bool:
+        hours.append((instance.clock.now() - begin) / timedelta(hours=1))
+        return last.state == "INACTIVE"
+
+    with instance.clock.follow():
+        instance.clock.run_until(sample)
+    assert hours == [0, 1, 2]
+
+
 def test_the_condition_of_run_until_sees_the_time_of_each_event(instance: FluxInstance) -> None:
     pytest.importorskip("time_machine")
     instance.submit_mock("1h")

@@ -17,7 +17,7 @@ from pytest_flux.simtime.arbiter import JUMP, RUN, Arbiter, Force, over_all, ove
 from pytest_flux.simtime.driving.lost_time import LostTime
 from pytest_flux.simtime.errors import NothingDue
 from pytest_flux.simtime.following.wait import MICROSECONDS, Step
-from pytest_flux.simtime.holds import Hold
+from pytest_flux.simtime.holds import CHANGED, Hold
 from pytest_flux.simtime.inspection.activity import find_passive
 from pytest_flux.simtime.inspection.descriptions import explain
 from pytest_flux.simtime.patching.debuggers import is_in_debugger
@@ -50,8 +50,10 @@ class Stepper:
         now = mover.driver.now if mover else round((self._state or {})["now"] * MICROSECONDS)
         self._last = seconds if seconds == math.inf else now + round(seconds * MICROSECONDS)
         # Whether everything that happens without a jump had happened when the caller last had control.
-        self._is_at_rest = self._state is not None and not self._state["holds"]
+        self._is_at_rest = False
         self._must_stay = False
+        # The holds of resting processes that have run during a check, and have blocked again.
+        self._excused: set[tuple[str, int]] = set()
         self._own = self._arbiter = Arbiter()
         self._passive: list[int] = []
         self._steps = 0
@@ -63,14 +65,23 @@ class Stepper:
         """The holds for which the clock runs in real time; empty if it does not."""
         return explain(self._arbiter.holds) if self._arbiter.is_running else ""
 
+    def prepare_checks(self) -> None:
+        """Called before the caller first checks its condition. With a mover, only a step can find all holds."""
+        if self._needed_mover() is None:
+            self._state = self._state or self._look({})
+            self._is_at_rest = not self._state["holds"]
+
     def note_check(self) -> None:
         """Called when the caller has checked its condition, which may have changed the instance.
 
         If time was held during the check, the condition may become true when the holds end. The next step does not
         jump then, so that the caller can check it again.
         """
-        self._state = None
         self._must_stay = not self._is_at_rest
+        # A condition that asks a process of a job wakes it each time, which must not hold time forever.
+        resting = self._state["inferred"] if self._state and self._is_at_rest else ()
+        self._excused = {(CHANGED, pid) for pid in resting}
+        self._state = None
 
     def step(self) -> str:
         """Move to the next deadline, or as far as the holds allow. Return the reason if that is the end."""
@@ -127,7 +138,8 @@ class Stepper:
     def _step_directly(self) -> str:
         state, arbiter = self._state or self._look({}), self._own
         self._arbiter = arbiter
-        now, holds = round(state["now"] * MICROSECONDS), [Hold(*each) for each in state["holds"]]
+        now = round(state["now"] * MICROSECONDS)
+        holds = [Hold(*each) for each in state["holds"] if tuple(each[:2]) not in self._excused]
         due = math.inf if state["next"] is None else round(state["next"] * MICROSECONDS)
         if holds and is_in_debugger():
             arbiter.skip()
@@ -137,10 +149,10 @@ class Stepper:
             arbiter.explain_delay()
             with waiting.real_time:
                 time.sleep(arbiter.pause)
-        elif due == math.inf or due > self._last:
-            goal, reason = now, NOTHING_DUE if due == math.inf else TOO_LATE
         elif self._must_stay:
             goal = now
+        elif due == math.inf or due > self._last:
+            goal, reason = now, NOTHING_DUE if due == math.inf else TOO_LATE
         self._passive = find_passive(self._passive, holds, sees_input=False)
         self._state = self._look({"to": goal / MICROSECONDS, "passive": self._passive})
         # The holds that allow a jump, such as a long sleep in real time, may still be there.
