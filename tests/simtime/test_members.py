@@ -156,6 +156,18 @@ def test_a_task_joins_whatever_its_environment(flux):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("call", ["run_until", "wait_all"])
+def test_a_child_that_polls_at_the_last_event_does_not_run_ahead(flux, call):
+    begin, job = time.time(), flux.submit_mock("1h")
+    with subprocess.Popen(python("import time\nfor _ in range(120): time.sleep(60)")):
+        if call == "run_until":
+            flux.clock.run_until(lambda: job.state == "INACTIVE")
+        else:
+            flux.wait_all()
+        assert time.time() - begin == HOUR
+
+
+@pytest.mark.slow
 def test_run_until_sees_what_a_child_does(flux, tmp_path):
     begin, path = time.time(), tmp_path / "done"
     script = "import sys, time; time.sleep(3600); open(sys.argv[1], 'w').write('x'); time.sleep(3600)"

@@ -291,7 +291,7 @@ class Mover:
         if self._members is not None and goal - driver.now >= MICROSECONDS:
             self._members.outsiders.warn_of_real_clocks()
         step.has_moved = True
-        if step.reach != math.inf and goal == due:
+        if step is not self._no_step and goal == due:
             # The caller may be waiting for this event.
             step.reach = 0
         with driver.moving:
@@ -327,15 +327,15 @@ class Mover:
                 self.crawl.note_script(driver.link.poller, driver.link.poll_length)
             driver.look(is_event=True, wakes=True, keeps_delays=True)
             return 0.0
+        furthest = min(due, self._step.horizon, driver.now + self._step.reach)
         if self._members is None or (not has_news and driver.next_deadline() <= driver.now):
-            reach = driver.now + self._step.reach
-            driver.allow_local_jumps(min(due, self._next_of_members(), self._step.horizon, reach), requests)
+            driver.allow_local_jumps(min(furthest, self._next_of_members()), requests)
             if not has_news and not self._wake_thread():
                 return 0.0
             return SHORTEST_PAUSE if has_running else LONGEST_PAUSE
         if has_news:
             return 0.0
-        limit = driver.now if driver.link.is_delaying else min(due, driver.next_deadline(), self._step.horizon)
+        limit = driver.now if driver.link.is_delaying else min(furthest, driver.next_deadline())
         is_woken = self._members.wake_first(driver.now, limit)
         self._last_look = (driver.now, *self._last_look[1:])
         return SHORTEST_PAUSE if is_woken else 0.0

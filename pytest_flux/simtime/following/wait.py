@@ -136,7 +136,7 @@ class Step(Wait):
     stops_short = False
     """Whether time stays where it is if nothing is due up to the horizon."""
     reach = math.inf
-    """The microseconds by which a woken thread may move time by itself."""
+    """The microseconds by which a woken thread or member may move time by itself."""
     gives_up_at = math.inf
     """The real time at which the step ends in any case."""
     has_moved = False
