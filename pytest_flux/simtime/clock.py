@@ -127,8 +127,6 @@ class InstanceClock:
         """A predicate that ``only_reads`` cannot have changed the next event, which saves a look in each step."""
         seconds = math.inf if limit is None else seconds_of(limit)
         self._stepper = stepper = Stepper(self._look, self._mover(), seconds, self._timeout)
-        if not only_reads:
-            stepper.prepare_checks()
         while not is_true(predicate(), "run_until()"):
             if not only_reads:
                 stepper.note_check()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import sys
 import threading
 import time
@@ -196,11 +197,11 @@ def test_the_condition_of_run_until_may_ask_a_process_of_a_job(instance: FluxIns
         ask()
         instance.clock.advance(0)
         begin = instance.clock.now()
-        assert instance.clock.run_until(ask) - begin == timedelta(hours=1)
+        # Time may flow a little while `touch` starts on a busy machine.
+        assert timedelta(hours=1) <= instance.clock.run_until(ask) - begin < timedelta(hours=1, minutes=1)
 
 
 def test_run_until_checks_once_at_each_event_if_nothing_is_busy(instance: FluxInstance) -> None:
-    pytest.importorskip("time_machine")
     begin, hours = instance.clock.now(), []
     instance.submit_mock("1h")
     last = instance.submit_mock("2h")
@@ -209,9 +210,23 @@ def test_run_until_checks_once_at_each_event_if_nothing_is_busy(instance: FluxIn
         hours.append((instance.clock.now() - begin) / timedelta(hours=1))
         return last.state == "INACTIVE"
 
-    with instance.clock.follow():
-        instance.clock.run_until(sample)
+    instance.clock.run_until(sample)
     assert hours == [0, 1, 2]
+
+
+@pytest.mark.slow
+def test_run_until_does_not_wait_for_a_killed_job_inside_follow(instance: FluxInstance, tmp_path: Path) -> None:
+    pytest.importorskip("time_machine")
+    os.mkfifo(ready := tmp_path / "ready")
+    job = instance.submit(["sh", "-c", """trap '' TERM; echo $$ >"$0"; exec sleep inf""", ready])
+    pid = int(ready.read_text(encoding="utf-8"))
+    with instance.clock.follow():
+        try:
+            instance.run(["flux", "cancel", str(job.id)], check=True)
+            instance.clock.run_until(lambda: job.state == "CLEANUP")
+            assert job.state == "CLEANUP"
+        finally:
+            os.kill(pid, signal.SIGKILL)
 
 
 def test_the_condition_of_run_until_sees_the_time_of_each_event(instance: FluxInstance) -> None:

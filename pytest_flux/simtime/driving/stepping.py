@@ -50,7 +50,7 @@ class Stepper:
         now = mover.driver.now if mover else round((self._state or {})["now"] * MICROSECONDS)
         self._last = seconds if seconds == math.inf else now + round(seconds * MICROSECONDS)
         # Whether everything that happens without a jump had happened when the caller last had control.
-        self._is_at_rest = False
+        self._is_at_rest = self._state is not None and not self._state["holds"]
         self._must_stay = False
         # The holds of resting processes that have run during a check, and have blocked again.
         self._excused: set[tuple[str, int]] = set()
@@ -64,12 +64,6 @@ class Stepper:
     def cause(self) -> str:
         """The holds for which the clock runs in real time; empty if it does not."""
         return explain(self._arbiter.holds) if self._arbiter.is_running else ""
-
-    def prepare_checks(self) -> None:
-        """Called before the caller first checks its condition. With a mover, only a step can find all holds."""
-        if self._needed_mover() is None:
-            self._state = self._state or self._look({})
-            self._is_at_rest = not self._state["holds"]
 
     def note_check(self) -> None:
         """Called when the caller has checked its condition, which may have changed the instance.
