@@ -203,8 +203,8 @@ def test_the_condition_of_run_until_may_ask_a_process_of_a_job(instance: FluxIns
 
 def test_run_until_checks_once_at_each_event_if_nothing_is_busy(instance: FluxInstance) -> None:
     begin, hours = instance.clock.now(), []
-    instance.submit_mock("1h")
-    last = instance.submit_mock("2h")
+    first = instance.submit_mock("1h")
+    last = instance.submit_mock("1h", dependency=f"afterok:{first.id}")
 
     def sample() -> bool:
         hours.append((instance.clock.now() - begin) / timedelta(hours=1))
