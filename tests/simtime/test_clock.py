@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import sys
 import threading
 import time
@@ -11,6 +10,7 @@ from contextlib import ExitStack
 from datetime import date, datetime, timedelta, timezone
 from pathlib import Path
 
+import psutil
 import pytest
 
 import pytest_flux
@@ -219,14 +219,14 @@ def test_run_until_does_not_wait_for_a_killed_job_inside_follow(instance: FluxIn
     pytest.importorskip("time_machine")
     os.mkfifo(ready := tmp_path / "ready")
     job = instance.submit(["sh", "-c", """trap '' TERM; echo $$ >"$0"; exec sleep inf""", ready])
-    pid = int(ready.read_text(encoding="utf-8"))
+    process = psutil.Process(int(ready.read_text(encoding="utf-8")))
     with instance.clock.follow():
         try:
             instance.run(["flux", "cancel", str(job.id)], check=True)
             instance.clock.run_until(lambda: job.state == "CLEANUP")
             assert job.state == "CLEANUP"
         finally:
-            os.kill(pid, signal.SIGKILL)
+            process.kill()
 
 
 def test_the_condition_of_run_until_sees_the_time_of_each_event(instance: FluxInstance) -> None:
