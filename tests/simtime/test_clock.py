@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import sys
 import threading
 import time
@@ -28,7 +29,7 @@ def test_time_does_not_move_on_after_a_timeout(instance: FluxInstance, tmp_path:
     """A job that ignores signals holds time. When it ends at last, nobody waits for `advance` any more."""
     ready = tmp_path / "ready"
     os.mkfifo(ready)
-    job = instance.submit(f"trap '' TERM ALRM; echo >{ready}; exec sleep inf", time_limit="1h")
+    job = instance.submit(f"trap '' TERM ALRM; echo >{shlex.quote(str(ready))}; exec sleep inf", time_limit="1h")
     ready.read_text(encoding="utf-8")
     begin = instance.clock.now()
     instance.clock.advance("59m")
