@@ -28,212 +28,35 @@ What must stay true:
 
 from __future__ import annotations
 
-import errno
 import json
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from pytest_flux.client.kvs import PRIMARY, Kvs
-from pytest_flux.client.releases import OTHER_NAMES, ask
+from pytest_flux.client.kvs import PRIMARY
+from pytest_flux.plugin.instances.sharing.facts_query import FactsQuery
 from pytest_flux.plugin.instances.sharing.lost_jobs import find_lost_jobs
-from pytest_flux.plugin.instances.sharing.reloads import read_loads, reloaded, request_log
-from pytest_flux.plugin.instances.sharing.service_keys import is_service_directory, is_service_key
-from pytest_flux.plugin.instances.sharing.state import Entries, Facts, State
+from pytest_flux.plugin.instances.sharing.reloads import reloaded
+from pytest_flux.plugin.instances.sharing.restoration import (
+    Restoration,
+    cancellation,
+    describe_active,
+    in_order_of_cancellation,
+)
+from pytest_flux.plugin.instances.sharing.state import Facts, State
 from pytest_flux.plugin.instances.sharing.written_keys import WrittenKeys
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.fluid import f58
-from pytest_flux.protocol.idset import decode_idset
-from pytest_flux.protocol.job_state import CANCELED, INACTIVE, PENDING
-from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
-from pytest_flux.protocol.site_model import is_idle
+from pytest_flux.protocol.job_state import PENDING
 from pytest_flux.protocol.treeobj import decode_treeobj
-from pytest_flux.system.unpatched import open, os, signal, time
+from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Mapping
+    from collections.abc import Callable
 
     import pytest
 
-    from pytest_flux.client import Flux
-    from pytest_flux.client.connection import Rpc
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.protocol.treeobj import TreeObject
 
-_TIMEOUT = 10.0
 _KILL_TIMEOUT = 2.0
-_INTERVAL = 0.005
-_BATCH = 100
-# The attributes that users may change (flux-core's table in attr.c, and those of our clock). Do not compare the
-# values of other attributes: only `flux setattr --force` changes them, and reading them all would double the cost of
-# a check. If a test creates or removes an attribute, the list of names shows it.
-_CHANGEABLE = frozenset(
-    {
-        "broker.exit-restart",
-        "broker.module-nopanic",
-        "clock.mode",
-        "conf.shell_initrc",
-        "conf.shell_pluginpath",
-        "content.dump",
-        "content.restore",
-        "log-stderr-level",
-    }
-)
-_NOT_ASKED = "?"
-
-
-class FactsQuery:
-    """Requests the facts of an instance in two rounds. Each sends all its requests before it reads an answer."""
-
-    def __init__(self, instance: FluxInstance) -> None:
-        self._instance = instance
-        self._fixed: set[str] | None = None
-        # For each directory of services: its entry in the root when it was last listed, and the keys of tests in it.
-        self._directories: dict[str, tuple[object, Entries]] = {}
-        self._absent: set[str] = set()
-
-    @property
-    def _client(self) -> Flux:
-        # Do not store the client: the instance replaces it if the time limit of a test has interrupted it.
-        return self._instance.lifecycle.client
-
-    def ask(self) -> Facts:
-        """Request the facts. Raises FluxError or OSError if rank 0 is not responding."""
-        simple = {topic: self._send(topic, payload) for topic, payload in _QUESTIONS.items()}
-        lists = {rank: self._client.rpc("rexec.list", {}, nodeid=rank) for rank in range(self._instance.size)}
-        log = request_log(self._client)
-        answers = {topic: self._receive(rpc) for topic, rpc in simple.items()}
-        facts = _read(answers)
-        facts.loads = read_loads(log, _TIMEOUT)
-        # The first answers tell which namespaces, attributes and queues there are now.
-        roots = {name: self._send("kvs.getroot", _root(name)) for name in facts.namespaces}
-        values = {name: self._send("attr.get", {"name": name}) for name in self._changeable(facts.attributes)}
-        queues = {name: self._send("job-manager.queue-status", _queue(name)) for name in facts.queues}
-        facts.inactive = self.inactive(answers["job-manager.stats-get"].get("inactive_jobs", 0))
-        for name, rpc in values.items():
-            facts.attributes[name] = str(self._receive(rpc).get("value"))
-        for rank, rpc in lists.items():
-            procs = self._receive(rpc).get("procs", ())
-            facts.processes[rank] = {
-                process["pid"]: process["cmd"] for process in procs if not _is_of_a_service(process["cmd"])
-            }
-        facts.queues = {name: self._receive(rpc) for name, rpc in queues.items()}
-        facts.roots = {name: answer["rootref"] for name, rpc in roots.items() if (answer := self._receive(rpc))}
-        return facts
-
-    def _changeable(self, names: Collection[str]) -> list[str]:
-        """The attributes whose values are compared. They include all that the instance did not have at first."""
-        if self._fixed is None:
-            self._fixed = {name for name in names if name not in _CHANGEABLE and not name.startswith("test")}
-        return [name for name in names if name not in self._fixed]
-
-    def kvs(self, namespace: str) -> Kvs:
-        """Access to a namespace by name, independent of the environment of the tests."""
-        return Kvs(self._client, namespace)
-
-    def inactive(self, count: int) -> list[int]:
-        """The ids of inactive jobs. `job-list` learns of them with a delay, so wait until it lists ``count`` jobs."""
-        topic, request = "job-list.list", {"max_entries": 0, "attrs": [], "constraint": {"states": [INACTIVE]}}
-        found: list[int] = []
-        deadline = time.monotonic() + _TIMEOUT
-        while len(found) < count and topic not in self._absent and time.monotonic() < deadline:
-            found = [job["id"] for job in self._receive(self._send(topic, request)).get("jobs", ())]
-        return found
-
-    def entries(self, namespace: str) -> Entries:
-        """The entries of a namespace's root directory as tree objects, without the keys of services."""
-        found: Entries = {}
-        for name, entry in self.kvs(namespace).ls().items():
-            if is_service_directory(namespace, name, entry):
-                found |= self._entries_beside_services(name, entry)
-            else:
-                found[name] = entry.json()
-        return found
-
-    def _entries_beside_services(self, directory: str, entry: TreeObject) -> Entries:
-        known, found = self._directories.get(directory, (None, {}))
-        if known != entry.json():
-            listed = {f"{directory}.{name}": inner for name, inner in self.kvs(PRIMARY).ls(directory).items()}
-            found = {key: inner.json() for key, inner in listed.items() if not is_service_key(key, inner)}
-            self._directories[directory] = (entry.json(), found)
-        return found
-
-    def _send(self, topic: str, payload: Mapping[str, Any]) -> Rpc | None:
-        """Send a request, under the method's name in this release of Flux. Return None if there is no such method."""
-        if topic not in self._absent:
-            return self._client.rpc(topic, dict(payload), nodeid=0)
-        return self._send(OTHER_NAMES[topic], payload) if topic in OTHER_NAMES else None
-
-    def _receive(self, rpc: Rpc | None) -> dict[str, Any]:
-        if rpc is None:
-            return {}
-        try:
-            return rpc.get(_TIMEOUT)
-        except FluxError as error:
-            # ENOSYS means that the service does not exist; EHOSTUNREACH that the broker is down, which `health`
-            # shows; ENOTSUP that a namespace was removed after it was listed.
-            if error.errnum == errno.ENOSYS:
-                self._absent.add(rpc.topic)
-                # Try the name that older releases have for the method. In these releases, the method takes no
-                # arguments.
-                return self._receive(self._send(rpc.topic, {}))
-            if error.errnum not in (errno.ENOENT, errno.EHOSTUNREACH, errno.EINVAL, errno.ENOTSUP):
-                raise
-            return {}
-
-
-_QUESTIONS: dict[str, dict[str, Any]] = {
-    "attr.list": {},
-    "config.get": {"banks": True},
-    "module.list": {},
-    "kvs.namespace-list": {},
-    "job-manager.list": {"max_entries": 0},
-    "job-manager.queue-list": {},
-    "job-manager.stats-get": {},
-    "resource.status": {},
-    "cron.list": {},
-    "overlay.health": {},
-}
-
-
-def _is_of_a_service(command: str) -> bool:
-    """Whether an installed Flux has started this process for itself: a job shell, a module, or a job validator.
-
-    Before 0.88, Flux's list of processes has only the first word of each command. For the helpers that is `flux`, so
-    the command `flux` counts as a helper, too.
-    """
-    return (
-        command == "flux"
-        or command.startswith(("flux job-", "flux module-"))
-        or command.rpartition("/")[2] in ("flux-shell", "flux-imp")
-    )
-
-
-def _queue(name: str) -> dict[str, str]:
-    return {"name": name} if name else {}
-
-
-def _root(namespace: str) -> dict[str, Any]:
-    return {"namespace": namespace, "flags": 0}
-
-
-def _read(answers: Mapping[str, dict[str, Any]]) -> Facts:
-    facts = Facts()
-    facts.attributes = dict.fromkeys(answers["attr.list"].get("names", ()), _NOT_ASKED)
-    if "queues" in answers["job-manager.queue-list"]:
-        # Without named queues, there is an anonymous one.
-        facts.queues = {name: {} for name in answers["job-manager.queue-list"]["queues"] or [""]}
-    facts.config = answers["config.get"]
-    facts.modules = frozenset(module["name"] for module in answers["module.list"].get("mods", ()))
-    spaces = answers["kvs.namespace-list"].get("namespaces", ())
-    # Ignore the namespaces of jobs, because they are removed with their jobs.
-    names = (str(space["namespace"]) for space in spaces)
-    facts.namespaces = frozenset(name for name in names if not name.startswith("job-"))
-    facts.jobs = {job["id"]: job for job in answers["job-manager.list"].get("jobs", ())}
-    for ranks, drain in answers["resource.status"].get("drain", {}).items():
-        facts.drains.update(dict.fromkeys(map(str, decode_idset(ranks)), str(drain.get("reason", ""))))
-    facts.cron = {str(task["id"]): str(task.get("name", "")) for task in answers["cron.list"].get("entries", ())}
-    facts.health = str(answers["overlay.health"].get("status", "full"))
-    return facts
 
 
 class Verdict:
@@ -366,10 +189,10 @@ class Baseline:
         client, known = lifecycle.client, self.state.facts.jobs
         active = client.rpc("job-manager.list", {"max_entries": 0}, nodeid=0).get(_KILL_TIMEOUT)["jobs"]
         pending = [job for job in active if job["id"] not in known and job["state"] & PENDING]
-        for job in _in_order_of_cancellation(pending):
-            client.rpc("job-manager.raise", _cancellation(job), nodeid=0).get(_KILL_TIMEOUT)
+        for job in in_order_of_cancellation(pending):
+            client.rpc("job-manager.raise", cancellation(job), nodeid=0).get(_KILL_TIMEOUT)
             client.jobs.result(job["id"], _KILL_TIMEOUT)
-            leaks += _describe_active([job])
+            leaks += describe_active([job])
 
     def _resume(self, leaks: list[str]) -> None:
         for rank in sorted(self._instance.lifecycle.run.ends.suspended):
@@ -391,7 +214,7 @@ class Baseline:
             verdict.broken = f"module {changed[0]} was reloaded"
             return
         active = list(before.jobs.values())
-        has_purged = _Restoration(self._instance, before, facts, verdict.leaks).run()
+        has_purged = Restoration(self._instance, before, facts, verdict.leaks).run()
         if verdict.leaks:
             # Check the facts before restoring the keys. The keys need no check afterwards: the commit succeeds, or
             # raises an error.
@@ -449,191 +272,3 @@ def _difference(before: Facts, now: Facts, leaks: list[str]) -> str:
     if before.jobs.keys() - now.jobs.keys():
         return f"jobs could not be restored ({'; '.join(leaks)})"
     return "jobs are still active" if now.jobs.keys() - before.jobs.keys() else ""
-
-
-def _describe_active(jobs: Iterable[dict[str, Any]]) -> list[str]:
-    # Other users' jobs are meant to outlast the test.
-    own = [job for job in jobs if job.get("userid") not in SIMULATED_USERIDS]
-    return [f"job {f58(job['id'])}, which is still active" for job in own]
-
-
-def _in_order_of_cancellation(jobs: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Put each job before those that it may be waiting for, so that no cancellation starts a job."""
-    return sorted(jobs, key=lambda job: (job["state"], job.get("priority", 0), -job["id"]))
-
-
-def _cancellation(job: dict[str, Any]) -> dict[str, object]:
-    return {"id": job["id"], "type": "cancel", "severity": 0}
-
-
-class _Restoration:
-    """Undoes the differences between two states. Each method first adds a line to the leaks for each difference."""
-
-    def __init__(self, instance: FluxInstance, before: Facts, now: Facts, leaks: list[str]) -> None:
-        self._has_purged = False
-        self._client = instance.lifecycle.client
-        self._before = before
-        self._now = now
-        self._leaks = leaks
-
-    def run(self) -> bool:
-        """Undo all differences. Return whether jobs were purged, which is not a leak but changes the KVS."""
-        self._end_jobs()
-        self._end_processes()
-        self._restore_attributes()
-        self._restore_services()
-        return self._has_purged
-
-    def _rpc(self, topic: str, payload: dict[str, object], rank: int = 0) -> None:
-        try:
-            ask(self._client, topic, payload, nodeid=rank, timeout=_TIMEOUT)
-        except FluxError as error:
-            # Ignore processes (ESRCH) and jobs (ENOENT) that have already ended.
-            if error.errnum not in (errno.ESRCH, errno.ENOENT):
-                self._leaks.append(f"({topic}: {error})")
-
-    def _end_jobs(self) -> None:
-        jobs = [jobid for jobid in self._now.jobs if jobid not in self._before.jobs]
-        # A cancellation frees resources, which must not go to the jobs that a fixture has held back.
-        self._restore_queues(only_stop=True)
-        self._leaks += _describe_active(self._now.jobs[jobid] for jobid in jobs)
-        for job in _in_order_of_cancellation(self._now.jobs[jobid] for jobid in jobs):
-            self._rpc("job-manager.raise", _cancellation(job))
-        # Only now start the queues, in which the test may have held jobs back.
-        self._restore_queues()
-        self._skip_scripts(jobs)
-        deadline = time.monotonic() + _TIMEOUT
-        for jobid in jobs:
-            self._client.jobs.result(jobid, max(deadline - time.monotonic(), 0))
-        # Their housekeeping has only started now.
-        self._skip_scripts([])
-        self._note_ended()
-        # Purge inactive jobs. They are not leaks, but the next test would find them in lists.
-        ended = {*self._now.inactive, *jobs}.difference(self._before.inactive)
-        if ended:
-            self._has_purged = True
-            self._purge(ended)
-
-    def _skip_scripts(self, jobs: list[int]) -> None:
-        """End the modelled scripts of a site, which would hold nodes in the next test, or wait for a manual clock."""
-        if any(map(is_idle, (self._now.config or {}).get("job-manager", {}).values())):
-            self._rpc("job-manager.skip-scripts", {"ids": jobs})
-
-    def _note_ended(self) -> None:
-        """Report a fixture's job if the test has cancelled or purged it. Keep a job that has ended by itself."""
-        for jobid in sorted(self._before.jobs.keys() - self._now.jobs.keys()):
-            if jobid not in self._now.inactive:
-                self._leaks.append(f"job {f58(jobid)} purged")
-            elif self._client.jobs.get(jobid, ["result"]).get("result") == CANCELED:
-                self._leaks.append(f"job {f58(jobid)} canceled")
-            else:
-                del self._before.jobs[jobid]
-                self._before.inactive.append(jobid)
-
-    def _purge(self, ended: set[int]) -> None:
-        if self._before.inactive:
-            for jobid in ended:
-                # `force` is a number here, although it is a boolean in job-manager.purge.
-                self._rpc("job-manager.purge-id", {"id": jobid, "force": 1})
-            return
-        # Fast path if all inactive jobs can go: purge _BATCH jobs with each request.
-        request = {"age_limit": -1.0, "num_limit": 0, "batch": _BATCH, "force": True}
-        while self._client.rpc("job-manager.purge", request, nodeid=0).get(_TIMEOUT).get("count", 0) >= _BATCH:
-            pass
-
-    def _end_processes(self) -> None:
-        for rank, processes in self._now.processes.items():
-            leaked = processes.keys() - self._before.processes.get(rank, {}).keys()
-            for pid in sorted(leaked):
-                self._leaks.append(f"process {processes[pid]} (pid {pid}) on rank {rank}")
-                self._rpc("rexec.kill", {"pid": pid, "signum": int(signal.SIGKILL)}, rank)
-            deadline = time.monotonic() + _TIMEOUT
-            while leaked and time.monotonic() < deadline:
-                listed = self._client.rpc("rexec.list", {}, nodeid=rank).get(_TIMEOUT)["procs"]
-                leaked &= {process["pid"] for process in listed if process.get("state") != "Z"}
-                # Poll, because no event reports the end of a background process.
-                time.sleep(_INTERVAL if leaked else 0)
-
-    def _restore_attributes(self) -> None:
-        before, now = self._before.attributes, self._now.attributes
-        for name in sorted(before.keys() | now.keys()):
-            if before.get(name) == now.get(name):
-                continue
-            if name not in before:
-                self._leaks.append(f"attribute {name}")
-                self._rpc("attr.rm", {"name": name})
-            elif before[name] == _NOT_ASKED:
-                # The old value is unknown, so it cannot be restored. The difference remains, and the instance is
-                # replaced.
-                self._leaks.append(f"attribute {name} removed")
-            else:
-                self._leaks.append(f"attribute {name}={now.get(name)} (was {before[name]})")
-                if name == "clock.mode":
-                    # Set the mode through the service, which informs all ranks.
-                    self._rpc("clock.mode", {"mode": before[name]})
-                else:
-                    self._rpc("attr.set", {"name": name, "value": before[name]})
-
-    def _restore_services(self) -> None:
-        before, now = self._before, self._now
-        for name in sorted(now.namespaces - before.namespaces):
-            self._leaks.append(f"KVS namespace {name}")
-            self._rpc("kvs.namespace-remove", {"namespace": name})
-        for name in sorted(before.namespaces - now.namespaces):
-            self._leaks.append(f"KVS namespace {name} removed")
-            # Create the namespace again from its old root, whose blobs are still stored.
-            self._rpc(
-                "kvs.namespace-create", {**_root(name), "rootref": before.roots.get(name), "owner": os.geteuid()}
-            )
-        self._restore_drains()
-        for task in sorted(now.cron.keys() - before.cron.keys(), key=int):
-            self._leaks.append(f"cron task {task} ({now.cron[task]})")
-            self._rpc("cron.delete", {"id": int(task), "kill": True})
-        self._leaks += [
-            f"cron task {task} ({before.cron[task]}) removed" for task in before.cron.keys() - now.cron.keys()
-        ]
-        if before.config != now.config:
-            self._leaks.append("configuration")
-            self._rpc("config.load", dict(before.config or {}))
-        for name in sorted(now.modules - before.modules):
-            self._leaks.append(f"module {name}")
-            self._rpc("module.remove", {"name": name})
-        self._leaks += [f"module {name} removed" for name in sorted(before.modules - now.modules)]
-
-    def _restore_drains(self) -> None:
-        before, now = self._before.drains, self._now.drains
-        for rank in sorted(before.keys() | now.keys(), key=int):
-            if rank not in before:
-                self._leaks.append(f"drain of rank {rank} ({now[rank]})")
-                self._rpc("resource.undrain", {"targets": rank})
-            elif rank not in now:
-                self._leaks.append(f"rank {rank} no longer drained")
-                self._rpc("resource.drain", {"targets": rank, "reason": before[rank]})
-            elif now[rank] != before[rank]:
-                self._leaks.append(f"drain of rank {rank} ({now[rank]}, was {before[rank]})")
-                self._rpc("resource.drain", {"targets": rank, "reason": before[rank], "mode": "overwrite"})
-
-    def _restore_queues(self, *, only_stop: bool = False) -> None:
-        for name, before in self._before.queues.items():
-            if name not in self._now.queues:
-                # The test has replaced the configuration.
-                continue
-            if not only_stop:
-                self._restore_switch(name, "enable", "disable_reason", "disabled")
-            if not only_stop or not before.get("start"):
-                self._restore_switch(name, "start", "stop_reason", "stopped")
-
-    def _restore_switch(self, name: str, switch: str, reason: str, word: str) -> None:
-        """Restore whether a queue is enabled, or whether it is started, and the reason why not."""
-        before, now = self._before.queues[name], self._now.queues[name]
-        if now.get(switch) != before.get(switch):
-            self._leaks.append(f"queue {name or 'default'} {word if before.get(switch) else 'in use'}")
-        elif now.get(reason) != before.get(reason):
-            self._leaks.append(f"queue {name or 'default'} {word} ({now.get(reason)}, was {before.get(reason)})")
-        else:
-            return
-        request: dict[str, object] = {**_queue(name), "all": not name, switch: bool(before.get(switch))}
-        if before.get(reason):
-            request["reason"] = before[reason]
-        self._rpc(f"job-manager.queue-{switch}", request)
-        now.update({switch: before.get(switch), reason: before.get(reason)})
