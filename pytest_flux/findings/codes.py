@@ -17,6 +17,10 @@ ERROR = "error"
 
 OBSERVED = "observed"
 """The title of all causes."""
+_NOT_PORTABLE = "may not pass on a real Flux"
+
+PEDANTIC_OPTION = "--flux-pedantic"
+GUEST_OPTION = "--flux-role=guest"
 
 COVERED_BY_BARE_ERROR = frozenset(
     """
@@ -29,11 +33,19 @@ COVERED_BY_BARE_ERROR = frozenset(
 
 
 class Code(NamedTuple):
-    """``title`` heads a section of a report, which codes may share. ``meaning`` is for the manual."""
+    """``title`` heads a section of a report, which codes may share. ``meaning`` is for the manual.
+
+    The title suggests ``option``, unless that is in effect.
+    """
 
     kind: str
     title: str
     meaning: str
+    option: str = ""
+
+
+def _leniency(meaning: str) -> Code:
+    return Code(NOTICE, _NOT_PORTABLE, meaning, PEDANTIC_OPTION)
 
 
 def _cause(meaning: str) -> Code:
@@ -42,67 +54,54 @@ def _cause(meaning: str) -> Code:
 
 CODES = {
     # -- notices, in the order of the terminal summary
-    "not-portable": Code(
-        NOTICE,
-        "may not pass on a real Flux (try --flux-pedantic)",
+    "not-portable": _leniency(
         "The embedded broker has accepted something that flux-core rejects or handles differently.",
     ),
-    "wait-cut-short": Code(
-        NOTICE,
-        "may not pass on a real Flux (try --flux-pedantic)",
+    "wait-cut-short": _leniency(
         "A command such as ``flux submit --wait`` has failed because it lost its broker. flux-core's command `exits "
         "as if its jobs had finished <faults.rst#outages>`_, usually with 0.",
     ),
-    "beyond-personality": Code(
-        NOTICE,
-        "may not pass on a real Flux (try --flux-pedantic)",
+    "beyond-personality": _leniency(
         "The test has used a service of the embedded broker that flux-core does not load with its ``personality``.",
     ),
-    "module-left-loaded": Code(
-        NOTICE,
-        "may not pass on a real Flux (try --flux-pedantic)",
+    "module-left-loaded": _leniency(
         "A custom broker module was still loaded when its instance stopped. flux-core then exits with an error.",
     ),
-    "step-too-long": Code(
-        NOTICE,
-        "may not pass on a real Flux (try --flux-pedantic)",
+    "step-too-long": _leniency(
         "A step has requested all the time that its batch job or allocation has left. That fits only on a virtual "
         "clock. flux-core rejects the step, because some of that time passes before the request arrives.",
     ),
-    "job-not-portable": Code(
-        NOTICE,
-        "may not pass on a real Flux (try --flux-pedantic)",
+    "job-not-portable": _leniency(
         "A job, or a command about jobs, has worked only because embedded brokers are lenient. Examples are a "
         "repeated dependency, and a nested instance whose command has a space in its path.",
     ),
-    "config-not-portable": Code(
-        NOTICE,
-        "may not pass on a real Flux (try --flux-pedantic)",
+    "config-not-portable": _leniency(
         "A configuration has worked only because embedded brokers are lenient. Examples are a setting that flux-core "
         "reads only at its start, and a core that ``resource.config`` lists twice.",
     ),
-    "output-file-shared": Code(
-        NOTICE,
-        "may not pass on a real Flux (try --flux-pedantic)",
+    "arguments-not-portable": _leniency(
+        "flux-core reads the arguments of a command differently: ``--`` before the script of ``flux batch``, or "
+        "doubled braces in an output format.",
+    ),
+    "output-file-shared": _leniency(
         "A job's output file had another writer, such as a job with the same ``--output``. On flux-core, they "
         "overwrite each other's lines. This is harmless if nothing reads the file.",
     ),
-    "input-not-buffered": Code(
-        NOTICE,
-        "may not pass on a real Flux (try --flux-pedantic)",
+    "input-not-buffered": _leniency(
         "A job got input from a pipe that was still open. Without ``--unbuffered``, flux-core holds such input back. "
         "This is harmless unless the writer waits for the job to react.",
     ),
     "site-setting": Code(
         NOTICE,
-        "may not pass on a real Flux (try --flux-pedantic)",
+        _NOT_PORTABLE,
         "A file or setting that was passed with ``cluster=`` is ignored, or is only partly simulated.",
     ),
     "needs-owner": Code(
         NOTICE,
-        "needs owner rights, which users of this site lack (try --flux-role=guest)",
+        "needs owner rights, which users of this site lack",
         "The test ran on a modelled site with the instance owner's rights, and made a request that the site's "
         "ordinary users may not make.",
+        GUEST_OPTION,
     ),
     "stand-in-bypassed": Code(
         NOTICE,
@@ -235,6 +234,12 @@ CODES = {
         "here-documents that never ended",
         "``check()`` has passed, but bash did not find the end marker of a here-document. So it took the rest of the "
         "script for the document's text. This is harmless if no commands follow the document.",
+    ),
+    "exec-not-started": Code(
+        NOTICE,
+        "programs that flux exec could not start",
+        "``check()`` has passed, but the job's stderr shows that ``flux exec`` could not find or execute a program. "
+        "This is harmless if the script handles the error.",
     ),
     "shell-unwatched": Code(
         NOTICE,

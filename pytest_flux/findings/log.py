@@ -119,7 +119,9 @@ class FindingLog:
 
     def add(self, finding: Finding) -> None:
         """Report a finding about this instance, or keep it in ``unreported``."""
-        remedy = self.remedies.get(finding.code, finding.remedy)
+        remedy = finding.remedy
+        if not finding.has_option:
+            remedy = self.remedies.get(finding.code, remedy)
         if finding.code in self.withheld or not report(finding._replace(remedy=remedy)):
             self.unreported.append(finding)
 

@@ -80,7 +80,7 @@ def lines(findings: list[Finding], *, is_verbose: bool = True) -> list[str]:
 def report_sections(findings: list[Finding], *, is_verbose: bool) -> Iterator[tuple[str, list[str]]]:
     """The titles and lines of the sections about a failed or stuck test."""
     for title, group in _group(findings, lambda each: CODES[each.code].title).items():
-        yield title, lines(group, is_verbose=is_verbose)
+        yield _with_option(title, group), lines(group, is_verbose=is_verbose)
 
 
 def summary_sections(
@@ -97,10 +97,19 @@ def summary_sections(
         elif is_notice(group[0]):
             text = "\n".join(_by_text(group, None if is_verbose else _MOST_TESTS))
             text = shorten(text, _MOST_LINES_OF_A_NOTICE, is_verbose=is_verbose)
-            yield CODES[group[0].code].title, [text, _codes(group)]
+            yield _with_option(CODES[group[0].code].title, findings), [text, _codes(group)]
         else:
             texts = [f"{each.test}: {line(each)}" for each in group] if is_verbose else [_count(group, has_reports)]
             yield f"{OBSERVED} in failed or stuck tests", texts
+
+
+def _with_option(title: str, findings: list[Finding]) -> str:
+    """Add an option to a title, if it is worth trying for one of the findings under that title."""
+    for each in findings:
+        code = CODES[each.code]
+        if code.title == title and code.option and not each.has_option:
+            return f"{title} (try {code.option})"
+    return title
 
 
 def _count(group: list[Finding], has_reports: bool) -> str:

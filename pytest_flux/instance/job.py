@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.client.job_follow import JobOutput, JobResult
     from pytest_flux.client.timeouts import Timeout
+    from pytest_flux.instance.broker_run import BrokerRun
     from pytest_flux.instance.history.epochs import Epoch
     from pytest_flux.instance.history.summary import Summary
     from pytest_flux.protocol.literals import AwaitedState, JobState, JobStatus
@@ -74,12 +75,14 @@ OTHER_NAMES = {
 
 
 class Home(Protocol):
-    """The Lifecycle of a job's instance. Both attributes are replaced over time."""
+    """The Lifecycle of a job's instance. Its attributes are replaced over time."""
 
     @property
     def epoch(self) -> Epoch: ...  # noqa: D102
     @property
     def history(self) -> JobSource: ...  # noqa: D102
+    @property
+    def run(self) -> BrokerRun: ...  # noqa: D102
 
 
 class Job(JobDetails):
@@ -110,7 +113,7 @@ class Job(JobDetails):
             return self._first_source
         if self._home.epoch.of(self.id) is self._epoch:
             return self._home.history
-        return LostJobs(self._first_source)
+        return LostJobs(self._first_source, has_statedir=self._home.run.statedir is not None)
 
     @property
     def _issuer(self) -> object:

@@ -28,6 +28,7 @@ _REMEDIES = {
             "step-too-long",
             "job-not-portable",
             "config-not-portable",
+            "arguments-not-portable",
             "output-file-shared",
             "input-not-buffered",
         ),

@@ -31,6 +31,7 @@ _J = TypeVar("_J")
 class Dependency(str, Generic[_J]):
     """A dependency of a job, such as ``"afterok:ƒ2oLkTLb"``. It also compares equal to the Job that it names.
 
+    In a comparison with a string, the job's id may have any encoding.
     ``scheme`` is the part before the colon. ``job`` is the other job, or None for ``begin-time`` and the like.
     """
 
@@ -39,7 +40,13 @@ class Dependency(str, Generic[_J]):
     job: _J | None
 
     def __eq__(self, other: object) -> bool:
-        return str.__eq__(self, other) if isinstance(other, str) else self.job is not None and self.job == other
+        if not isinstance(other, str):
+            return self.job is not None and self.job == other
+        scheme, _, value = other.partition(":")
+        if self.job is not None and scheme == self.scheme:
+            with suppress(ProtocolError):
+                return parse_fluid(value) == parse_fluid(self.partition(":")[2])
+        return str.__eq__(self, other)
 
     def __ne__(self, other: object) -> bool:
         return not self == other

@@ -84,7 +84,7 @@ def remedy_for_task(name: str, stand_ins: Collection[str]) -> str:
     if not name.strip():
         return ""
     if name == "flux":
-        return "PATH was replaced, as by a login shell's profile: add `flux` there, or use broker='embedded'"
+        return "PATH was replaced, as by a login shell's profile: add the directory of `flux` there"
     if name in stand_ins:
         return "it has a stand-in, but PATH was replaced, as by a login shell's profile: use the stand-in's .path"
     if name in _BASH_WORDS | {"cd"} or re.search(r"[\s=]", name):

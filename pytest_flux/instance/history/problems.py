@@ -48,6 +48,10 @@ _USE_FILE = "to check its commands, put them in a script file"
 _CANNOT_START = re.compile(r"start failed: (.+): (?:No such file or directory|(Permission denied))")
 """The note of the exception that a job shell raises for a missing program."""
 
+_EXEC_ERROR = re.compile(
+    r"flux-exec: Error: rank \d+: (.+?): (?:error launching process: )?(No such file or directory|Permission denied)$"
+)
+
 _UNKNOWN_SUBCOMMAND = re.compile(r"flux: `.*' is not a flux command.*")
 _SUBMISSION_ERROR = re.compile(
     r"flux[- ](?:alloc|batch|bulksubmit|run|submit): (?:ERROR|error): .+|(?:cc=\d+: )?\[Errno \d+\] .+"
@@ -172,6 +176,7 @@ class _Search:
             )
         english = translate(text, lines, environ)
         self._report_here_documents(job, lines, english)
+        self._report_exec_errors(job, lines)
         suspects = possible_errors(lines, shell) | english.keys()
         suspects.update(filter(_FLUX_ERROR.match, lines), (line for line in lines if _READ_ONLY in line))
         for line in dict.fromkeys(filter(suspects.__contains__, lines)):
@@ -192,6 +197,14 @@ class _Search:
                 self._seen.add(line)
                 fact = f"job {job} printed `{without_directory(line)}`"
                 self.doubts.append(Finding("endless-here-document", fact, _END_DOCUMENT, job.id))
+
+    def _report_exec_errors(self, job: JobDetails, lines: list[str]) -> None:
+        """Name each program once, although every rank has its own message."""
+        matches = {match.groups(): match.string for match in map(_EXEC_ERROR.search, lines) if match}
+        for (program, reason), line in matches.items():
+            if self._files.has_printed(job, line, program) is not False:
+                fact = f"in job {job}, `flux exec` could not start {program}: {reason}"
+                self.doubts.append(Finding("exec-not-started", fact, job=job.id))
 
     def _doubt(self, code: str, job: JobDetails, reason: str, remedy: str) -> None:
         fact = f"check() may have missed errors in the stderr of job {job} ({reason})"
@@ -256,6 +269,10 @@ class _Search:
             return Finding("job-failed", fact)
         if result.status not in ("FAILED", "TIMEOUT") and enclosing._partial_result().succeeded:
             remedy = "a script must wait for the steps that it submits, as with `flux queue drain`"
+            if result.status == "CANCELED":
+                # The cleanup of an instance cancels its steps with the same request as a script.
+                pattern = rf"\({re.escape(job.name)}\) was canceled"
+                remedy = f"if that is intended, pass ignore={pattern!r} to check(); otherwise, {remedy}"
         return Finding("step-failed", fact, remedy)
 
     def _missing_stand_in(self, job: JobDetails, result: JobResult) -> str:

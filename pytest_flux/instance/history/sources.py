@@ -195,12 +195,16 @@ class JobSource:
 class LostJobs(JobSource):
     """The jobs of ``earlier`` that a restart has lost. Other jobs may have their ids now, so it answers nothing."""
 
-    def __init__(self, earlier: JobSource) -> None:
+    def __init__(self, earlier: JobSource, *, has_statedir: bool) -> None:
         super().__init__(self._refuse)
+        self._has_statedir = has_statedir
         self.has_ascii_ids = earlier.has_ascii_ids
 
     def _refuse(self) -> Flux:
-        raise FluxError(errno.ENOENT, "the instance has been restarted without this job; to keep jobs, set statedir=")
+        advice = "to keep jobs, set statedir="
+        if self._has_statedir:
+            advice = "its statedir lacked the job, as can happen to the latest jobs if rank 0 is killed"
+        raise FluxError(errno.ENOENT, f"the instance has been restarted without this job; {advice}")
 
 
 class NestedJobs(JobSource):

@@ -8,8 +8,9 @@ from dataclasses import dataclass, field
 import pytest
 
 from pytest_flux.findings import Finding, log, text
-from pytest_flux.findings.codes import CAUSE, CODES, ERROR
+from pytest_flux.findings.codes import CAUSE, CODES, ERROR, GUEST_OPTION, PEDANTIC_OPTION
 from pytest_flux.plugin.session.state import state_of
+from pytest_flux.plugin.settings import options
 from pytest_flux.plugin.verdict import filters
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase
@@ -65,7 +66,7 @@ class Register:
         if phase.failed or not new:
             return ""
         phase.listed = self.show(new)
-        return _describe_errors(phase.listed, self.item.config)
+        return _describe_errors(phase.listed, self.item)
 
     def add_evidence(self, phase: Phase, evidence: Evidence) -> None:
         """Add the findings to the report of a failure, and to the teardown report, which every test has."""
@@ -94,9 +95,18 @@ def register_of(item: pytest.Item) -> Register:
 def receive(config: pytest.Config, finding: Finding) -> None:
     """Keep a finding for the reports of the current test. Print an urgent one immediately."""
     state = state_of(config)
+    if _is_given(config, CODES[finding.code].option):
+        finding = finding._replace(has_option=True)
     state.findings.setdefault((finding.code, finding.fact), finding)
     if finding.is_urgent and filters.kinds_of(config, state.item)[finding.code] != filters.IGNORE:
         state.print_now(f"pytest-flux: {text.line(finding)}")
+
+
+def _is_given(config: pytest.Config, option: str) -> bool:
+    """Whether the run has an option, which a marker may have overridden and which ``start()`` ignores."""
+    if option == PEDANTIC_OPTION:
+        return bool(options.early_value(config, "pedantic"))
+    return option == GUEST_OPTION and options.early_value(config, "role") == "guest"
 
 
 def is_verbose(config: pytest.Config) -> bool:
@@ -109,10 +119,10 @@ def _repeats(finding: Finding, listed: Finding) -> bool:
     return finding.fact.startswith(listed.fact) and finding.remedy in ("", listed.remedy)
 
 
-def _describe_errors(errors: list[Finding], config: pytest.Config) -> str:
+def _describe_errors(errors: list[Finding], item: pytest.Item) -> str:
     """Start with the fact, because pytest's list of failures shows only the first line."""
     first, *others = errors
-    why = "" if CODES[first.code].kind == ERROR else " because of --flux-findings or flux_findings"
-    return "\n".join(
-        [f"flux: {first}", f"[{first.code}] is an error{why}", *text.lines(others, is_verbose=is_verbose(config))]
-    )
+    verdict = f"[{first.code}] is an error"
+    if CODES[first.code].kind != ERROR:
+        verdict += f" because of {filters.source_of(first.code, item)}"
+    return "\n".join([f"flux: {first}", verdict, *text.lines(others, is_verbose=is_verbose(item.config))])

@@ -4,33 +4,52 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import zip_longest
 
 import pytest
 
 from pytest_flux.findings.codes import CAUSE, CODES, COVERED_BY_BARE_ERROR, ERROR, NOTICE
 from pytest_flux.plugin.settings import markers, options
+from pytest_flux.settings.table import OPTIONS
 
 IGNORE = "ignore"
 
 
 def kinds_of(config: pytest.Config, item: pytest.Item | None = None) -> dict[str, str]:
     """The kind of each code, or IGNORE, in this run or for one test. Raises UsageError for an invalid option."""
-    filters = options.value_of(config, "findings")
-    if item is not None:
-        # An invalid marker fails the test's setup, and the report of that failure needs the filters too.
-        with suppress(pytest.UsageError):
-            filters = markers.value_for(item, "findings")
     kinds = {name: code.kind for name, code in CODES.items()}
-    for text in filters:
-        action, _, name = text.partition(":")
-        codes = [name] if name else _covered_by(action)
-        for each in codes:
+    for text in _filters(config, item):
+        action = text.partition(":")[0]
+        for each in _covered_by(text):
             kinds[each] = CODES[each].kind if action == "default" else action
     return kinds
 
 
-def _covered_by(action: str) -> Iterable[str]:
-    """The codes to which a filter without a code applies."""
+def source_of(code: str, item: pytest.Item) -> str:
+    """Name the place of the filter that decides a code for a test."""
+    config, setting = item.config, OPTIONS["findings"]
+    preset = f"flux_preset = {options.value_of(config, 'preset')}"
+    names = {"preset": preset, "ini": setting.key, "command line": setting.option}
+    sources = [names[source] for line, source in options.entries(config, setting) for _ in setting.kind.parse(line)]
+    # The filters of markers follow those of the run.
+    pairs = zip_longest(_filters(config, item), sources, fillvalue="findings= in the flux marker")
+    return [source for text, source in pairs if code in _covered_by(text)][-1]
+
+
+def _filters(config: pytest.Config, item: pytest.Item | None) -> tuple[str, ...]:
+    filters: tuple[str, ...] = options.value_of(config, "findings")
+    if item is not None:
+        # An invalid marker fails the test's setup, and the report of that failure needs the filters too.
+        with suppress(pytest.UsageError):
+            filters = markers.value_for(item, "findings")
+    return filters
+
+
+def _covered_by(text: str) -> Iterable[str]:
+    """The codes to which a filter applies."""
+    action, _, code = text.partition(":")
+    if code:
+        return [code]
     notices = CODES.keys() & COVERED_BY_BARE_ERROR if action == ERROR else CODES
     return [name for name in notices if CODES[name].kind == NOTICE]
 

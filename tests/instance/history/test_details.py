@@ -99,6 +99,10 @@ def test_dependencies():
     system = {"dependencies": [{"scheme": scheme, "value": value} for scheme, value in values]}
     first, second = jobs_of({BIG: record(), 2: record(system=system)})
     assert second.dependencies == [f"afterok:{f58(BIG)}", "afterany:?", "begin-time:3700", "singleton"]
+    assert second.dependencies[0] == f"afterok:{BIG}"
+    for other in (f"afterany:{BIG}", f"afterok:{BIG + 1}", "afterok:", "afterok:no-such-words", str(BIG)):
+        assert second.dependencies[0] != other
+    assert second.dependencies[2] != f"begin-time:{f58(3700)}"
     assert [(each == first, each != first, each == second) for each in second.dependencies[:2]] == [
         (1, 0, 0),
         (0, 1, 0),

@@ -1,5 +1,6 @@
 """Job.check() and the record of rejected submissions."""
 
+import ast
 import pickle
 
 import pytest
@@ -54,6 +55,31 @@ def test_check(engine, tmp_path, monkeypatch):
         if engine == "system":
             with pytest.raises(RuntimeError, match="broker='embedded'"):
                 _ = flux.rejections
+
+
+@pytest.mark.slow
+def test_a_canceled_step_is_told_a_pattern_that_works(site):
+    job = run_script(site, "flux cancel $(flux submit --urgency=0 --job-name=c++ true); flux queue drain")
+    [line] = problems_of(job).lines
+    job.check(ignore=ast.literal_eval(line.partition("ignore=")[2].partition(" to check()")[0]))
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("english")
+@produces("exec-not-started")
+@avoids("exec-not-started")
+def test_programs_that_flux_exec_cannot_start(engine, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "plain").touch()
+    commands = ("./absent", "./plain", "./quiet 2>/dev/null", "./expected", "ls absent")
+    with pytest_flux.start(broker=engine, size=2) as flux:
+        job = run_script(flux, "\n".join(f"flux exec -r all {each} || true" for each in commands), "-N2")
+        with recorded() as found:
+            job.check(ignore="expected")
+    assert [each.fact.partition("could not start ")[2] for each in found if each.code == "exec-not-started"] == [
+        "./absent: No such file or directory",
+        "./plain: Permission denied",
+    ]
 
 
 @pytest.mark.parametrize("shell", ["sh", "bash"])

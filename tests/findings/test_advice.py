@@ -1,0 +1,68 @@
+"""Advice names the setting that is responsible, and suggests none that is already in effect."""
+
+import shutil
+
+import pytest
+
+import pytest_flux
+from tests.findings.support import recorded
+
+pytestmark = pytest.mark.slow
+
+OLD_SITE = {"pytest-flux": {"flux-version": "0.80.0"}}
+AMBIGUOUS = "flux run true --task one"
+
+
+def test_an_error_names_the_source_of_its_filter(pytester, run_pytest):
+    pytester.makeini("[pytest]\nflux_preset = recommended\nflux_findings = error:missed-fault,error:ran-in-tmp")
+    pytester.makepyfile("""
+        import pytest
+        from pytest_flux.findings import Finding, report
+
+        @pytest.mark.flux(broker="embedded", findings="error:leaked-state")
+        @pytest.mark.parametrize("code", ["needs-owner", "missed-fault", "ran-in-tmp", "leaked-state"])
+        def test_it(flux_instance, code):
+            report(Finding(code, "a fact"))
+    """)
+    result = run_pytest("--flux-findings=error:ran-in-tmp", "--flux-role=guest")
+    assert {line for line in result.outlines if line.startswith("[") and "is an error" in line} == {
+        "[needs-owner] is an error because of flux_preset = recommended",
+        "[missed-fault] is an error because of flux_findings",
+        "[ran-in-tmp] is an error because of --flux-findings",
+        "[leaked-state] is an error because of findings= in the flux marker",
+    }
+    result.stdout.no_fnmatch_line("*try --flux-role*")
+
+
+@pytest.mark.parametrize(
+    ("marker", "preset", "count"), [(False, "none", 2), (True, "none", 0), (False, "recommended", 0)]
+)
+def test_pedantic_option(pytester, run_pytest, marker, preset, count):
+    pytester.makepyfile(f"""
+        import pytest
+
+        @pytest.mark.flux(broker="embedded", conf={OLD_SITE}, pedantic={marker})
+        def test_it(flux_instance):
+            assert not flux_instance.run("{AMBIGUOUS}").args
+    """)
+    output = run_pytest(f"--flux-preset={preset}").stdout.str()
+    assert (output.count("may not pass on a real Flux"), output.count("(try --flux-pedantic)")) == (2, count)
+
+
+@pytest.mark.parametrize("pedantic", [False, True])
+def test_pedantic_keyword(pedantic):
+    with recorded() as found, pytest_flux.start(broker="embedded", conf=OLD_SITE, pedantic=pedantic) as flux:
+        flux.run(AMBIGUOUS, check=True)
+    assert ["pedantic=True" in each.remedy for each in found if each.code == "not-portable"] == [not pedantic]
+
+
+@pytest.mark.parametrize("has_statedir", [False, True])
+def test_statedir_of_a_lost_job(tmp_path, has_statedir):
+    with pytest_flux.start(broker="embedded", statedir=tmp_path / "state" if has_statedir else None) as flux:
+        job = flux.submit(["true"], urgency=0)
+        flux.stop()
+        shutil.rmtree(tmp_path / "state", ignore_errors=True)
+        flux.start()
+        with pytest.raises(pytest_flux.FluxError, match="without this job") as caught:
+            job.cancel()
+    assert ("set statedir=" in str(caught.value)) != has_statedir
