@@ -97,6 +97,17 @@ def test_starter(pytester):
 
 
 @pytest.mark.slow
+def test_starter_notices_a_misspelled_option(pytester, run_pytest):
+    """Even the test that expects a rejection fails, because the reason is another one."""
+    write_starter(pytester.path)
+    tool = pytester.path / "tool.py"
+    tool.write_text(tool.read_text().replace('"-N4"', '"--nodez=4"'))
+    result = run_pytest("test_tool.py::test_limit_of_the_queue")
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["E *unrecognized arguments: --nodez=4*"])
+
+
+@pytest.mark.slow
 @pytest.mark.since("0.88", "the manual describes that release")
 def test_instance_for_several_ci_steps(pytester, engine, monkeypatch):
     write_snippets(ROOT / "docs" / "ci.rst", pytester.path)
