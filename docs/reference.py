@@ -222,18 +222,9 @@ Lenient and reported
 
 If a test relies on one of these differences, the terminal summary names the test and describes the difference.
 `Pedantic mode <pedantic.rst>`_ removes `nearly all <limits.rst#pedantic-mode>`_ of them, and also exposes the races
-that embedded brokers hide by responding sooner than flux-core. Some of the differences are:
+that embedded brokers hide by responding sooner than flux-core.
 
-* ``flux job cancel``, which flux-core 0.79 has removed;
-* a date with a ``T`` in ``--begin-time``, which flux-core misreads;
-* two running jobs with the same ``--output`` file, which overwrite each other's lines on flux-core;
-* a task that opens ``/dev/stderr``, which fails on flux-core. This is reported only if the command or script
-  spells out the path;
-* a mock job that is ended by a signal or a node failure, which flux-core's mock jobs ignore. This is not
-  reported with a virtual clock.
-
-`differences.py <../tests/parity/differences.py>`_ has the complete list, as the entries of the kind ``LENIENT``.
-
+{lenient}
 Ignored settings
 ~~~~~~~~~~~~~~~~
 
@@ -363,12 +354,15 @@ def _versions() -> str:
 def _embedded() -> str:
     known = runpy.run_path(str(DIFFERENCES))
     differences = known["DIFFERENCES"].values()
-    undetected = [
-        (each.here, each.there + _releases(each.since)) for each in differences if each.kind == "undetected"
-    ]
+
+    def table(kind: str) -> str:
+        rows = [(each.here, each.there + _releases(each.since)) for each in differences if each.kind == kind]
+        return _table([("Embedded", "flux-core"), *rows])
+
     return EMBEDDED.format(
         supported=_supported(),
-        undetected=_table([("Embedded", "flux-core"), *undetected]),
+        undetected=table("undetected"),
+        lenient=table("lenient"),
         ignored="".join(
             _item("* ", f"{title}: {', '.join(f'`{name}`' for name in names)}")
             for title, names in (
