@@ -1,7 +1,8 @@
 """The names that users of the package may rely on, one a line, as a program would write them.
 
-``python -m tests.surface`` adds this release's to ``tests/releases/names.txt``. ``tests/test_earlier_names.py``
-checks that they keep working, and ``tests/test_public_names.py`` compares them with the manual.
+``python -m tests.surface`` adds this release's documented names to ``tests/releases/names.txt``. The internal names
+in that file are those of earlier releases, and no new ones join them. ``tests/test_earlier_names.py`` checks that all
+recorded names keep working, and ``tests/test_public_names.py`` compares them with the manual.
 """
 
 from __future__ import annotations
@@ -9,6 +10,9 @@ from __future__ import annotations
 import ast
 import inspect
 import re
+import subprocess
+import sys
+import tempfile
 import textwrap
 from collections.abc import Iterable, Iterator
 from dis import opmap
@@ -35,6 +39,21 @@ MODULES = {
 
 RECORD = Path(__file__).parent / "releases" / "names.txt"
 """Each name and signature that was ever released, below a line ``# VERSION`` for the first release that had it."""
+
+DOCS = Path(__file__).parent.parent / "docs"
+
+DICTS_OF_SETTINGS = (pytest_flux.SettingsKeywords, pytest_flux.MarkerKeywords, pytest_flux.FixtureKeywords)
+"""Their keys are generated from the same table as the list of settings in the reference."""
+
+LIST_OBJECTS = """
+import sys
+from sphinx.application import Sphinx
+
+settings = {"extensions": ["sphinx.ext.autodoc"], "root_doc": "api", "include_patterns": ["api.rst"]}
+app = Sphinx(sys.argv[1], None, sys.argv[2], sys.argv[2], "dummy", settings, status=None)
+app.build()
+print(*(name.removeprefix("pytest_flux.") for name in app.env.domains["py"].objects))
+"""
 
 _STORES = {opmap["STORE_ATTR"]}
 
@@ -65,6 +84,40 @@ def surface() -> Iterator[str]:
     yield from (f"pytest.mark.flux {name}=" for name in MarkerKeywords.__annotations__)
     yield from (f"submit {name}=" for name in SubmitKeywords.__annotations__)
     yield from of_plugin(fixtures, hooks, OPTIONS)
+
+
+def documented_surface(shown: set[str]) -> list[str]:
+    """The lines of :func:`surface` that a release may add to the record, given the names on the API page."""
+    internal = undocumented(shown)
+    return [line for line in surface() if line.partition("(")[0] not in internal]
+
+
+def names_on_api_page() -> set[str]:
+    """The objects that Sphinx finds in ``docs/api.rst``."""
+    with tempfile.TemporaryDirectory() as directory:
+        return set(subprocess.check_output([sys.executable, "-c", LIST_OBJECTS, DOCS, directory], text=True).split())
+
+
+def undocumented(shown: set[str]) -> set[str]:
+    """The attributes of public classes that the API page leaves out, given the names on that page."""
+
+    def is_documented(kind: type, name: str) -> bool:
+        # A class may describe its attributes in its own docstring.
+        bases = [base for base in kind.__mro__ if base.__name__ in shown]
+        return any(f"{base.__name__}.{name}" in shown or f"``{name}``" in str(base.__doc__) for base in bases)
+
+    return {
+        name
+        for kind in classes()
+        if kind not in DICTS_OF_SETTINGS
+        for name in names_in(of_classes([kind])) - shown
+        if not is_documented(kind, name.partition(".")[2])
+    }
+
+
+def names_in(lines: Iterable[str]) -> set[str]:
+    """The lines without their signatures."""
+    return {line.partition("(")[0] for line in lines}
 
 
 def of_package() -> Iterator[str]:
@@ -148,12 +201,9 @@ def _assigned(kind: type) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    import subprocess
-    import sys
-
     said = subprocess.run([sys.executable, "-m", "pytest", "--help"], capture_output=True, text=True, check=True)
     # A second run for the same version replaces the lines of the first.
     heading = f"# {Version(pytest_flux.__version__).base_version}\n"
     earlier = RECORD.read_text(encoding="utf-8").partition(heading)[0]
-    added = sorted({*surface(), *of_help(said.stdout)} - set(earlier.splitlines()))
+    added = sorted({*documented_surface(names_on_api_page()), *of_help(said.stdout)} - set(earlier.splitlines()))
     RECORD.write_text(earlier + heading + "".join(f"{line}\n" for line in added), encoding="utf-8")

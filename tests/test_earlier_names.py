@@ -15,7 +15,7 @@ import pytest
 
 import pytest_flux
 from tests.shell import PYTHON_SHEBANG
-from tests.surface import of_help, released_names, surface
+from tests.surface import classes, of_help, released_names, surface
 
 PACKAGE = os.path.dirname(pytest_flux.__file__)
 
@@ -142,6 +142,18 @@ def test_all_released_names_still_work(run_pytest: Callable[..., pytest.RunResul
     ]
     assert len(offered) > 900
     assert missing == []
+
+
+def test_public_named_tuples_keep_their_fields() -> None:
+    """A new field would break the programs that unpack such a tuple."""
+    assert {kind.__name__: " ".join(kind._fields) for kind in classes() if issubclass(kind, tuple)} == {
+        "Hold": "kind pid thread cpu root in_job owner reason remedy",
+        "Rejection": "command reason jobid",
+        "ReplayedJob": "name user processors limit submit start end",
+        "Root": "ref sequence",
+        "StreamData": "stream rank data eof",
+        "TraceJob": "name submit runtime processors limit user nodes after think queue",
+    }
 
 
 def test_a_changed_signature_is_noticed() -> None:

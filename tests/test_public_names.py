@@ -2,8 +2,6 @@
 
 import inspect
 import re
-import subprocess
-import sys
 from pathlib import Path
 from typing import Protocol
 
@@ -13,10 +11,22 @@ import pytest_flux
 from pytest_flux import faults, plugin
 from pytest_flux.plugin import hooks
 from tests.signatures import classes_of_function, classes_of_member
-from tests.surface import MODULES, classes, of_classes, of_help, of_package, released_names, surface
+from tests.surface import (
+    DOCS,
+    MODULES,
+    classes,
+    documented_surface,
+    names_in,
+    names_on_api_page,
+    of_classes,
+    of_help,
+    of_package,
+    released_names,
+    surface,
+    undocumented,
+)
 
 TESTS = Path(__file__).parent
-DOCS = TESTS.parent / "docs"
 
 PAGES = {
     "finding": "findings.rst",
@@ -27,26 +37,9 @@ PAGES = {
 
 OLDER_OPTIONS = {"flux-start --killer-timeout"}
 
-DICTS_OF_SETTINGS = (pytest_flux.SettingsKeywords, pytest_flux.MarkerKeywords, pytest_flux.FixtureKeywords)
-"""Their keys are generated from the same table as the list of settings in the reference."""
-
-LIST_OBJECTS = """
-import sys
-from sphinx.application import Sphinx
-
-settings = {"extensions": ["sphinx.ext.autodoc"], "root_doc": "api", "include_patterns": ["api.rst"]}
-app = Sphinx(sys.argv[1], None, sys.argv[2], sys.argv[2], "dummy", settings, status=None)
-app.build()
-print(*(name.removeprefix("pytest_flux.") for name in app.env.domains["py"].objects))
-"""
-
 
 def read(path):
     return path.read_text(encoding="utf-8")
-
-
-def names_in(lines):
-    return {line.partition("(")[0] for line in lines}
 
 
 def older_names():
@@ -81,24 +74,23 @@ def test_options_fixtures_hooks_and_codes_are_on_their_pages(run_pytest):
     assert [f"{kind} {name}" for kind, _, name in entries if kind in words and name not in words[kind]] == []
 
 
-@pytest.mark.slow
-def test_each_attribute_is_on_the_api_page_or_is_an_older_name(tmp_path):
+@pytest.fixture(scope="module")
+def shown():
     pytest.importorskip("sphinx")
-    shown = set(subprocess.check_output([sys.executable, "-c", LIST_OBJECTS, DOCS, tmp_path], text=True).split())
+    return names_on_api_page()
 
-    def is_documented(kind, name):
-        # A class may describe its attributes in its own docstring.
-        bases = [base for base in kind.__mro__ if base.__name__ in shown]
-        return any(f"{base.__name__}.{name}" in shown or f"``{name}``" in base.__doc__ for base in bases)
 
-    undocumented = {
-        name
-        for kind in classes()
-        if kind not in DICTS_OF_SETTINGS
-        for name in names_in(of_classes([kind])) - shown
-        if not is_documented(kind, name.partition(".")[2])
-    }
-    assert undocumented - older_names() == set(), "document these, or start their names with an underscore"
+@pytest.mark.slow
+def test_each_attribute_is_on_the_api_page_or_is_an_older_name(shown):
+    assert undocumented(shown) - older_names() == set(), "document these, or start their names with an underscore"
+
+
+@pytest.mark.slow
+def test_a_release_records_no_internal_name(shown, monkeypatch):
+    """Nor does it record a new parameter of an internal name that earlier releases had."""
+    for name in ("helper", "close", "add"):
+        monkeypatch.setattr(pytest_flux.Faults, name, lambda self, novelty: None, raising=False)
+    assert {line for line in documented_surface(shown) if "novelty" in line} == {"Faults.add(novelty)"}
 
 
 def classes_in_signatures():
