@@ -1,8 +1,9 @@
 """What testing code that submits jobs costs: ``python -m benchmarks.submitting --flux /usr/bin/flux``.
 
-``example`` times the README's second example, from the start of its instance to its stop, against starting flux-core
-and running two empty batch jobs. ``jobs`` times reading 1,000 and 10,000 recorded jobs. ``unused`` times what every
-test pays for the history of its jobs. ``loops`` times tests that check or look up each job right after submitting it.
+``example`` times the README's ``test_retries_once``, from the start of its instance to its stop, against starting
+flux-core and running two empty batch jobs. ``jobs`` times reading 1,000 and 10,000 recorded jobs. ``unused`` times
+what every test pays for the history of its jobs. ``loops`` times tests that check or look up each job right after
+submitting it.
 """
 
 from __future__ import annotations

@@ -92,10 +92,12 @@ def fixture_rows(setup: Setup) -> Iterator[Row]:
 def start_rows(setup: Setup) -> Iterator[Row]:
     """The cost of starting and stopping an instance."""
     one, many = ("-s1", "true"), (f"-s{setup.size(256, 2)}", "true")
-    ours, theirs, _ = pairs.compare([*FLUX_START, *one], [setup.flux, "start", *one], setup.size(3))
-    yield Row("``flux-start -s1 true``", ours, "flux-core", theirs)
     bare = (setup.flux, "start", "-Sbroker.rc1_path=", "-Sbroker.rc3_path=")
-    ours, theirs, _ = pairs.compare([*FLUX_START, *one], [*bare, *one], setup.size(11))
+    # All three take turns, so that one figure of ours serves both rows. The first round warms up caches.
+    starts = (FLUX_START, (setup.flux, "start"), bare)
+    rounds = [[pairs.run([*start, *one]) for start in starts] for _ in range(setup.size(11) + 1)]
+    ours, full, theirs = (statistics.median(times) for times in zip(*rounds[1:], strict=True))
+    yield Row("``flux-start -s1 true``", ours, "flux-core", full)
     yield Row("``flux-start -s1 true``", ours, "flux-core without services", theirs)
     ours, theirs = pairs.run([*FLUX_START, *many]), pairs.run([*bare, *many])
     yield Row(f"``flux-start {many[0]} true``", ours, "flux-core without services", theirs)
@@ -154,7 +156,7 @@ def data_rows(setup: Setup) -> Iterator[Row]:
 def tool_rows(setup: Setup) -> Iterator[Row]:
     """Tools on a modelled site."""
     ours, theirs = submitting.example(setup.flux, setup.size(3))
-    yield Row("the README's second example", ours, "flux-core, two empty batch jobs", theirs)
+    yield Row("the README's ``test_retries_once``", ours, "flux-core, two empty batch jobs", theirs)
     small, large = stand_ins.compare(stand_ins.run_in_batch_job, "manual", setup.size(3))
     yield Row("a stand-in on 1,000 nodes of 96 cores, in a batch job", large, "on one core", small)
 
@@ -195,7 +197,7 @@ def replay_rows(setup: Setup) -> Iterator[Row]:
     # Each day, another node is down for an hour.
     failures = [(day, 86_400.0 * day, 86_400.0 * day + 3600) for day in range(30)]
     failing, plain = submitting.timed(partial(easy, failures=failures)), submitting.timed(easy)
-    yield Row(f"replay {count:,} jobs with ``failures``", failing, "without", plain)
+    yield Row(f"replay {count:,} jobs of 50 users with ``failures``", failing, "without", plain)
     overloaded = partial(pytest_flux.replay, policy="easy", spacing=0.4, priority="fair-share")
     few, many = (submitting.timed(partial(overloaded, part, 128)) for part in (jobs[:count], jobs))
     yield Row(f"replay {len(jobs):,} jobs with fair share, overloaded", many, f"{count:,} jobs", few)
