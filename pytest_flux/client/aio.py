@@ -168,7 +168,8 @@ class AsyncFlux:
         return f"<AsyncFlux {self.uri}>"
 
     async def __aenter__(self) -> Self:
-        await self.open()
+        if self._socket is None:
+            await self.open()
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol
+from weakref import WeakSet
 
 from pytest_flux.system.unpatched import os
 
@@ -16,6 +17,9 @@ class Change:
         self.is_over = is_over
         # The old and the new value of each variable. None means that it is not set.
         self._values = {name: (before.get(name), after.get(name)) for name, _ in before.items() ^ after.items()}
+        # A patch may bring back a value from before a restart.
+        self._moves: list[Callable[[str], str]] = []
+        _changes.add(self)
 
     def undo(self) -> None:
         """Remove from ``os.environ`` whatever remains of this change."""
@@ -29,13 +33,29 @@ class Change:
                 del self._values[name]
 
     def _undone(self, name: str, value: str | None) -> str | None:
-        old, new = self._values[name]
-        if value == new:
+        old, new = map(self._moved, self._values[name])
+        moved = self._moved(value)
+        if moved == new:
             return old
         # The test may have added directories at either end of a search path.
-        if value and new and name.endswith("PATH") and f":{new}:" in f":{value}:":
-            return f":{value}:".replace(f":{new}:", f":{old}:" if old else ":", 1)[1:-1]
+        if moved and new and name.endswith("PATH") and f":{new}:" in f":{moved}:":
+            return f":{moved}:".replace(f":{new}:", f":{old}:" if old else ":", 1)[1:-1]
         return value
+
+    def _moved(self, value: str | None) -> str | None:
+        if value is not None:
+            for move in self._moves:
+                value = move(value)
+        return value
+
+
+_changes: WeakSet[Change] = WeakSet()
+
+
+def note_move(move: Callable[[str], str]) -> None:
+    """Tell the changes so far that the paths of a restarted instance have been replaced with ``move``."""
+    for change in list(_changes):
+        change._moves.append(move)
 
 
 class _Block(Protocol):

@@ -310,6 +310,13 @@ _BLOCKING = {
 }
 
 
+class _SharedClient(AsyncFlux):
+    """The connection of an AsyncFluxInstance."""
+
+    async def __aexit__(self, *_: object) -> None:
+        """Stay open: the instance and its jobs use this connection too, possibly in other tasks."""
+
+
 class AsyncFluxInstance(Hinting):
     """An async wrapper around ``instance``. It connects on first use; call :meth:`close` to disconnect."""
 
@@ -335,14 +342,14 @@ class AsyncFluxInstance(Hinting):
         return self.instance.uri
 
     async def client(self) -> AsyncFlux:
-        """The connection to rank 0: requests, streams, events and jobs."""
+        """The connection to rank 0: requests, streams, events and jobs. ``async with`` leaves it open."""
         connections = self.instance.lifecycle.run.connections
         if self._beside is not connections:
             # The instance, or its rank 0, has been restarted.
             self.close()
             self._beside = connections
         if self._client is None:
-            client = AsyncFlux(find_spared_uri(self.instance._endpoint))
+            client = _SharedClient(find_spared_uri(self.instance._endpoint))
             await client.open()
             await client.post(SPARE)
             if self._client is not None:

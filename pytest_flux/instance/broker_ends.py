@@ -8,6 +8,18 @@ from typing import Any
 _LOST_PARENT = 1
 
 
+def parents_in(tree: Mapping[str, Any]) -> dict[int, int]:
+    """The parent of each rank but the root, from the answer to ``overlay.topology``."""
+    parents = {}
+    # A chain of brokers can be too deep for recursion.
+    waiting = [tree]
+    while waiting:
+        node = waiting.pop()
+        parents.update({child["rank"]: node["rank"] for child in node["children"]})
+        waiting += node["children"]
+    return parents
+
+
 class BrokerEnds:
     """The ranks whose present process has been killed or suspended on purpose."""
 
@@ -16,6 +28,8 @@ class BrokerEnds:
         """The ranks that are meant to exit."""
         self.killed: set[int] = set()
         """Those of them that have received SIGKILL."""
+        self.exiting: dict[int, int] = {}
+        """By rank, the id of the process that has received a deadly signal."""
         self.suspended: set[int] = set()
         self.has_full_disk = False
         """Whether a fault has filled the disk of rank 0, which then loses data and exits with an error."""
@@ -26,13 +40,7 @@ class BrokerEnds:
 
     def set_topology(self, tree: Mapping[str, Any]) -> None:
         """Take the tree of brokers from the answer to ``overlay.topology``."""
-        self._parents = {}
-        # A chain of brokers can be too deep for recursion.
-        waiting = [tree]
-        while waiting:
-            node = waiting.pop()
-            self._parents.update({child["rank"]: node["rank"] for child in node["children"]})
-            waiting += node["children"]
+        self._parents = parents_in(tree)
 
     def note_kill(self, rank: int, *, is_certain: bool) -> None:
         """Expect the exit of a rank. ``is_certain`` means that it cannot handle the signal."""
@@ -48,6 +56,7 @@ class BrokerEnds:
             self._orphans.update(other for other in range(size) if self._is_below(other, {rank}))
         for ranks in (self.expected, self.killed, self.suspended, self._orphans):
             ranks.discard(rank)
+        self.exiting.pop(rank, None)
 
     def note_stop(self, dead: Collection[int]) -> None:
         """Excuse restarted ranks from the shutdown: a real broker that is still joining exits with an error."""

@@ -37,6 +37,8 @@ _STOPPED_BY_US = 128 + 15
 _INTERVAL = 0.01
 # The time, in seconds, within which a broker that no longer answers must exit.
 _END_LIMIT = 5.0
+# The interval, in seconds, between requests to a rank 0 that is either starting or exiting.
+_RECHECK = 0.5
 
 
 class BrokerRun:
@@ -244,7 +246,7 @@ class BrokerRun:
         deadline = time.monotonic() + timeout
         if self._session is not None:
             with suppress(TimeoutError):
-                for rank in self.ends.killed:
+                for rank in list(self.ends.killed):
                     self._session.wait_ended(rank, max(deadline - time.monotonic(), 0))
 
     def await_leader_exit(self) -> None:
@@ -256,6 +258,31 @@ class BrokerRun:
         except (OSError, InstanceError):
             with suppress(TimeoutError):
                 self._session.wait_ended(0, _END_LIMIT)
+
+    def has_lost_leader(self) -> bool:
+        """Whether rank 0 has exited between our start and our stop. If it is shutting down, wait for its exit."""
+        if self._session is None or not self.has_started:
+            return False
+        deadline = time.monotonic() + self.timeout
+        # Ask repeatedly, because a restarted rank 0 that is still booting refuses clients too.
+        while 0 not in self.dead_brokers():
+            if 0 in self.ends.suspended or time.monotonic() > deadline or not self._may_be_leaving():
+                return False
+            # Do not stop the run yet: a signal would abort the scripts that save the state.
+            with suppress(TimeoutError):
+                self._session.wait_ended(0, _RECHECK)
+                break
+        return True
+
+    def _may_be_leaving(self) -> bool:
+        if 0 in self.ends.exiting:
+            return True
+        try:
+            # This request fails once the shutdown has begun.
+            self.client.rpc("state-machine.wait").get()
+        except OSError as error:
+            return not isinstance(error, TimeoutError)
+        return False
 
     def note_restart(self, rank: int) -> None:
         """Forget the former process of a rank."""

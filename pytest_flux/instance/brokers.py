@@ -14,7 +14,7 @@ from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.log import LogText, by_writer
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system import process_table
-from pytest_flux.system.unpatched import signal
+from pytest_flux.system.unpatched import signal, time
 
 if TYPE_CHECKING:
     from pytest_flux.client.timeouts import Timeout
@@ -24,6 +24,14 @@ if TYPE_CHECKING:
 
 _GREETING_TIMEOUT = 2.0
 """The least time that the launcher gets to accept a connection, even for a wait with a timeout of 0."""
+
+_INTERVAL = 0.005
+"""The time between two looks at a broker that is about to exit, in seconds."""
+
+# A broker shuts down or crashes on these signals. Real ones block most others.
+_DEADLY = {signal.Signals[f"SIG{name}"] for name in "HUP INT QUIT TERM ALRM KILL ABRT SEGV FPE ILL SYS TRAP".split()}
+# Rank 0 passes these on to the jobs.
+_DEADLY_FOR_FOLLOWERS = {signal.SIGUSR1, signal.SIGUSR2}
 
 _OTHER_NAMES = {
     "wait()": "returncode exit_code exitcode poll join",
@@ -90,7 +98,21 @@ class BrokerHandle(Hinting):
 
     @property
     def pid(self) -> int:
-        """The process id; -1 if the broker is not running."""
+        """The process id; -1 if the broker is not running. After SIGKILL from :meth:`kill`, it is always -1."""
+        if self.rank in self._lifecycle.run.ends.killed:
+            return self._await_exit()
+        return self._present_pid()
+
+    def _await_exit(self) -> int:
+        """Give a broker that has received a deadly signal the instance's timeout to exit. Return :attr:`pid`."""
+        exiting = self._lifecycle.run.ends.exiting.get(self.rank)
+        deadline = time.monotonic() + self._lifecycle.patience(None)
+        # Poll, because `start.wait` admits only one client for each rank, and another thread may call wait().
+        while (pid := self._present_pid()) == exiting and time.monotonic() < deadline:
+            time.sleep(_INTERVAL)
+        return pid
+
+    def _present_pid(self) -> int:
         try:
             return int(self._ask("start.status", {})["procs"][self.rank]["pid"])
         except InstanceError:
@@ -117,7 +139,11 @@ class BrokerHandle(Hinting):
     def kill(self, signum: int | str = signal.SIGKILL) -> None:
         """Kill the broker. If the instance then ends with an error, the error is not reported."""
         signum = signal_number(signum)
-        self._lifecycle.run.ends.note_kill(self.rank, is_certain=signum == signal.SIGKILL)
+        ends = self._lifecycle.run.ends
+        ends.note_kill(self.rank, is_certain=signum == signal.SIGKILL)
+        is_deadly = signum in _DEADLY or (self.rank > 0 and signum in _DEADLY_FOR_FOLLOWERS)
+        if is_deadly and (pid := self._present_pid()) >= 0:
+            ends.exiting[self.rank] = pid
         self.send_signal(signum)
 
     def stop(self) -> None:
@@ -131,17 +157,17 @@ class BrokerHandle(Hinting):
         self._lifecycle.run.ends.suspended.discard(self.rank)
 
     def start(self) -> None:
-        """Start the broker again after :meth:`kill`. Raises FluxError EEXIST if it is running.
+        """Start the broker again, once :meth:`kill` has ended it. Raises FluxError EEXIST if it is running.
 
         A real broker can rejoin its instance only with ``personality="system"``; otherwise the error is ENOTSUP.
         """
-        if not self._can_rejoin() and (self.rank in self._lifecycle.run.ends.killed or not self.is_running):
+        # A suspended broker does not handle its signals.
+        if self.rank in self._lifecycle.run.ends.exiting and not self.is_suspended:
+            self._await_exit()
+        if not self._can_rejoin() and not self.is_running:
             text = 'a real broker that was bootstrapped over PMI cannot rejoin its instance: use personality="system"'
             refusal = FluxError(errno.ENOTSUP, f"cannot restart broker {self.rank}: {text}")
             raise needs_embedded("restarting a broker", refusal)
-        if self.rank in self._lifecycle.run.ends.killed:
-            # Wait for the end of the killed broker: until then, it cannot be started again.
-            self.wait()
         try:
             self._ask("start.run", {"rank": self.rank})
         except FluxError as error:

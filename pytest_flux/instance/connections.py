@@ -25,7 +25,7 @@ class Connections:
     def get(self, uri: str, timeout: float, *, as_owner: bool) -> Flux:
         """Return the connection of this thread. Raises OSError."""
         key = (os.getpid(), threading.get_ident(), as_owner)
-        if key in self._clients and self._clients[key].interrupted:
+        if key in self._clients and (self._clients[key].interrupted or self._clients[key].fileno() < 0):
             self._clients.pop(key).close()
         if key not in self._clients:
             waiting.add_rundir(os.path.dirname(uri.removeprefix("local://")))

@@ -7,16 +7,22 @@ A suspended generator can keep a block open after its instance has stopped. The 
 that later tests get their environment back. But the rest of the block's code may still run, and a clean-up such as
 `flux cancel --all` must not reach the user's own instance. So wherever it could, FLUX_URI is a dead address outside
 other blocks, until the abandoned one really ends.
+
+A restart replaces the paths of the old run in place. Entering the block again would override newer blocks, and the
+test's own changes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+import re
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING
+from itertools import dropwhile
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux import _host, bindings
 from pytest_flux.environment import dead_uri, environ_changes
+from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.environment.site_environ import HOSTS_FILE
 from pytest_flux.instance.process_pools import watching_pools
 from pytest_flux.pedantic import host_names
@@ -29,10 +35,11 @@ if TYPE_CHECKING:
 class _Block:
     """The change from ``before`` to ``inside``, and what it takes to undo it. An override has no ``lifecycle``."""
 
-    def __init__(self, lifecycle: Lifecycle | None, before: Mapping[str, str], inside: Mapping[str, str]) -> None:
+    def __init__(self, lifecycle: Lifecycle | None, before: Mapping[str, str], inside: dict[str, str]) -> None:
         self.lifecycle = lifecycle
+        self.inside = inside
+        self.make_environ: Callable[[], dict[str, str]] = inside.copy
         self.test = _host.current().current_test()
-        self.uri = inside.get("FLUX_URI")
         # Closing this stack ends the block. Closing it again does nothing.
         self.stack = ExitStack()
         self.is_over = False
@@ -46,7 +53,8 @@ class _Block:
 
     def must_not_see(self, uri: str | None) -> bool:
         """Whether this FLUX_URI would give the code of an abandoned block more than it had."""
-        return self.is_user_uri is not None and not (uri and uri == self.uri) and self.is_user_uri(uri)
+        is_own = uri and uri == self.inside.get("FLUX_URI")
+        return self.is_user_uri is not None and not is_own and self.is_user_uri(uri)
 
     def inherit(self, earlier: _Block) -> None:
         """Take over the restoration of a block that has ended first."""
@@ -94,6 +102,7 @@ class _Blocks:
             with self._lock:
                 before, inside = dict(os.environ), make_environ()
                 block = _Block(lifecycle, before, inside)
+                block.make_environ = make_environ
                 stack.callback(self._forget, block)
                 stack.push(block.stack)
                 self._enter(block, inside)
@@ -103,6 +112,34 @@ class _Blocks:
             block.stack.enter_context(bindings.importable(inside))
             block.stack.enter_context(watching_pools(before))
             yield
+
+    def follow_restart(self, lifecycle: Lifecycle) -> None:
+        """Point the open blocks of an instance at its present run. Abandoned blocks keep their dead address."""
+        paths = {}
+        blocks = [block for block in self._open[:] if block.lifecycle is lifecycle and block.is_user_uri is None]
+        for block in blocks:
+            # This also tells the `flux` command of guests about the new run.
+            old, new = (instance_uri(each).removeprefix("local://") for each in (block.inside, block.make_environ()))
+            if old != new:
+                # The name of the owner's socket can change too.
+                paths |= {old: new, os.path.dirname(old): os.path.dirname(new)}
+        if not paths:
+            return
+        move = _make_move(paths)
+        with self._lock:
+            # Other variables are the test's own, which may name the old run on purpose.
+            names = {name for block in blocks for name in block.assigned}
+            newer = list(dropwhile(lambda block: block not in blocks, self._open))
+            if not newer:
+                # Another thread has ended the blocks.
+                return
+            tables: list[MutableMapping[str, Any]] = [os.environ, newer[0].inside, newer[0].assigned]
+            for block in newer[1:]:
+                tables += [block.original, block.inside, block.assigned]
+            for table in tables:
+                table.update({name: move(table[name]) for name in names if table.get(name)})
+            environ_changes.note_move(move)
+            lifecycle.update_command()
 
     def override(self, values: Mapping[str, str | None]) -> Callable[[], None]:
         """Set or unset variables, and return a function that undoes that without disturbing any open block."""
@@ -189,8 +226,16 @@ class _Blocks:
             patches.close()
 
 
+def _make_move(paths: Mapping[str, str]) -> Callable[[str], str]:
+    """Return a function that replaces these paths at the start of a value, a local URI or an entry of a list."""
+    choices = "|".join(map(re.escape, sorted(paths, key=len, reverse=True)))
+    pattern = re.compile(f"(^local://|^|[:;])({choices})(?=$|[/:;])")
+    return lambda value: pattern.sub(lambda match: match[1] + paths[match[2]], value)
+
+
 _blocks = _Blocks()
 entering = _blocks.entering
+follow_restart = _blocks.follow_restart
 make_finalizer = _blocks.make_finalizer
 end_abandoned = _blocks.end_abandoned
 abandoning_tests = _blocks.abandoning_tests

@@ -14,10 +14,11 @@ from pytest_flux.client.control_connection import connect, find_spared_uri
 from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.client.kvs import PRIMARY
 from pytest_flux.client.timeouts import optional_seconds, time_for_response
+from pytest_flux.environment import environ_changes
 from pytest_flux.environment.launcher_variables import without_copied, without_inherited
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.feature_support.embedded_need import needs_embedded
-from pytest_flux.instance import admin
+from pytest_flux.instance import admin, overlay_status
 from pytest_flux.instance.brokers import BrokerHandle
 from pytest_flux.instance.errors import (
     BindingsError,
@@ -40,7 +41,7 @@ from pytest_flux.protocol.literals import OverlayStatus
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime.errors import MovingClock
 from pytest_flux.simtime.patching.debuggers import despite_pauses
-from pytest_flux.system.unpatched import os, subprocess, time
+from pytest_flux.system.unpatched import os, subprocess
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -195,11 +196,18 @@ class FluxInstance(Hinting):
     def start(self) -> None:
         """Start the instance unless it is running, and wait until it is. Raises InstanceError.
 
-        After a stop, a fixture's instance gets its stand-ins, planned faults and conditions back.
+        After a stop, a fixture's instance gets its stand-ins, planned faults and conditions back. If rank 0 has
+        exited or is shutting down, this first does what :meth:`stop` does, and raises the same errors.
         """
+        if self.lifecycle.run.has_lost_leader():
+            self._check_and_stop(sys._getframe(1).f_code if sys.exc_info()[1] is None else None)
         if not self.lifecycle.is_of_fixture:
             self.lifecycle.findings.withheld = ("job-limit",)
         self.lifecycle.start()
+        if environ_changes.open_blocks:
+            from pytest_flux.instance.environ_blocks import follow_restart
+
+            follow_restart(self.lifecycle)
         _host.current().instance_started(self)
 
     def stop(self) -> None:
@@ -300,7 +308,10 @@ class FluxInstance(Hinting):
 
     @property
     def client(self) -> Flux:
-        """A connection to rank 0, created on first use. Each thread and each forked process has its own."""
+        """A connection to rank 0, created on first use. Each thread and each forked process has its own.
+
+        If you close it, as ``with`` does, the next use creates a new one.
+        """
         return self.lifecycle.client if self._is_owner else self.lifecycle.run.user_client
 
     @property
@@ -352,7 +363,7 @@ class FluxInstance(Hinting):
         multiprocessing; the running workers of a pool keep theirs.
 
         Blocks in several threads may overlap. The process has only one environment, which is that of the newest
-        open block.
+        open block. If the instance is restarted, its open blocks get the new address.
         """
         from pytest_flux.instance.environ_blocks import entering
 
@@ -795,25 +806,15 @@ class FluxInstance(Hinting):
     def wait_status(self, status: OverlayStatus, *, rank: int = 0, timeout: Timeout | None = None) -> None:
         """Wait until the overlay network below ``rank`` is full, partial, degraded, lost or offline.
 
+        A rank is lost if its broker has died, and offline if that has shut down or never joined. As in
+        `flux overlay status`, the ranks below it have the same status.
+
         Raises TimeoutError, which names the present status, and ValueError for an unknown status.
         """
         if status not in OVERLAY_STATUS:
             raise ValueError(f"wait_status({status!r}): {nearest(status, OVERLAY_STATUS)}")
-        seconds, seen = self.lifecycle.patience(timeout), "unknown"
-        began = time.monotonic()
-        deadline, first_deadline = began + seconds, began + time_for_response(seconds)
-        try:
-            # Use a separate connection: Flux ends this stream only when the connection is closed.
-            with connect(self.uri, time_for_response(seconds)) as client:
-                rpc = client.rpc("overlay.health", nodeid=rank, streaming=True)
-                with naming_rank(rpc.topic, rank, self.size):
-                    # The first response is the present status.
-                    seen = str(rpc.get(max(first_deadline - time.monotonic(), 0))["status"])
-                    while seen != status:
-                        seen = str(rpc.get(max(deadline - time.monotonic(), 0))["status"])
-        except TimeoutError:
-            text = f"overlay of rank {rank} not {status} within {seconds:g} s: it is {seen}"
-            raise TimeoutError(text) from None
+        with naming_rank("overlay.health", rank, self.size):
+            overlay_status.wait_status(self.uri, status, rank, self.lifecycle.patience(timeout))
 
 
 class Starter(Protocol):

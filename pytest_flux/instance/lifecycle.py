@@ -233,7 +233,7 @@ class Lifecycle:
         if self.pid is None:
             return
         if problem := self.run.judge_stop(self.await_stop()):
-            self.keep = self._keeps_errors
+            self.keep = self.keep or self._keeps_errors
             raise InstanceError(f"{self._name()} {problem}\n{tail(self.run.log)}{_kept(self._end())}")
         self._end_after_success()
 

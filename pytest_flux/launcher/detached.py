@@ -15,7 +15,7 @@ from pytest_flux.launcher.rundir import link_target
 from pytest_flux.launcher.signal_pipe import OWNER_HAS_DEADLINE
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.system.current_process import is_readable
-from pytest_flux.system.unpatched import os, signal, time
+from pytest_flux.system.unpatched import _thread, os, signal, time
 
 _KILLED = 128 + signal.SIGKILL
 # The time, in seconds, within which a killed session must end. The supervisor gives its brokers less time.
@@ -45,6 +45,8 @@ class DetachedSession:
         self._reported_code = _KILLED
         self._problem = ""
         self._unread = b""
+        # The handles of brokers poll from any thread.
+        self._poll_lock = _thread.RLock()
         self._lifeline = -1
         theirs = lifeline
         if theirs is None:
@@ -70,8 +72,11 @@ class DetachedSession:
 
         The exit code is 128 + n if signal n stopped the session.
         """
-        while self._status >= 0 and self._read_status(0):
-            pass
+        # A forked child, which has the exit code, must not touch the lock: its holder may be missing there.
+        if self.exit_code is None:
+            with self._poll_lock:
+                while self._status >= 0 and self._read_status(0):
+                    pass
         return self.exit_code
 
     def wait_booted(self, rank: int, timeout: float) -> None:

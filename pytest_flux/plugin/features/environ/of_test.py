@@ -45,15 +45,19 @@ class _Block:
         else:
             # The commands of the remaining steps must fail, and not reach an enclosing instance.
             self.stack.enter_context(pytest.MonkeyPatch.context()).setenv("FLUX_URI", dead_uri.STOPPED)
-        self._run, self._uri = instance.lifecycle.run, instance_uri(os.environ)
+        self._run = instance.lifecycle.run
+        self._entered_with = instance.settings if is_alive else None
 
     def follow_restart(self) -> None:
-        """Enter the instance again if it has been restarted, unless the test has chosen another address."""
-        latest = self._instance.lifecycle.run
-        if latest is not self._run and instance_uri(os.environ) == self._uri:
+        """Enter an instance that was stopped or has new settings, unless the test has chosen another address."""
+        instance = self._instance
+        # An open block follows any other restart by itself.
+        if instance.lifecycle.run is self._run or instance.settings == self._entered_with:
+            return
+        if instance_uri(os.environ) in (dead_uri.STOPPED, instance.uri):
             # Both blocks end together, so the first also undoes what the second would restore.
-            self.stack.enter_context(self._instance.environ())
-            self._run, self._uri = latest, instance_uri(os.environ)
+            self.stack.enter_context(instance.environ())
+            self._run, self._entered_with = instance.lifecycle.run, instance.settings
 
 
 class EnvironOfTests:

@@ -1,0 +1,96 @@
+"""An open block of ``environ()`` follows a restart of its instance."""
+
+import os
+import shutil
+import subprocess
+
+import pytest
+
+import pytest_flux
+from pytest_flux.faults import outage
+
+pytestmark = pytest.mark.slow
+
+
+def restart(flux):
+    flux.stop()
+    flux.start()
+
+
+def check_like_a_new_block(flux):
+    before = dict(os.environ)
+    with flux.environ():
+        restart(flux)
+        restart(flux)
+        followed = dict(os.environ)
+        subprocess.run(["flux", "submit", "--urgency=0", "true"], check=True)
+        assert len(flux.jobs) == 1
+    assert dict(os.environ) == before
+    with flux.environ():
+        assert followed == dict(os.environ)
+
+
+@pytest.mark.parametrize("rundir", [None, "run", "long" * 30], ids=["temporary", "given", "long"])
+def test_a_block_follows_restarts(engine, short_path, rundir):
+    if rundir:
+        (rundir := short_path / rundir).mkdir()
+    with pytest_flux.start(broker=engine, cores=2, rundir=rundir) as flux:
+        check_like_a_new_block(flux)
+
+
+def test_a_block_follows_a_simulated_site(flux_instance_factory):
+    flux = flux_instance_factory(2, broker="embedded", role="guest", clock="manual", hosts="node[1-2]", pedantic=True)
+    flux.program("solver")
+    check_like_a_new_block(flux)
+    with flux.environ():
+        restart(flux)
+        assert subprocess.check_output([shutil.which("flux"), "getattr", "size"], env={}) == b"2\n"
+
+
+def test_a_block_of_the_owner_loses_the_socket_of_an_outage(flux_instance_factory):
+    flux = flux_instance_factory(broker="embedded")
+    flux.faults.add(outage(lasts="1h"))
+    check_like_a_new_block(flux.owner)
+
+
+def test_a_newer_block_stays_and_restores_the_new_address(flux_instance_factory):
+    first, second = flux_instance_factory(broker="embedded"), flux_instance_factory(broker="embedded")
+    before = dict(os.environ)
+    with first.environ():
+        with first.environ(), second.environ():
+            restart(first)
+            assert os.environ["FLUX_URI"] == second.uri
+        assert os.environ["FLUX_URI"] == first.uri
+    assert dict(os.environ) == before
+
+
+def test_the_values_of_the_test_stay():
+    with pytest_flux.start(broker="embedded") as flux, flux.environ(), pytest.MonkeyPatch.context() as patch:
+        own = {"FLUX_URI": f"local://{flux.rundir}-proxy/local-0", "FIRST_RUN": flux.rundir}
+        for name, value in own.items():
+            patch.setenv(name, value)
+        patch.setenv("PATH", "/wrappers", prepend=os.pathsep)
+        length = len(os.get_exec_path())
+        restart(flux)
+        assert own.items() <= os.environ.items()
+        assert (os.get_exec_path()[0], len(os.get_exec_path())) == ("/wrappers", length)
+
+
+def test_a_patch_brings_back_no_address(pytester, monkeypatch):
+    monkeypatch.delenv("FLUX_URI", raising=False)
+    pytester.makepyfile(
+        """
+        import os, pytest
+
+        @pytest.mark.parametrize("patched_run", [0, 1, 2, None])
+        def test_it(flux_instance, monkeypatch, patched_run):
+            assert "FLUX_URI" not in os.environ
+            with flux_instance.environ():
+                for run in range(3):
+                    flux_instance.start()
+                    if run == patched_run:
+                        monkeypatch.setenv("FLUX_URI", flux_instance.uri)
+                    flux_instance.stop()
+        """
+    )
+    pytester.runpytest_subprocess("--flux-broker=embedded", "-p", "no:randomly").assert_outcomes(passed=4)
