@@ -26,7 +26,7 @@ from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.environment.site_environ import HOSTS_FILE
 from pytest_flux.instance.process_pools import watching_pools
 from pytest_flux.pedantic import host_names
-from pytest_flux.system.unpatched import _thread, os
+from pytest_flux.system.unpatched import _thread, os, time
 
 if TYPE_CHECKING:
     from pytest_flux.instance.lifecycle import Lifecycle
@@ -208,6 +208,7 @@ class _Blocks:
             del self._open[index]
             if block.lifecycle is not None:
                 environ_changes.open_blocks.remove(block)
+                block.lifecycle.environ_left_at = time.time()
             if index < len(self._open):
                 self._open[index].inherit(block)
             else:

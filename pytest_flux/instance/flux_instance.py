@@ -670,6 +670,7 @@ class FluxInstance(Hinting):
                 return jobid
         if not self._is_owner and self.uri != self.lifecycle.run.owner_uri and self._is_of_other_user(job_id(jobid)):
             job = Job(job_id(jobid), lambda: self.client, self.settings.timeout)
+            job._epoch = self.lifecycle.epoch.of(job.id)
             job._first_source.has_ascii_ids = self.lifecycle.history.has_ascii_ids
             return job
         return self._own_job(job_id(jobid))

@@ -86,6 +86,8 @@ class Lifecycle:
         self._host = _host.current()
         self.is_of_fixture = False
         self.findings = FindingLog()
+        # The real time at which a block of environ() last ended, for the report of a failed test.
+        self.environ_left_at = 0.0
 
         self.run = self._make_run(output or InstanceLog())
         self.use = Use()
