@@ -138,7 +138,7 @@ def test_the_followed_release_is_named_in_one_place() -> None:
     facts = {
         "embedded/broker/services/job_manager.py",
         "embedded/commands/submit/request.py",
-        "plugin/instances/sharing/baseline.py",
+        "plugin/instances/sharing/facts_query.py",
         "protocol/release_features.py",
     }
     assert naming - facts == {"protocol/release.py"}
