@@ -73,6 +73,8 @@ def define(
         return instance
 
     provide.__doc__ = "A Flux instance."
+    # See session/definitions.py.
+    vars(provide)["flux_keywords"] = keywords
     how: Any = {"scope": "session" if shared else scope, "params": params if axes else None, "ids": ids}
     decorate: Any = pytest.fixture(**how, autouse=autouse, name=name)
     fixture: Callable[..., Generator[FluxInstance, None, None]] = decorate(staticmethod(provide))

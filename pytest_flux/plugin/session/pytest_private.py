@@ -83,19 +83,27 @@ def set_argument(definition: Any, name: str, *, is_requested: bool) -> None:  # 
         definition.argnames = (*others, name) if is_requested else others
 
 
-def definition_of(item: Any, name: str) -> object:  # noqa: ANN401
-    """The fixture or parameter that a name means for a test, which need not request it. Fallback: None."""
-    with suppress(AttributeError, TypeError, IndexError):
+def definitions_of(item: Any, name: str) -> list[pytest.FixtureDef[object]]:  # noqa: ANN401
+    """The definitions of a name, the nearest last, for a test that need not request it. Fallback: none."""
+    with suppress(AttributeError, TypeError):
         node = item if pytest.version_tuple >= (8, 1) else item.nodeid
         declared = item._fixtureinfo.name2fixturedefs.get(name)
-        return (declared or item.session._fixturemanager.getfixturedefs(name, node))[-1]
-    return None
+        return list(declared or item.session._fixturemanager.getfixturedefs(name, node))
+    return []
+
+
+def definition_of(item: Any, name: str) -> pytest.FixtureDef[object] | None:  # noqa: ANN401
+    """The fixture or parameter that a name means for a test. Fallback: None."""
+    return next(reversed(definitions_of(item, name)), None)
 
 
 def set_nodeid(item: Any, nodeid: str) -> None:  # noqa: ANN401
-    """Rename a test in pytest 9.2, which ignores pytest-xdist 3.8's attempt. Fallback: the test has no group."""
+    """Rename a test, because pytest-xdist before 3.9 reads its group from the id. Fallback: it has no group."""
     with suppress(AttributeError):
-        item._id = type(item._id).parse(nodeid)
+        if hasattr(item, "_id"):
+            item._id = type(item._id).parse(nodeid)
+        else:
+            item._nodeid = nodeid
 
 
 def failure_text(path: str, line: int, text: str) -> Any:  # noqa: ANN401

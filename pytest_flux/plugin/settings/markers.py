@@ -45,14 +45,19 @@ def parameter_of(node: pytest.Item | pytest.Collector, fixture: str) -> object:
 
 
 def without_overridden(parameter: object, node: pytest.Item | pytest.Collector) -> object:
-    """Remove the values from a Variant that the marker of a ``pytest.param()`` sets, because that one is nearer."""
-    if not isinstance(parameter, Variant):
+    """Remove the values from a Variant that the marker of a ``pytest.param()`` sets, if that one is nearer."""
+    if not isinstance(parameter, Variant) or not isinstance(node, pytest.Function):
         return parameter
-    nearer = [marker for marker in marker_order.of_parameters(node) if marker.name == "flux"]
-    names = {name for marker in nearer for name in marker.kwargs}
-    if any(marker.args for marker in nearer):
+    own, function, outer = map(_keywords_of, marker_order.layers_of(node, "flux"))
+    overridden = own | (outer - function)
+    return {name: value for name, value in parameter.items() if name not in overridden}
+
+
+def _keywords_of(markers: list[pytest.Mark]) -> set[str]:
+    names = {name for marker in markers for name in marker.kwargs}
+    if any(marker.args for marker in markers):
         names.add("size")
-    return {name: value for name, value in parameter.items() if name not in names}
+    return names
 
 
 def variant_of(node: pytest.Item | pytest.Collector) -> Mapping[str, Any]:

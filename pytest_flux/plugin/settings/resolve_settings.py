@@ -154,12 +154,7 @@ def generate(metafunc: pytest.Metafunc) -> None:
 
 
 def _parametrizes_fixture(node: Node) -> bool:
-    for marker in node.iter_markers("parametrize"):
-        names = marker.args[0] if marker.args else marker.kwargs.get("argnames", ())
-        names = names.split(",") if isinstance(names, str) else names
-        if FIXTURE in [name.strip() for name in names]:
-            return True
-    return False
+    return any(FIXTURE in marker_order.parametrized_names(marker) for marker in node.iter_markers("parametrize"))
 
 
 def of_request(

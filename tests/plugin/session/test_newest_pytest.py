@@ -96,6 +96,10 @@ def test_set_argument(request):
         private.set_argument(definition, "kept_request", is_requested=True)
 
 
+def test_definitions_of(request):
+    assert [each.argname for each in private.definitions_of(request.node, "outer")] == ["outer"]
+
+
 def test_definition_of(request, kept_request):
     for name in ("kept_request", "outer"):
         assert private.definition_of(request.node, name).argname == name

@@ -74,3 +74,57 @@ def test_the_instance_follows_the_marker_of_a_parameter(run):
             assert flux_instance.settings.cores == 3
     """
     run(source).assert_outcomes(passed=2)
+
+
+OUTER = """
+    import pytest
+    from pytest_flux.faults import kill
+    from pytest_flux.plugin.features.planned_faults import read_marker
+    from pytest_flux.plugin.settings.resolve_settings import of_item
+
+    flux = pytest.mark.flux
+    TWO = pytest.param(0, marks=[flux(size=2), pytest.mark.flux_faults(kill(job=2))])
+
+    def pytest_generate_tests(metafunc):
+        if "generated" in metafunc.fixturenames:
+            metafunc.parametrize("generated", [TWO])
+
+    @pytest.fixture
+    def flux_instance(request): return of_item(request.node).settings
+
+    @pytest.fixture(params=[TWO])
+    def site(): pass
+
+    @flux(size=3)
+    def test_fixture(site, flux_instance): assert flux_instance.size == 3
+
+    @flux(size=[1, 3])
+    def test_list(site, flux_instance, request): assert f"size={flux_instance.size}" in request.node.name
+
+    @flux(size=3)
+    def test_hook(generated, flux_instance): assert flux_instance.size == 2
+
+    @flux(size=3)
+    @pytest.mark.parametrize("own", [TWO])
+    def test_same_marker_twice(site, own, flux_instance): assert flux_instance.size == 2
+
+    @flux(size=3)
+    @pytest.mark.parametrize("site", [TWO], indirect=True)
+    def test_indirect(site, flux_instance): assert flux_instance.size == 2
+
+    @pytest.mark.parametrize("own", [pytest.param(0, marks=pytest.mark.flux_faults(kill(job=1)))])
+    def test_faults(site, own, request): assert len(read_marker(request.node).faults) == 2
+
+    @flux(size=[4])
+    @pytest.mark.parametrize("name", [TWO])
+    class TestClass:
+        @flux(size=3)
+        def test_marked(self, name, flux_instance): assert flux_instance.size == 3
+
+        def test_plain(self, name, flux_instance): assert flux_instance.size == 2
+"""
+
+
+@pytest.mark.slow
+def test_only_parameters_from_farther_away_rank_below_the_function(run):
+    run(OUTER).assert_outcomes(passed=9)

@@ -1,0 +1,54 @@
+"""What the name of a fixture means for a test. Several definitions can have the name, and several can be set up."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import pytest
+
+from pytest_flux.plugin.session import pytest_private
+
+
+def in_effect(item: pytest.Item, name: str) -> Iterator[pytest.FixtureDef[object]]:
+    """The nearest definition, followed by those that it wraps by requesting its own name."""
+    for definition in reversed(pytest_private.definitions_of(item, name)):
+        yield definition
+        if name not in definition.argnames:
+            return
+
+
+def with_dependencies(item: pytest.Item, names: Iterable[str]) -> set[str]:
+    """These fixtures, and all that they request as arguments, directly or indirectly."""
+    found: set[str] = set()
+    pending = list(names)
+    while pending:
+        name = pending.pop()
+        if name not in found:
+            found.add(name)
+            pending += [argument for definition in in_effect(item, name) for argument in definition.argnames]
+    return found
+
+
+def parameters_of(item: pytest.Item) -> dict[str, object]:
+    """The parameters of a test and of its fixtures, by name."""
+    return getattr(getattr(item, "callspec", None), "params", {})
+
+
+def instance_keywords(definition: pytest.FixtureDef[object]) -> dict[str, Any] | None:
+    """The keywords of ``flux_instance``, or of a fixture from ``pytest_flux.flux_instance()``; None for others."""
+    function = inspect.unwrap(definition.func)
+    if definition.argname == "flux_instance" and function.__module__ == "pytest_flux.plugin":
+        return {}
+    return getattr(function, "flux_keywords", None)
+
+
+def is_hidden(item: pytest.Item, definition: pytest.FixtureDef[object]) -> bool:
+    """Whether an instance fixture overrides this definition. Any other fixture may pass its value on."""
+    for nearer in reversed(pytest_private.definitions_of(item, definition.argname)):
+        if nearer is definition:
+            return False
+        if instance_keywords(nearer) is not None:
+            return True
+    return False
