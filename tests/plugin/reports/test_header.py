@@ -54,11 +54,11 @@ def test_what_the_header_names(describe, monkeypatch):
 
 
 @pytest.mark.parametrize("is_grouped", [False, True])
-def test_groups_are_made_before_other_plugins_and_named_after_them(monkeypatch, is_grouped):
+def test_groups_are_made_and_named_after_other_plugins(monkeypatch, is_grouped):
     groups = mock.Mock()
     for name in ("group", "name_groups"):
         monkeypatch.setattr(xdist_groups, name, getattr(groups, name))
     for _ in xdist_groups.pytest_collection_modifyitems(mock.Mock(**{"option.loadgroup": is_grouped}), []):
         groups.other_plugins()
-    expected = ["group", "other_plugins", "name_groups"] if is_grouped else ["other_plugins"]
+    expected = ["other_plugins", "group", "name_groups"] if is_grouped else ["other_plugins"]
     assert [call[0] for call in groups.mock_calls] == expected
