@@ -65,6 +65,7 @@ class Faults:
         self._has_clock = has_clock(flux)
         self._pause: _Pause | None = None
         self._is_retired = False
+        self._successor: Faults | None = None
 
     def __repr__(self) -> str:
         return f"<Faults of {self._flux!r}>"
@@ -75,7 +76,15 @@ class Faults:
         If one of the faults is impossible in this instance, none is planned. A fault that never happens is named in
         pytest's terminal summary, unless it is ``optional``.
         """
-        self._add(faults, optional=optional)
+        self._follow_restart()._add(faults, optional=optional)
+
+    def _follow_restart(self) -> Faults:
+        """The injector for new plans. A stop retires that of ``pytest_flux.start()``, but users may have saved it."""
+        if not self._is_retired or not self._flux.is_running or self._flux.lifecycle.is_of_fixture:
+            return self
+        successor: Faults = self._flux.faults
+        self._successor, self.history = successor, successor.history
+        return successor
 
     def _add(self, faults: Sequence[Fault], *, optional: bool = False, counts_from_now: bool = False) -> None:
         for fault in faults:
@@ -92,6 +101,8 @@ class Faults:
 
     def end(self) -> None:
         """End all lasting faults now: undrain nodes, start queues, and so on."""
+        if self._successor is not None:
+            self._successor.end()
         with waiting.real_time, self._lock:
             self._plan.end_all()
 
@@ -101,6 +112,9 @@ class Faults:
         A condition is a function that takes the instance. The test fails if it returns a false value or raises an
         exception. A change in the code under test alone does not trigger a check.
         """
+        if (current := self._follow_restart()) is not self:
+            current.always(*conditions)
+            return
         for condition in conditions:
             if not callable(condition):
                 raise TypeError(f"faults.always(): expected a function that takes the instance, got {condition!r}")
@@ -112,6 +126,8 @@ class Faults:
     @property
     def missed(self) -> list[str]:
         """One sentence for each planned fault that has not happened so far, with the reason."""
+        if self._successor is not None:
+            return self._successor.missed
         with waiting.real_time, self._lock:
             return [text for entry in self._plan.entries if entry.is_expected and (text := entry.why_missed())]
 
@@ -120,6 +136,8 @@ class Faults:
 
         An error that has already reached a function whose code is, or is in, ``caught_in`` is not raised again.
         """
+        if self._successor is not None:
+            self._successor.check(caught_in=caught_in)
         self._raise_pending_error(caught_in)
         if not self._plan.conditions or not self._is_reachable():
             # The watcher removes a condition that it finds broken before it records the error.
@@ -198,6 +216,8 @@ class Faults:
 
     def close(self) -> None:
         """Cause no more faults, and report those that never happened."""
+        if self._successor is not None:
+            self._successor.close()
         self._stop_watcher()
         self._close_journal()
         texts = []

@@ -56,6 +56,8 @@ class _Run(Protocol):
 class _Lifecycle(Protocol):
     @property
     def run(self) -> _Run: ...
+    @property
+    def is_of_fixture(self) -> bool: ...
     def close_connection(self) -> None: ...
 
 
@@ -76,6 +78,8 @@ class Instance(Protocol):
     def settings(self) -> Settings: ...  # noqa: D102
     @property
     def lifecycle(self) -> _Lifecycle: ...  # noqa: D102
+    @property
+    def faults(self) -> Any: ...  # noqa: ANN401, D102 - the injector imports this module
     def job(self, jobid: int, /) -> _Job: ...  # noqa: D102
     def rpc(  # noqa: D102
         self, topic: str, payload: dict[str, Any] | None = ..., *, rank: int = ..., timeout: float | None = ...

@@ -124,9 +124,32 @@ def test_the_faults_of_a_standalone_instance_end_with_its_stop():
         faults.add(drain(rank=0, at="1h"))
     assert len(faults.missed) == 1
     with flux:
-        with pytest.raises(RuntimeError, match="earlier run"):
-            faults.add(drain(rank=0))
         assert flux.faults.missed == []
+
+
+def test_saved_faults_of_a_standalone_instance_plan_for_its_present_run():
+    with pytest_flux.start(**MANUAL) as flux:
+        faults = flux.faults
+        for _ in range(2):
+            restart(flux)
+            faults.add(refuse())
+            assert flux.run("flux submit true").returncode
+            faults.end()
+            assert len(faults.history) == len(flux.faults.history) == 2
+        answers = [True]
+        faults.always(lambda _: answers[-1])
+        answers.append(False)
+        with pytest.raises(AssertionError, match="is false"):
+            faults.check()
+
+
+def test_saved_faults_do_not_reach_the_replacement_for_another_test(flux_instance_factory):
+    flux = flux_instance_factory(**MANUAL)
+    faults = flux.faults
+    flux.lifecycle.renew()
+    flux.start()
+    with pytest.raises(RuntimeError, match="earlier run"):
+        faults.add(drain(rank=0))
 
 
 @pytest.mark.parametrize("is_saved", [False, True])
@@ -296,3 +319,12 @@ def test_a_kill_that_times_out_reports_the_missed_stop(monkeypatch):
             with contextlib.suppress(psutil.NoSuchProcess):
                 process.send_signal(signal.SIGCONT)
         psutil.wait_procs([supervisor], timeout=60)
+
+
+def test_a_stand_in_returns_after_a_cleanup_has_removed_its_directory(flux_instance_factory):
+    flux = flux_instance_factory(broker="embedded")
+    solver = flux.program("solver")
+    shutil.rmtree(solver.path.removesuffix("/bin/solver"))
+    flux.run("solver", check=True)
+    flux.submit(["solver"]).check()
+    assert len(solver.calls) == 2

@@ -129,6 +129,7 @@ class Program(Hinting):
             raise needs_embedded(f"program({self.name!r})", error)
         self._process = os.getpid()
         self._lock = _thread.allocate_lock()
+        self._reinstalling = _thread.RLock()
         self._of_run = _OfRun(lifecycle.run, Launches(self.calls, instance.job))
         self._inputs: list[Input] = []
         self._most_tasks = 0
@@ -196,9 +197,20 @@ class Program(Hinting):
 
     def add_to(self, environ: MutableMapping[str, str]) -> None:
         """Internal: put the program at the front of PATH in ``environ``, unless the instance is stopped."""
+        if self._process == os.getpid():
+            self._reinstall_if_lost()
         if self._is_offered:
             add_to_path(environ, os.path.dirname(self.path))
             replace_function(environ, self.path)
+
+    def _reinstall_if_lost(self) -> None:
+        """An instance with its own rundir survives a cleanup of TMPDIR, after which the real program would run."""
+        run = self._lifecycle.run
+        with self._reinstalling:
+            is_lost = self._is_offered and not os.path.isdir(self._location)
+            if is_lost and run.pid is not None and run.is_running and os.path.isdir(run.rundir):
+                self._pause()
+                self._resume()
 
     def remove_from(self, environ: MutableMapping[str, str]) -> None:
         """Internal: undo :meth:`add_to`."""
