@@ -58,7 +58,10 @@ def provide(
 ) -> Generator[FluxInstance, None, None]:
     """The body of every fixture whose value is an instance."""
     item, name = current_item(request.config), request.fixturename or resolve_settings.FIXTURE
-    given = {key: value(request) if callable(value) else value for key, value in given.items()}
+    with contextlib.ExitStack() as stack:
+        if request.scope != "function" and item is not None and any(map(callable, given.values())):
+            stack.enter_context(pool.places.computing_settings(request, item))
+        given = {key: value(request) if callable(value) else value for key, value in given.items()}
     package = package_of(item) if per_package and item is not None else None
     with _placing(pool, request, lambda test: resolve_settings.of_item(test, name, given), package):
         wanted = resolve_settings.of_request(request, given, item, running=_occupants(pool.held))

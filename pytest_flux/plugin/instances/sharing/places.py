@@ -6,20 +6,22 @@ something calls ``getfixturevalue()`` for it.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 
 import pytest
 
 from pytest_flux.plugin.instances.broker_choice import with_preference
-from pytest_flux.plugin.session import current, pytest_private
+from pytest_flux.plugin.session import current, definitions, pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import resolve_settings
 from pytest_flux.plugin.settings.resolve_settings import Wanted
+from pytest_flux.settings.table import SCOPES
 
 __tracebackhide__ = is_plain
+_NO_PARAMETER = object()
 
 
 def package_of(item: pytest.Item) -> pytest.Collector:
@@ -60,6 +62,32 @@ class Place:
         return wanted is not None and not wanted.is_fresh and wanted == self.wanted
 
 
+class _Computation(Place):
+    """A fixture whose settings are functions of its request. pytest does not track the fixtures that these use."""
+
+    def __init__(self, request: pytest.FixtureRequest, item: pytest.Item) -> None:
+        super().__init__(request, lambda _: None, item)
+        self.used: set[str] = set()
+        self._parameters = definitions.parameters_of(item)
+
+    def suits(self, item: pytest.Item) -> bool:
+        """Whether a test has the same parameters for the fixtures that the functions have used."""
+        declared = self.used.intersection(getattr(item, "fixturenames", ()))
+        # If the test gives a name a narrower scope, as `parametrize` does, the functions could not request it.
+        narrower = SCOPES[: SCOPES.index(self.request.scope)]
+        if any(each.scope in narrower for name in declared for each in definitions.in_effect(item, name)):
+            return True
+        old, new = self._parameters, definitions.parameters_of(item)
+        return all(_is_same(old.get(name, _NO_PARAMETER), new.get(name, _NO_PARAMETER)) for name in declared)
+
+
+def _is_same(old: object, new: object) -> bool:
+    """Compare parameters as pytest does. The comparison of arrays has no truth value."""
+    with suppress(ValueError, RuntimeError):
+        return old is new or bool(old == new)
+    return False
+
+
 class Places:
     """All places of a process. ``prepare`` makes the instances of the named fixtures ready for a test."""
 
@@ -67,6 +95,7 @@ class Places:
         self._config = config
         self._prepare = prepare
         self._places: list[Place] = []
+        self._computing: list[_Computation] = []
         # The fixtures that have ever had a place, and those that have been checked for the current test.
         self._names: set[str] = set()
         self._checked: set[str] = set()
@@ -84,6 +113,18 @@ class Places:
         if place.package is not None:
             place.package.addfinalizer(partial(self._tear_down_one, place))
         self._add_dependents(place)
+
+    @contextmanager
+    def computing_settings(self, request: pytest.FixtureRequest, item: pytest.Item) -> Iterator[None]:
+        """Let a fixture follow the parameters of the fixtures that are requested in this block, even if it fails."""
+        place = _Computation(request, item)
+        self.add(place)
+        self._computing.append(place)
+        try:
+            yield
+        finally:
+            self._computing.remove(place)
+            place.used = definitions.with_dependencies(item, place.used)
 
     def end_latest_with_test(self) -> None:
         """Tear down the fixture that was added last after the current test. Its markers alone may not show that."""
@@ -121,6 +162,8 @@ class Places:
             current.tear_down(place.request)
 
     def _before_lookup(self, request: pytest.FixtureRequest, name: str) -> None:
+        for computation in self._computing:
+            computation.used.add(name)
         item = current.current_item(self._config)
         if name not in self._names or item is None or current.is_teardown(self._config):
             return
