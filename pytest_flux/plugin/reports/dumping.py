@@ -84,6 +84,15 @@ def pytest_flux_before_stop(config: pytest.Config, held: Held) -> None:
         _dump_once(state.item, [held])
 
 
+def pytest_flux_before_restore(held: Held) -> None:
+    """Dump a reused instance while it has the work of its test, if the teardown has failed or may still fail."""
+    if held.user is None or options.value_of(held.user.config, "dump") == "no":
+        return
+    pool = run.pool_of(held.user.config)
+    if held in pool.released or pool.are_leaks_errors():
+        pytest_flux_before_stop(pool.config, held)
+
+
 def pytest_flux_before_orderly_stop(config: pytest.Config, instance: FluxInstance) -> None:
     """Dump an instance that the test or its fixture stops, because the test may fail or have failed."""
     item = state_of(config).item

@@ -441,3 +441,29 @@ def test_hooks_that_fail(run: Run, pytester: pytest.Pytester) -> None:
     result.stdout.fnmatch_lines(
         ["*ERROR at setup of test_refused*", "*ERROR at teardown of test_accused*", "Failed: stopped"]
     )
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("own_tmpdir")
+def test_a_hook_that_fails_on_a_kept_instance_gets_a_new_one(run: Run, pytester: pytest.Pytester) -> None:
+    pytester.makeconftest("""
+        import pytest
+
+        uris, stops = [], []
+
+        def pytest_flux_instance_started(instance, nodeid):
+            uris.append(instance.uri)
+            if "skipped" in nodeid:
+                pytest.skip("not now")
+            instance.run("flux resource drain 0 login", check=True)
+            assert "wrong" not in nodeid
+
+        def pytest_flux_instance_stopped(): stops.append(1)
+
+        def pytest_unconfigure(): print(len(uris), "calls,", len(stops), "stops,", len(set(uris)), "instances")
+        """)
+    source = "\n".join(f"def test_{name}(flux_instance): pass" for name in ("first", "skipped", "second", "wrong"))
+    result = run(source, "--flux-keep-alive", "-p", "no:randomly")
+    run("", "--flux-sweep")
+    result.assert_outcomes(passed=2, skipped=1, errors=1)
+    result.stdout.fnmatch_lines(["6 calls, 6 stops, 3 instances"])

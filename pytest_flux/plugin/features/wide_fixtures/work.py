@@ -14,6 +14,7 @@ import pytest
 
 from pytest_flux.plugin.instances import run
 from pytest_flux.plugin.instances.sharing.baseline import Baseline
+from pytest_flux.plugin.instances.sharing.late_fixtures import is_late
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system.unpatched import os
@@ -54,9 +55,9 @@ def pytest_flux_before_wide_fixture(request: pytest.FixtureRequest) -> None:
     """Look at the instances, which the pool has just restored."""
     caller = current.current_request(request.config)
     if caller is not None and caller.scope != "function":
-        # The setup of this fixture starts a new history of jobs.
+        # The setup of this fixture may start a new history of jobs.
         pytest_flux_wide_fixture_ran(caller)
-    is_restored = caller is None and not state_of(request.config).is_called
+    is_restored = not is_late(request.config)
     for held in _watched(request.config):
         work = _work_of(request, held)
         work.earlier_state, work.earlier_jobs = _state_of(held, is_at_baseline=is_restored), _jobs_of(held)
@@ -75,10 +76,11 @@ def pytest_flux_wide_fixture_ran(request: pytest.FixtureRequest) -> None:
 
 @pytest.hookimpl(trylast=True)
 def pytest_flux_after_wide_fixture(request: pytest.FixtureRequest) -> None:
-    """Look for other changes, which the pool has just added to the baselines."""
+    """Look for other changes, which the pool has just added to the baselines, unless the fixture is late."""
+    is_adopted = not is_late(request.config)
     for held in _watched(request.config):
         work = _work_of(request, held)
-        if work.earlier_state is not None and (state := _state_of(held, is_at_baseline=True)):
+        if work.earlier_state is not None and (state := _state_of(held, is_at_baseline=is_adopted)):
             work.has_changes = state.has_changed_since(work.earlier_state)
 
 
@@ -129,5 +131,7 @@ def _state_of(held: Held, *, is_at_baseline: bool) -> State | None:
     with suppress(Exception):
         # This waits for every broker. With restore=False, an earlier test may have left one hanging in any way.
         if lifecycle.can_be_restored and not (held.keeps_state or lifecycle.run.ends.suspended):
+            if held.baseline is not None:
+                return held.baseline.ask()
             return Baseline(held.instance).state
     return None

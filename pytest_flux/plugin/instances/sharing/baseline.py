@@ -81,7 +81,7 @@ class Baseline:
         self._inquiry = FactsQuery(instance)
         # The original state, and the state after the set-up of each fixture of wide scope that has not ended yet. The
         # last state is the baseline.
-        self._states = [self._ask() if path is None else _load(path)]
+        self._states = [self.ask() if path is None else _load(path)]
         self._dead = instance.lifecycle.run.dead_brokers()
         self.is_due = False
         # The states of the fixtures that have ended since the last check.
@@ -95,20 +95,23 @@ class Baseline:
         """The state to which the instance is restored."""
         return self._states[-1]
 
-    def _ask(self) -> State:
+    def ask(self) -> State:
+        """The present state. Raises FluxError or OSError."""
         facts = self._inquiry.ask()
         return State(facts, {name: self._inquiry.entries(name) for name in facts.roots})
 
-    def expect(self, request: pytest.FixtureRequest) -> None:
-        """Prepare for a wide fixture. If it writes another fixture's key again, the key must outlast that fixture."""
-        if self.state.entries != self._states[0].entries and not self._instance.is_suspended:
+    def expect(self, request: pytest.FixtureRequest, *, is_late: bool) -> None:
+        """Prepare for a wide fixture. If it writes a test's or fixture's key again, the key must outlast those."""
+        if (is_late or self.state.entries != self._states[0].entries) and not self._instance.is_suspended:
             with suppress(OSError):
                 self._writing[request] = WrittenKeys(self._instance.uri, self._instance.settings.timeout)
                 # A fixture that fails is never adopted.
                 request.addfinalizer(self._writing[request].close)
 
-    def adopt(self, request: pytest.FixtureRequest) -> Callable[[], None]:
+    def adopt(self, request: pytest.FixtureRequest, earlier: State | None = None) -> Callable[[], None]:
         """Make the present state the baseline, after the set-up of a fixture of wide scope.
+
+        If nothing has changed since ``earlier``, the baseline stays as it is (``late_fixtures.py``).
 
         Return a function to call when the fixture has ended: it removes the fixture's changes from the baseline.
         Raises FluxError or OSError if the instance is not responding.
@@ -121,6 +124,8 @@ class Baseline:
         adopted = State(facts, entries)
         if request in self._writing:
             adopted.written = self._writing.pop(request).collect()
+        if earlier is not None and not adopted.shows_work_since(earlier):
+            return lambda: None
         self._states.append(adopted)
         changed = reloaded(known.facts.modules, known.facts.loads, facts.loads)
 
@@ -148,6 +153,7 @@ class Baseline:
         values = {
             **vars(facts),
             "modules": sorted(facts.modules),
+            "plugins": sorted(facts.plugins),
             "namespaces": sorted(facts.namespaces),
         }
         with open(f"{path}.new", "w", encoding="utf-8") as file:
@@ -256,6 +262,7 @@ def _load(path: str) -> State:
     facts = Facts()
     vars(facts).update(values["facts"])
     facts.modules, facts.namespaces = frozenset(facts.modules), frozenset(facts.namespaces)
+    facts.plugins = frozenset(facts.plugins)
     facts.jobs = {int(jobid): job for jobid, job in facts.jobs.items()}
     facts.processes = {
         int(rank): {int(pid): command for pid, command in processes.items()}
@@ -266,7 +273,7 @@ def _load(path: str) -> State:
 
 def _difference(before: Facts, now: Facts, leaks: list[str]) -> str:
     """Describe the first fact that was not restored; '' if there is none."""
-    for name in ("attributes", "config", "modules", "namespaces", "queues", "drains", "cron", "processes"):
+    for name in ("attributes", "config", "modules", "plugins", "namespaces", "queues", "drains", "cron", "processes"):
         if getattr(before, name) != getattr(now, name):
             return f"{name} could not be restored ({'; '.join(leaks)})"
     if before.jobs.keys() - now.jobs.keys():

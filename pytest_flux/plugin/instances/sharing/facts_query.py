@@ -148,6 +148,7 @@ _QUESTIONS: dict[str, dict[str, Any]] = {
     "module.list": {},
     "kvs.namespace-list": {},
     "job-manager.list": {"max_entries": 0},
+    "job-manager.jobtap": {"query_only": True},
     "job-manager.queue-list": {},
     "job-manager.stats-get": {},
     "resource.status": {},
@@ -187,11 +188,16 @@ def _read(answers: Mapping[str, dict[str, Any]]) -> Facts:
         facts.queues = {name: {} for name in answers["job-manager.queue-list"]["queues"] or [""]}
     facts.config = answers["config.get"]
     facts.modules = frozenset(module["name"] for module in answers["module.list"].get("mods", ()))
+    facts.plugins = frozenset(answers["job-manager.jobtap"].get("plugins", ()))
     spaces = answers["kvs.namespace-list"].get("namespaces", ())
     # Ignore the namespaces of jobs, because they are removed with their jobs.
     names = (str(space["namespace"]) for space in spaces)
     facts.namespaces = frozenset(name for name in names if not name.startswith("job-"))
-    facts.jobs = {job["id"]: job for job in answers["job-manager.list"].get("jobs", ())}
+    for job in answers["job-manager.list"].get("jobs", ()):
+        if job["state"] == INACTIVE:
+            facts.zombies.append(job["id"])
+        else:
+            facts.jobs[job["id"]] = job
     for ranks, drain in answers["resource.status"].get("drain", {}).items():
         facts.drains.update(dict.fromkeys(map(str, decode_idset(ranks)), str(drain.get("reason", ""))))
     facts.cron = {str(task["id"]): str(task.get("name", "")) for task in answers["cron.list"].get("entries", ())}

@@ -51,6 +51,7 @@ from pytest_flux.plugin.instances.sharing.baseline import Baseline
 from pytest_flux.plugin.instances.sharing.command import command_of, remove_command
 from pytest_flux.plugin.instances.sharing.held import Held, Shape
 from pytest_flux.plugin.instances.sharing.idleness import is_idle
+from pytest_flux.plugin.instances.sharing.late_fixtures import Snapshot, depends_on, is_late
 from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle, SharedLifecycle
 from pytest_flux.plugin.instances.sharing.marks import Marks
 from pytest_flux.plugin.instances.sharing.places import Places
@@ -123,6 +124,8 @@ class Pool:
         self._after_teardown = contextlib.ExitStack()
         # The leaks of the current test that were found while its fixtures were torn down.
         self._leaks: list[str] = []
+        # The instances as they were before each wide fixture that the current test has set up late.
+        self._snapshots: dict[tuple[Held, pytest.FixtureRequest], Snapshot] = {}
         # Instances that were started before their test, and the environment and working directory that all of them
         # have.
         self._ready: list[FluxInstance] = []
@@ -174,20 +177,13 @@ class Pool:
             add_finalizer(self.config, finalizer)
 
     def _restore_kept(self, instance: FluxInstance, kept: KeptLifecycle, nodeid: str) -> Baseline:
-        """Restore an instance that was used before. If that fails, start another. Raises InstanceError."""
-        if not kept.is_new:
-            try:
-                if instance.is_suspended:
-                    raise InstanceError("rank 0 is suspended")
-                instance.start()
-                baseline = Baseline(instance, kept.baseline)
-                if not baseline.check().broken:
-                    self._call_started(instance, nodeid)
-                    return baseline
-            except (InstanceError, FluxError, OSError, ValueError):
-                # The instance was killed, or its baseline is missing: start it again.
-                pass
-            kept.discard()
+        """Restore an instance that was used before. If that or the hook fails, take another. Raises InstanceError."""
+        while not kept.is_new:
+            baseline = _restore_saved(instance, kept.baseline)
+            if baseline is None:
+                kept.discard()
+            elif self._call_started(instance, nodeid, used=kept):
+                return baseline
             kept.renew()
         self._start(instance, nodeid)
         baseline = Baseline(instance)
@@ -269,21 +265,29 @@ class Pool:
             raise
         self._call_started(instance, nodeid)
 
-    def _call_started(self, instance: FluxInstance, nodeid: str) -> None:
-        """Call the hook for a new instance."""
+    def _call_started(self, instance: FluxInstance, nodeid: str, used: KeptLifecycle | None = None) -> bool:
+        """Call the hook for an instance that enters the pool, and return whether the instance can stay.
+
+        On a ``used`` instance, the hook meets its own earlier results, so its failure only discards the instance.
+        """
         hook = self.config.hook
         # What the hook starts belongs to the instance, which may outlive the current test or fixture.
         instance.lifecycle.started_by = None
         self._announced[instance] = nodeid
         try:
             hook.pytest_flux_instance_started(config=self.config, instance=instance, nodeid=nodeid)
-        except BaseException:
+        except BaseException as error:
+            if used is not None and _is_own_failure(error):
+                used.discard()
+                self._call_stopped_quietly(instance)
+                return False
             # Kill the instance: after this error, no fixture will hold it.
             instance.kill()
             self._call_stopped_quietly(instance)
             raise
         if instance.lifecycle.pid is not None:
             self.marks.add_instance(instance.lifecycle)
+        return True
 
     def _prestarted_or_new(self, settings: Settings, item: pytest.Item | None) -> FluxInstance:
         others = () if item is None else [held.instance for held in self.of_fixtures(item)]
@@ -348,6 +352,7 @@ class Pool:
     def before(self, item: pytest.Item) -> None:
         """Prepare instances of wide scope for a test: tear down unsuitable ones, and replace broken ones."""
         self.released.clear()
+        self._snapshots.clear()
         self.marks.switch_to(None)
         if self.enclosing is not None:
             # An earlier test may have shut it down.
@@ -365,7 +370,8 @@ class Pool:
                     afterwards.callback(self._set_up_again, held)
         for held in self._wide_of(names):
             self.prepare(held, item)
-            self.config.hook.pytest_flux_provided(held=held)
+            if not held.is_hidden_from(item):
+                self.config.hook.pytest_flux_provided(held=held)
 
     def _wide_of(self, names: set[str]) -> list[Held]:
         """The instances of wide scope that these fixtures hold."""
@@ -461,13 +467,17 @@ class Pool:
     def _extend_baseline(self, held: Held, request: pytest.FixtureRequest) -> None:
         if held.scope == "function" or held.keeps_state or not held.is_usable or held.is_finished:
             return
+        snapshot = self._snapshots.pop((held, request), None)
+        if snapshot is not None and depends_on(request, held):
+            snapshot = None
         with held.breaking_on_error():
-            if held.instance.is_running and not is_subtest(self.config):
+            keeps_jobs = is_subtest(self.config) or (snapshot is not None and snapshot.has_same_submissions())
+            if held.instance.is_running and not keeps_jobs:
                 # The fixture's jobs are not the test's. But if the test is already running, keep its jobs.
                 held.instance.lifecycle.record_jobs(skip_existing=True)
             if held.baseline is not None:
                 with contextlib.suppress(FluxError, OSError):
-                    roll_back = held.baseline.adopt(request)
+                    roll_back = held.baseline.adopt(request, None if snapshot is None else snapshot.state)
                     # The work of the fixture that has started the instance stays, for example in its statedir.
                     request.addfinalizer(
                         partial(self._roll_back, held, None if held.request is request else roll_back)
@@ -491,8 +501,12 @@ class Pool:
         self._attribute_stops(current_request(self.config))
         for held in [held for held in self.held if held.scope != "function"]:
             self._check_after_fixtures(held)
-            if held.baseline is not None and held.is_usable and not held.is_finished:
-                held.baseline.expect(request)
+            if held.keeps_state or not held.is_usable or held.is_finished:
+                continue
+            if late := is_late(self.config):
+                self._snapshots[held, request] = Snapshot(held)
+            if held.baseline is not None:
+                held.baseline.expect(request, is_late=late)
         self.marks.end_expired()
         self.marks.switch_to(request)
 
@@ -560,7 +574,8 @@ class Pool:
             # Use a single line, because pytest's summary shows only the first one.
             pytest.fail(f"flux: leaked state: {'; '.join(leaks)}", pytrace=False)
 
-    def _are_leaks_errors(self) -> bool:
+    def are_leaks_errors(self) -> bool:
+        """Whether leaked state fails the teardown of the current test."""
         return self._is_strict or filters.kinds_of(self.config, current_item(self.config))["leaked-state"] == ERROR
 
     # -- stopping
@@ -599,7 +614,7 @@ class Pool:
             self._idle.append(held)
         else:
             # A broken instance is removed before the outcome of this teardown is decided.
-            held.failed |= bool(leaks) and self._are_leaks_errors()
+            held.failed |= bool(leaks) and self.are_leaks_errors()
             self._stop(held, current_item(self.config), is_reported=bool(leaks))
         self.report_leaks(leaks)
 
@@ -716,6 +731,26 @@ class Pool:
         remove_command(self.config)
         for held in remaining:
             self._call_stopped_quietly(held.instance)
+
+
+def _restore_saved(instance: FluxInstance, path: str) -> Baseline | None:
+    """Restore a kept instance to the baseline in a file, and return that; None if the instance is unusable."""
+    # The instance may have been killed, or its baseline may be missing.
+    with contextlib.suppress(InstanceError, FluxError, OSError, ValueError):
+        if not instance.is_suspended:
+            instance.start()
+            baseline = Baseline(instance, path)
+            if not baseline.check().broken:
+                return baseline
+    return None
+
+
+def _is_own_failure(error: BaseException) -> bool:
+    """Whether a hook has failed, as opposed to skipping the test, ending the run or being interrupted."""
+    if isinstance(error, pytest.fail.Exception):
+        # pytest-timeout interrupts a test only once, so a second call could hang.
+        return not str(error).startswith("Timeout")
+    return isinstance(error, Exception) and not isinstance(error, pytest.exit.Exception)
 
 
 def _find(among: Iterable[Held], shape: Shape, node: resolve_settings.Node) -> Held | None:

@@ -57,6 +57,8 @@ class Restoration:
         self._end_jobs()
         self._end_processes()
         self._restore_attributes()
+        # A plugin may reject a configuration without its table.
+        self._restore_plugins()
         self._restore_services()
         return self._has_purged
 
@@ -64,8 +66,8 @@ class Restoration:
         try:
             ask(self._client, topic, payload, nodeid=rank, timeout=_TIMEOUT)
         except FluxError as error:
-            # Ignore processes (ESRCH) and jobs (ENOENT) that have already ended.
-            if error.errnum not in (errno.ESRCH, errno.ENOENT):
+            # Ignore processes (ESRCH) and jobs (ENOENT) that have already ended, and jobs that need no wait (ECHILD).
+            if error.errnum not in (errno.ESRCH, errno.ENOENT, errno.ECHILD):
                 self._leaks.append(f"({topic}: {error})")
 
     def _end_jobs(self) -> None:
@@ -84,6 +86,7 @@ class Restoration:
         # Their housekeeping has only started now.
         self._skip_scripts([])
         self._note_ended()
+        self._reap({*self._now.zombies, *jobs})
         # Purge inactive jobs. They are not leaks, but the next test would find them in lists.
         ended = {*self._now.inactive, *jobs}.difference(self._before.inactive)
         if ended:
@@ -105,6 +108,11 @@ class Restoration:
             else:
                 del self._before.jobs[jobid]
                 self._before.inactive.append(jobid)
+
+    def _reap(self, finished: set[int]) -> None:
+        """Wait for the test's waitable jobs, whose results would otherwise go to the next test."""
+        for jobid in finished.difference(self._before.zombies, self._before.inactive):
+            self._rpc("job-manager.wait", {"id": jobid})
 
     def _purge(self, ended: set[int]) -> None:
         if self._before.inactive:
@@ -149,6 +157,17 @@ class Restoration:
                     self._rpc("clock.mode", {"mode": before[name]})
                 else:
                     self._rpc("attr.set", {"name": name, "value": before[name]})
+
+    def _restore_plugins(self) -> None:
+        before, now = self._before, self._now
+        if "job-manager" not in before.modules & now.modules:
+            # The plugins come and go with their module, which is reported itself.
+            return
+        for name in sorted(now.plugins - before.plugins):
+            self._leaks.append(f"jobtap plugin {name}")
+            self._rpc("job-manager.jobtap", {"remove": name})
+        # The settings of a removed plugin are unknown, so the instance is replaced.
+        self._leaks += [f"jobtap plugin {name} removed" for name in sorted(before.plugins - now.plugins)]
 
     def _restore_services(self) -> None:
         before, now = self._before, self._now

@@ -39,10 +39,13 @@ class Facts:
         self.config: dict[str, Any] | None = None
         self.modules: frozenset[str] = frozenset()
         self.loads: Loads = {}
+        self.plugins: frozenset[str] = frozenset()
         self.namespaces: frozenset[str] = frozenset()
         self.roots: dict[str, str] = {}
         self.jobs: dict[int, dict[str, Any]] = {}
         self.inactive: list[int] = []
+        # Waitable jobs that have finished, but that nobody has waited for. A purge does not remove them.
+        self.zombies: list[int] = []
         self.queues: dict[str, dict[str, Any]] = {}
         self.drains: dict[str, str] = {}
         self.cron: dict[str, str] = {}
@@ -60,11 +63,21 @@ class State:
 
     def has_changed_since(self, earlier: State) -> bool:
         """Whether anything differs, apart from what changes by itself, such as jobs and processes."""
-        names = ("attributes", "config", "modules", "namespaces", "queues", "drains", "cron", "health")
+        names = ("attributes", "config", "modules", "plugins", "namespaces", "queues", "drains", "cron", "health")
         return (
             self.entries != earlier.entries
             or any(getattr(self.facts, name) != getattr(earlier.facts, name) for name in names)
             or not self.facts.loads.keys() <= earlier.facts.loads.keys()
+        )
+
+    def shows_work_since(self, earlier: State) -> bool:
+        """Whether anything has been changed or started, or a key has been written again with the same value."""
+        now, old = self.facts, earlier.facts
+        return (
+            self.has_changed_since(earlier)
+            or not {*now.jobs, *now.inactive} <= {*old.jobs, *old.inactive}
+            or any(pids.keys() - old.processes.get(rank, {}).keys() for rank, pids in now.processes.items())
+            or any(split_key(space, key)[0] in self.entries.get(space, ()) for space, key in self.written)
         )
 
     def undo_keys(self, before: State, after: State, client: Flux, written: Iterable[tuple[str, str]]) -> None:
@@ -90,6 +103,7 @@ class State:
         new = {*after.facts.jobs, *after.facts.inactive}.difference(before.facts.jobs, before.facts.inactive)
         facts.jobs = {jobid: job for jobid, job in facts.jobs.items() if jobid not in new}
         facts.inactive = [jobid for jobid in facts.inactive if jobid not in new]
+        facts.zombies = [jobid for jobid in facts.zombies if jobid not in new]
         self.facts = facts
 
 

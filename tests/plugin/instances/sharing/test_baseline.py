@@ -103,3 +103,37 @@ def test_keys_beside_those_of_services_are_restored(flux):
     assert restore(baseline) == [*(f"KVS key {key}" for key in keys), "KVS key checkpoint.old changed"]
     assert [key for key in keys if key in flux.kvs] == []
     assert flux.kvs.get_text("checkpoint.old") == "1"
+
+
+@pytest.mark.slow
+def test_jobtap_plugins_are_restored(flux):
+    baseline = Baseline(flux)
+    flux.rpc("job-manager.jobtap", {"load": "perilog.so"})
+    assert restore(baseline) == ["jobtap plugin perilog.so"]
+
+    flux.rpc("job-manager.jobtap", {"load": "perilog.so"})
+    baseline.adopt(mock.sentinel.request)
+    assert restore(baseline) == []
+    flux.rpc("job-manager.jobtap", {"remove": "perilog.so"})
+    assert "jobtap plugin perilog.so removed" in baseline.check().broken
+
+
+def submit_waitable(flux, *options):
+    return flux.job(flux.run(["flux", "submit", "--flags=waitable", *options, "true"], check=True).stdout.strip())
+
+
+@pytest.mark.slow
+def test_only_the_waitable_jobs_of_the_test_are_reaped(flux):
+    finished, held = submit_waitable(flux), submit_waitable(flux, "--urgency=0")
+    finished.wait()
+    baseline = Baseline(flux)
+    flux.rpc("job-manager.urgency", {"id": held.id, "urgency": 16})
+    submit_waitable(flux)
+    flux.wait_all()
+    assert restore(baseline) == []
+
+    submit_waitable(flux, "--urgency=0")
+    [leak] = restore(baseline)
+    assert "still active" in leak
+    assert {job["id"] for job in flux.rpc("job-manager.list", {"max_entries": 0})["jobs"]} == {finished.id, held.id}
+    assert len(flux.client.jobs.list()) == 2
