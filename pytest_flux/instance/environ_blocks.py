@@ -115,7 +115,7 @@ class _Blocks:
 
     def follow_restart(self, lifecycle: Lifecycle) -> None:
         """Point the open blocks of an instance at its present run. Abandoned blocks keep their dead address."""
-        paths = {}
+        paths: dict[str, str] = {}
         blocks = [block for block in self._open[:] if block.lifecycle is lifecycle and block.is_user_uri is None]
         for block in blocks:
             # This also tells the `flux` command of guests about the new run.

@@ -18,6 +18,7 @@ from pytest_flux.simtime.errors import ClockError
 from pytest_flux.system.unpatched import os, subprocess
 
 if TYPE_CHECKING:
+    from pytest_flux.client.connection import Connection
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.protocol.treeobj import TreeObject
 
@@ -127,7 +128,22 @@ def missing_attribute(name: str, known: Sequence[str]) -> FluxError:
 
 
 class NamingKvs(Kvs):
-    """A key-value store whose errors name the key."""
+    """A key-value store whose errors name the key. If ``flux`` is closed, ``reconnect`` may return its successor."""
+
+    def __init__(self, flux: Connection, namespace: str, reconnect: Callable[[], Connection | None]) -> None:
+        super().__init__(flux, namespace)
+        self._reconnect = reconnect
+
+    @property
+    def flux(self) -> Connection:
+        """The connection for the next request."""
+        if self._flux.fileno() < 0:
+            return self._reconnect() or self._flux
+        return self._flux
+
+    @flux.setter
+    def flux(self, flux: Connection) -> None:
+        self._flux = flux
 
     def _named(self, key: str, ask: Callable[[], _T]) -> _T:
         where = "" if self.namespace == PRIMARY else f" in namespace {self.namespace}"

@@ -577,8 +577,16 @@ class FluxInstance(Hinting):
     @property
     def kvs(self) -> Kvs:
         """The key-value store: ``put``, ``get``, ``ls``, ``watch``, ..."""
+        run, connections = self.lifecycle.run, self.lifecycle.run.connections
+
+        def reconnect() -> Flux | None:
+            # The store must not act on another process of rank 0.
+            if run.is_over or run.connections is not connections:
+                return None
+            return self.client
+
         # Name the primary namespace. Otherwise FLUX_KVS_NAMESPACE would apply, which is set if pytest runs in a job.
-        return NamingKvs(self.client, PRIMARY)
+        return NamingKvs(self.client, PRIMARY, reconnect)
 
     @property
     def resources(self) -> dict[str, Any]:

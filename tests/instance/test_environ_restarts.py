@@ -8,6 +8,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.faults import outage
+from pytest_flux.instance import environ_blocks
 
 pytestmark = pytest.mark.slow
 
@@ -94,3 +95,31 @@ def test_a_patch_brings_back_no_address(pytester, monkeypatch):
         """
     )
     pytester.runpytest_subprocess("--flux-broker=embedded", "-p", "no:randomly").assert_outcomes(passed=4)
+
+
+def test_the_block_of_a_test_is_entered_again_only_for_new_settings(pytester):
+    pytester.makepyfile(
+        """
+        import dataclasses, os
+
+        def test_it(flux_instance, monkeypatch):
+            monkeypatch.setenv("FLUX_EXEC_PATH", "/commands")
+            flux_instance.stop()
+            flux_instance.start()
+            assert (os.environ["FLUX_URI"], os.environ["FLUX_EXEC_PATH"]) == (flux_instance.uri, "/commands")
+            flux_instance.stop()
+            flux_instance.settings = dataclasses.replace(flux_instance.settings, clock="manual")
+            flux_instance.start()
+            assert os.environ["PYTEST_FLUX_CLOCK"] == flux_instance.env["PYTEST_FLUX_CLOCK"]
+        """
+    )
+    pytester.runpytest_subprocess("--flux-broker=embedded", "--flux-environ=test").assert_outcomes(passed=1)
+
+
+def test_an_abandoned_block_keeps_its_dead_address(flux_instance_factory):
+    flux = flux_instance_factory(broker="embedded")
+    uri, abandon = flux.uri, environ_blocks.make_finalizer(flux.lifecycle, lambda _: False)
+    with flux.environ():
+        abandon()
+        restart(flux)
+        assert os.environ["FLUX_URI"] == uri

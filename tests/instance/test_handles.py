@@ -152,10 +152,12 @@ def test_keep_counts_after_an_error(keep):
 def test_with_on_the_clients_of_an_instance(engine, flux_instance_factory):
     flux = flux_instance_factory(broker=engine)
     job = flux.submit(["true"], urgency=0)
+    kvs = flux.kvs
     with flux.client as client:
         assert client.size == 1
     assert client.fileno() == -1
     assert flux.jobs == [job]
+    kvs.put("key", "value")
 
     async def main():
         waiter = asyncio.create_task(twin.job(job).result())
@@ -174,3 +176,7 @@ def test_with_on_the_clients_of_an_instance(engine, flux_instance_factory):
         asyncio.run(asyncio.wait_for(main(), 60))
     finally:
         twin.close()
+    flux.stop()
+    flux.start()
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        kvs.put("key", "value")
