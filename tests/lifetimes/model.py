@@ -4,11 +4,13 @@ The sequence keeps every handle that it has been given, and checks them all afte
 ended may refuse, but it never gives a wrong answer, and never acts on something else.
 """
 
+import asyncio
 import contextlib
 import os
 import random
 import shutil
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 import pytest
@@ -16,7 +18,7 @@ import pytest
 import pytest_flux
 from pytest_flux.faults import Broken, drain
 
-STEPS = 14
+STEPS = 16
 REFUSALS = (pytest_flux.PytestFluxError, OSError)
 # Embedded brokers repeat their job ids if their clock starts at the same time.
 MANUAL_CLOCK = {"clock": "manual", "attrs": {"clock.start": "1893456000"}}
@@ -62,6 +64,8 @@ class Sequence:
         self.run = Run()
         self.jobs, self.programs, self.stores = [], [], []
         self.brokers = list(self.flux.brokers)
+        self.blocks = []
+        self.outer_uri = os.environ.get("FLUX_URI")
         self.faults = self.flux.faults
         self.fault_events = 0
         self.has_fault = self.is_drained = self.has_condition = False
@@ -76,6 +80,9 @@ class Sequence:
         except BaseException:
             print("\n".join(self.trace))
             raise
+        finally:
+            while self.blocks:
+                self.leave_environ()
 
     def take(self, step):
         self.trace.append(step.__name__)
@@ -84,19 +91,26 @@ class Sequence:
 
     def possible_steps(self):
         if self.run is None:
-            steps = [self.start, self.start, self.use_with, self.stop, self.cancel]
+            steps = [self.start, self.start, self.use_with, self.stop, self.cancel, self.leave_environ]
             return [*steps, self.lose_state] if self.statedir else steps
-        steps = [self.stop, self.stop, self.use_with, *self.steps_of_a_run()]
+        steps = [self.stop, self.stop, self.use_with, self.shut_down_and_start, *self.steps_of_a_run()]
         # A kill may lose any part of the saved state.
-        return steps if self.statedir else [*steps, self.kill]
+        return steps if self.statedir else [*steps, self.kill, self.crash_and_start]
 
     def steps_of_a_run(self):
         steps = [self.start, self.submit, self.submit, self.submit_and_run, self.release, self.cancel, self.purge]
         steps += [self.add_stand_in, self.keep_kvs, self.add_condition, self.end_faults]
+        steps += [
+            self.enter_environ,
+            self.enter_environ,
+            self.leave_environ,
+            self.with_client,
+            self.with_async_client,
+        ]
         if self.is_embedded:
             steps.append(self.reject)
         if self.size > 1:
-            steps += [self.add_fault, self.kill_broker, self.restart_broker]
+            steps += [self.add_fault, self.kill_broker, self.kill_in_threads, self.restart_broker, self.reboot_broker]
         return steps
 
     # -- starts and stops
@@ -113,6 +127,17 @@ class Sequence:
     def kill(self):
         self.flux.kill()
         self.note_stop()
+
+    def shut_down_and_start(self):
+        self.prepare_stop()
+        self.flux.run(["flux", "shutdown", *self.random.choice([[], ["--background"]])], check=True)
+        self.note_stop()
+        self.start()
+
+    def crash_and_start(self):
+        self.flux.kill(rank=0)
+        self.note_stop()
+        self.start()
 
     def use_with(self):
         with self.flux:
@@ -204,6 +229,27 @@ class Sequence:
 
     # -- everything else
 
+    def enter_environ(self):
+        self.blocks.append(contextlib.ExitStack())
+        self.blocks[-1].enter_context(self.flux.environ())
+
+    def leave_environ(self):
+        if self.blocks:
+            self.blocks.pop(self.random.randrange(len(self.blocks))).close()
+
+    def with_client(self):
+        with self.flux.client as client:
+            assert client.size == self.size
+
+    def with_async_client(self):
+        async def use(flux):
+            async with await flux.client() as client:
+                await client.rpc("attr.list")
+            assert await flux.getattr("size") == str(self.size)
+
+        with contextlib.closing(pytest_flux.AsyncFluxInstance(self.flux)) as flux:
+            asyncio.run(asyncio.wait_for(use(flux), self.flux.settings.timeout))
+
     def add_stand_in(self):
         handle = self.flux.program("rm")
         self.programs.append(KnownProgram(handle, handle.path))
@@ -230,10 +276,26 @@ class Sequence:
         self.has_fault = self.is_drained = False
 
     def kill_broker(self):
-        rank = self.random.choice([1, 2])
+        self.kill_rank(self.random.choice([1, 2]))
+        self.await_nodes()
+
+    def kill_in_threads(self):
+        with ThreadPoolExecutor(2) as pool:
+            list(pool.map(self.kill_rank, [1, 2]))
+        self.await_nodes()
+
+    def kill_rank(self, rank):
         self.brokers[rank].kill()
+        assert not self.brokers[rank].is_running
+        self.flux.wait_status("lost", rank=rank)
         assert self.brokers[rank].wait() == 128 + signal.SIGKILL
         self.run.killed.add(rank)
+
+    def reboot_broker(self):
+        rank = self.random.choice([1, 2])
+        self.brokers[rank].kill("TERM")
+        self.brokers[rank].start()
+        self.run.killed.discard(rank)
         self.await_nodes()
 
     def restart_broker(self):
@@ -251,6 +313,10 @@ class Sequence:
         assert self.flux.is_running == is_running
         assert self.flux.statedir == (self.statedir and str(self.statedir))
         assert self.precious.exists()
+        if not self.blocks:
+            assert os.environ.get("FLUX_URI") == self.outer_uri
+        elif is_running:
+            assert os.environ["FLUX_URI"] == self.flux.uri
         for rank, broker in enumerate(self.brokers):
             assert broker.is_running == (is_running and rank not in self.run.killed)
         for job in self.jobs:
