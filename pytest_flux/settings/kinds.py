@@ -10,7 +10,7 @@ keyword (``check``). These methods raise ValueError with what they expected; the
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -55,7 +55,12 @@ class Kind:
 
 
 class Text(Kind):
-    """A string, which the code that uses it interprets."""
+    """A string, which the code that uses it interprets, possibly as a path."""
+
+    def check(self, value: Any) -> Any:
+        if hasattr(value, "__fspath__"):
+            return value.__fspath__()
+        return value
 
 
 class OptionalText(Kind):
@@ -197,19 +202,28 @@ def split_words(value: str | Sequence[str]) -> tuple[str, ...]:
 class Words(Kind):
     """A command line, as a sequence or a comma-separated string."""
 
-    annotation = "str | Sequence[str]"
+    annotation = "str | Sequence[Path]"
+    checked_annotation = "str | Sequence[str]"
 
     def parse_array(self, words: list[str]) -> tuple[str, ...]:
         return tuple(words)
 
     def check(self, value: Any) -> Any:
-        if not isinstance(value, Iterable):
-            raise ValueError("expected a sequence of words or a comma-separated string")
-        return value
+        from pytest_flux.system.unpatched import os
+
+        # An iterator can be read only once. Settings makes a list of it, and checks that.
+        if isinstance(value, Iterator) or (isinstance(value, Sequence) and _are_strings(value)):
+            return value
+        try:
+            return tuple(map(os.fsdecode, value))
+        except TypeError:
+            raise ValueError("expected a sequence of words or a comma-separated string") from None
 
 
 class BrokerOptions(Words):
     """Options of a broker. A list of strings is one command line."""
+
+    annotation = "str | Sequence[str]"
 
     def check(self, value: Any) -> Any:
         if not isinstance(value, Sequence):

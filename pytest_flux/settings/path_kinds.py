@@ -63,8 +63,7 @@ class Directories(Paths):
     metavar = "DIR,..."
 
     def parse(self, text: Any) -> Any:
-        words = map(str.strip, str(text).replace("\n", ",").split(","))
-        return self.parse_array([word for word in words if word])
+        return self.parse_array(split_paths(str(text)))
 
     def parse_array(self, words: list[str]) -> tuple[str, ...]:
         return tuple(map(_expand_home, words))
@@ -93,6 +92,12 @@ class Sandbox(Directories):
             return parse_directories(value) or True
         except SandboxError as error:
             raise ValueError(str(error)) from None
+
+
+def split_paths(text: str) -> list[str]:
+    """The paths between commas or line breaks."""
+    words = map(str.strip, text.replace("\n", ",").split(","))
+    return [word for word in words if word]
 
 
 def is_path(value: object) -> bool:

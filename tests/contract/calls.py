@@ -265,7 +265,7 @@ SEQUENCES = {
     "always": lambda w: [lambda _: True],
     "argv": VALUES["argv"],
     "attrs": lambda w: ["name"],
-    "broker_opts": lambda w: ["-Sa=1", "-Sb=2"],
+    "broker_opts": lambda w: ["-Slog-level=6", "-Stbon.topo=kary:1"],
     "caught_in": lambda w: [write.__code__],
     "cluster": lambda w: [str(write(w.path / "site.toml", SITE))],
     "command": VALUES["command"],
@@ -370,6 +370,7 @@ class Call:
         only = [name for name, each in self._declared.items() if each.kind is each.POSITIONAL_ONLY]
         values = [keywords.pop(name) for name in only if name in keywords]
         # A start for each call would take minutes. Except for its waits, the settings determine an instance.
+        # test_settings.py starts real ones with the forms of values that must reach another process.
         if self._signature.name == "BadDay.instance":
             self._w.of_call.enter_context(mock.patch("pytest_flux.faults.start", self._share_instance))
         if self._signature.name == "start" and not {"timeout", "exit_timeout"} & keywords.keys():

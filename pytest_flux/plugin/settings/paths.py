@@ -10,18 +10,39 @@ from typing import Any
 import pytest
 
 from pytest_flux.plugin.session.state import state_of
-from pytest_flux.settings.path_kinds import is_path
+from pytest_flux.settings.path_kinds import Path, PathOrFlag, Paths, is_path, split_paths
 from pytest_flux.settings.row import Setting
 from pytest_flux.system.unpatched import os
+
+_FLAGS = {"true": True, "false": False, "no": False, "off": False, "0": False}
+"""Only one word is true, so that a missing directory such as ``1`` cannot stand for the system instance's state."""
 
 
 def of_option(setting: Setting, value: Any, base: Any) -> Any:
     """Resolve the value of an option or ini key. ``base`` is the ``pathlib.Path`` of its source's directory."""
+    if isinstance(setting.kind, Path):
+        value = _interpret(setting, value, base)
     if setting.relative_to != "source":
         return _find(setting, value, [base])
     if isinstance(value, tuple):
         return tuple(path and str(base / path) for path in value)
     return str(base / value) if value else setting.default
+
+
+def _interpret(setting: Setting, value: Any, base: Any) -> Any:
+    """Expand ``~``, as no shell does after ``--option=``. An existing path is never read as a list or flag."""
+    if isinstance(value, tuple):
+        return tuple(map(os.path.expanduser, value))
+    if not isinstance(value, str):
+        return value
+    path = os.path.expanduser(value)
+    if os.path.exists(base / path):
+        return path
+    if isinstance(setting.kind, PathOrFlag) and not os.path.exists(path):
+        return _FLAGS.get(value.lower(), path)
+    if isinstance(setting.kind, Paths) and (words := split_paths(value)) != [value]:
+        return _interpret(setting, tuple(words), base)
+    return path
 
 
 def of_keyword(setting: Setting, value: Any, node: pytest.Item | pytest.Collector) -> Any:
