@@ -42,11 +42,17 @@ def copy_directory(directory: str, storage: str, excluded: Collection[str]) -> l
 
     The ``excluded`` paths are left out, because the sandbox puts something else there.
     """
-    entries = _Survey(directory, excluded).select_all()
+    try:
+        entries = _Survey(directory, excluded).select_all()
+    except SandboxError:
+        # Only as a last resort, because the neighbors of an excluded path become read-only, and some become links.
+        entries = _Survey(directory, excluded, spares_neighbors=True).select_all()
     # A link to a directory differs more from the original than a link to a file, so directories come first.
     large = sorted((not stat.S_ISDIR(each.status.st_mode), each.path) for each in entries if each.is_large)
     placeholders = [path for _, path in large[:MAX_PLACEHOLDERS]]
     os.makedirs(storage + directory, exist_ok=True)
+    # The user has named this directory so that jobs can write to it, even if the original is read-only.
+    os.chmod(storage + directory, stat.S_IMODE(os.stat(directory).st_mode) | stat.S_IRWXU)
     _write(entries, directory, storage + directory, placeholders)
     # The excluded paths still need their mount points.
     _restrict([each for each in entries if not any(is_within(path, each.path) for path in excluded)], storage)
@@ -104,9 +110,14 @@ def _writable(directory: str) -> Iterator[None]:
 
 
 class _Survey:
-    """Decides what to copy of ``root`` before anything is written. Parents are listed before their content."""
+    """Decides what to copy of ``root`` before anything is written. Parents are listed before their content.
 
-    def __init__(self, root: str, excluded: Collection[str]) -> None:
+    A directory above an excluded path cannot be a large part. If it is large and the survey ``spares_neighbors``, its
+    other files and subdirectories become large parts instead.
+    """
+
+    def __init__(self, root: str, excluded: Collection[str], *, spares_neighbors: bool = False) -> None:
+        self._spares_neighbors = spares_neighbors
         self._root = root
         self._excluded = excluded
         self._examined = 0
@@ -128,11 +139,14 @@ class _Survey:
             *(each._replace(is_large=not stat.S_ISLNK(each.status.st_mode)) for each in self._list(top.path)),
         ]
 
-    def _select_in(self, directory: str) -> Iterator[_Entry]:
+    def _select_in(self, directory: str, *, is_large: bool = False) -> Iterator[_Entry]:
         for entry in self._list(directory):
             if any(is_within(path, entry.path) for path in self._excluded):
                 yield entry._replace(is_large=False)
-                yield from self._select_in(entry.path)
+                is_spared = self._spares_neighbors and self._select_if_small(entry) is None
+                yield from self._select_in(entry.path, is_large=is_spared)
+            elif is_large and stat.S_IFMT(entry.status.st_mode) in (stat.S_IFREG, stat.S_IFDIR):
+                yield entry._replace(is_large=True)
             else:
                 yield from self._select_if_small(entry) or [entry._replace(is_large=True)]
 
@@ -200,23 +214,32 @@ def _write(entries: list[_Entry], root: str, destination: str, placeholders: Col
                 copy_link(path, place)
             elif stat.S_ISFIFO(mode):
                 os.mkfifo(place)
+                os.chmod(place, mode & 0o777)
             elif stat.S_ISDIR(mode):
-                os.mkdir(place, mode & 0o777 | stat.S_IRWXU)
+                os.mkdir(place, stat.S_IRWXU)
+                os.chmod(place, stat.S_IMODE(mode) | stat.S_IRWXU)
                 times[place] = status
             elif stat.S_ISREG(mode):
                 shutil.copyfile(path, place)
-                os.chmod(place, mode & 0o777)
+                # As with `cp -p`, a set-id bit must not grant the rights of another owner.
+                if mode & (stat.S_ISUID | stat.S_ISGID) and not _has_same_owner(os.stat(place), status):
+                    mode &= 0o777
+                os.chmod(place, stat.S_IMODE(mode))
                 times[place] = status
     # make and Python's bytecode depend on the times. That of a directory changes until it is complete.
     for place, status in times.items():
         os.utime(place, ns=(status.st_atime_ns, status.st_mtime_ns))
 
 
+def _has_same_owner(first: os.stat_result, second: os.stat_result) -> bool:
+    return (first.st_uid, first.st_gid) == (second.st_uid, second.st_gid)
+
+
 def _restrict(entries: list[_Entry], storage: str) -> None:
     """Take the write permission from the complete copies of read-only directories."""
     for path, status, is_large in entries:
         if stat.S_ISDIR(status.st_mode) and not is_large and not status.st_mode & stat.S_IWUSR:
-            os.chmod(storage + path, status.st_mode & 0o777 | stat.S_IRUSR | stat.S_IXUSR)
+            os.chmod(storage + path, stat.S_IMODE(status.st_mode) | stat.S_IRUSR | stat.S_IXUSR)
 
 
 def _write_placeholder(place: str, mode: int) -> None:

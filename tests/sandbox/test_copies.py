@@ -227,3 +227,41 @@ def test_a_job_can_replace_an_empty_subdirectory_of_a_copy(project):
         script = f"cd {project} && rm -r out && mkdir out && touch out/new && ls out"
         assert words(site, script) == ["new"]
         assert os.listdir(site.path(project / "out")) == ["new"]
+
+
+@pytest.mark.parametrize(("top", "expected"), [(0o750, 0o750), (0o2555, 0o2755)])
+def test_permissions_are_preserved_but_the_named_directory_is_writable(tmp_path, top, expected):
+    modes = {"shared": 0o2775, "shared/plain": 0o777, "sticky": 0o1777, "locked": 0o2555, "program": 0o2755}
+    (real := tmp_path / "real").mkdir()
+    (real / "program").touch()
+    for name, mode in modes.items():
+        if name != "program":
+            (real / name).mkdir()
+        (real / name).chmod(mode)
+    real.chmod(top)
+    copies.copy_directory(str(real), f"{tmp_path}/storage", ())
+    found = {name: Path(f"{tmp_path}/storage{real}/{name}").stat().st_mode & 0o7777 for name in (*modes, ".")}
+    assert found == {**modes, ".": expected}
+
+
+@pytest.mark.skipif(os.getuid() != 0, reason="only root can give a file away")
+def test_the_copy_of_another_users_program_is_not_set_uid(tmp_path):
+    (program := tmp_path / "real/program").parent.mkdir()
+    program.touch()
+    os.chown(program, 65534, -1)
+    program.chmod(0o4755)
+    copies.copy_directory(str(program.parent), f"{tmp_path}/storage", ())
+    assert Path(f"{tmp_path}/storage{program}").stat().st_mode & 0o7777 == 0o755
+
+
+@needs_bubblewrap
+@pytest.mark.slow
+@pytest.mark.parametrize(("count", "is_copied"), [(5, True), (33, False)])
+def test_the_neighbors_of_a_named_subdirectory_are_copied_only_if_they_fit(tmp_path, count, is_copied):
+    (tmp_path / "data/cache").mkdir(parents=True)
+    for number in range(count):
+        make_sparse(tmp_path / f"data/{number}", copies.LARGE_FILE_BYTES)
+    with pytest_flux.start(broker="embedded", sandbox_copy=(tmp_path, tmp_path / "data/cache")) as site:
+        site.run("test -s data/0 && touch new data/cache/new", cwd=tmp_path, check=True)
+        assert (site.run("echo >data/0", cwd=tmp_path).returncode == 0) == is_copied
+    assert (tmp_path / "data/0").stat().st_size == copies.LARGE_FILE_BYTES
