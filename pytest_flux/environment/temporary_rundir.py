@@ -35,12 +35,19 @@ def temporary_parent(environ: Mapping[str, str], spare: int = 0) -> str:
     """
     longest = MAX_RUNDIR - len(f"/{_prefix(environ)}XXXXXX")
     for place in _enclosing(environ):
-        if len(os.fsencode(place)) + spare <= longest and _is_ours(place):
+        if len(os.fsencode(place)) + spare <= longest and _is_ours(place) and not _is_misread(place):
             return place
     # Return an absolute path: programs may change their working directory.
     place = os.path.abspath(environ.get("TMPDIR") or "/tmp")
     has_room = len(os.fsencode(place)) + max(spare, _NESTED_ROOM) <= longest
-    return place if has_room or not os.access("/tmp", os.W_OK) else "/tmp"
+    if (has_room and not _is_misread(place)) or not os.access("/tmp", os.W_OK):
+        return place
+    return "/tmp"
+
+
+def _is_misread(path: str) -> bool:
+    """Whether our locale garbles a job id in the path, so that the enclosing instance would get a wrong URI."""
+    return "ƒ" not in path and "ƒ".encode() in os.fsencode(path)
 
 
 def record_nested(path: str, environ: Mapping[str, str]) -> None:

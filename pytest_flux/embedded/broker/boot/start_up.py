@@ -97,7 +97,7 @@ def describe(attributes: Attributes, boot: Boot) -> None:
     attributes.setdefault("broker.boot-method", boot.method)
     attributes.set("instance-level", boot.instance_level or "0")
     if boot.under_flux:
-        attributes.set("jobid", _jobid(boot.name))
+        attributes.set("jobid", _encodable(_jobid(boot.name)))
     if (hint := interface_hint(boot)) is not None:
         attributes.setdefault("tbon.interface-hint", hint)
     if not attributes.condensed_size:
@@ -109,12 +109,21 @@ def _jobid(name: str) -> str:
     return name.partition(".")[0] if name.startswith(("ƒ", "f")) else name
 
 
+def _encodable(ids: str) -> str:
+    """Write ``f`` for the ``ƒ`` of an enclosing instance, unless our locale can pass that letter on to programs."""
+    if sys.getfilesystemencoding() == "utf-8":
+        return ids
+    # The environment has the letter's UTF-8 bytes, which Python has decoded with our locale.
+    return os.fsdecode(os.fsencode(ids.replace("ƒ", "f")).replace("ƒ".encode(), b"f"))
+
+
 def inherit(attributes: Attributes) -> None:
     """If this broker is a job of an enclosing instance, set attributes from its environment variables."""
     is_job = "jobid" in attributes
     uri, namespace, path = (
         os.environ.pop(name, None) for name in ("FLUX_URI", "FLUX_KVS_NAMESPACE", "FLUX_JOB_ID_PATH")
     )
+    path = _encodable(path or "")
     os.environ.pop("FLUX_PROXY_REMOTE", None)
     attributes.set("parent-uri", uri if is_job else None)
     if is_job:
