@@ -11,6 +11,13 @@ from pytest_flux.environment import site_environ
 from pytest_flux.protocol.release import parse_release
 
 LENIENCIES = {
+    "-- may precede a batch script": (
+        EINVAL,
+        (
+            "`flux batch` has -- before {script}, so flux-core passes that name to the script as $1, and uses -- as "
+            "the default job name; remove the --"
+        ),
+    ),
     "Fluxion reads jobspecs strictly": (EINVAL, "a jobspec has {what}, for which Fluxion denies the job"),
     "ISO dates": (EINVAL, "flux-core misreads the date {date}; use a space instead of the T"),
     "J is read after a restart only": (
@@ -55,6 +62,10 @@ LENIENCIES = {
     "files of a job can be standard streams": (
         EINVAL,
         "a job has {path} as its input or output file, which flux-core's job shell cannot open; omit the option",
+    ),
+    "formats may have doubled braces": (
+        EINVAL,
+        "the output format {form!r} has doubled braces, which flux-core rejects or prints differently",
     ),
     "fsck beside the KVS": (EBUSY, "`flux fsck --repair` ran with the kvs module loaded; flux-core refuses to"),
     "host names are properties": (
@@ -195,10 +206,12 @@ LENIENCIES = {
 }
 
 _CODES = {
+    "-- may precede a batch script": "arguments-not-portable",
     "TMPDIR is always usable": "job-not-portable",
     "a dependency may be repeated": "job-not-portable",
     "a step may be as long as its allocation": "step-too-long",
     "bulksubmit accepts more": "job-not-portable",
+    "formats may have doubled braces": "arguments-not-portable",
     "host names are properties": "job-not-portable",
     "input is not held back": "input-not-buffered",
     "jobs share an output file": "output-file-shared",

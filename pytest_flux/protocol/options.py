@@ -55,13 +55,15 @@ class Options:
     Asking for an option that is not in the table is a bug in the program, and raises KeyError.
     """
 
-    __slots__ = ("_counts", "_program", "_values", "arguments")
+    __slots__ = ("_counts", "_program", "_values", "arguments", "has_separator")
 
     def __init__(self, program: str, names: Sequence[str]) -> None:
         self._program = program
         self._counts = dict.fromkeys(names, 0)
         self._values: dict[str, list[str]] = {name: [] for name in names}
         self.arguments: list[str] = []
+        self.has_separator = False
+        """Whether ``--`` has ended the options."""
 
     def add(self, option: Option, value: str | None) -> None:
         """Record one appearance of the option."""
@@ -162,6 +164,7 @@ class OptionParser:
         words = iter(argv)
         for word in words:
             if word == "--":
+                options.has_separator = True
                 options.arguments.extend(words)
             elif self._is_argument(word):
                 options.arguments.append(word)

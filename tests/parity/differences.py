@@ -600,6 +600,53 @@ DIFFERENCES = {
         "time limit of 1 ms. On the real clock, a nested instance can start and finish within a limit of one second.",
         "The start counts against the time limit, and the job times out.",
     ),
+    "-- may precede a batch script": Difference(
+        LENIENT,
+        "`flux batch -- job.sh input` means the same as `flux batch job.sh input`.",
+        "The script gets `job.sh` as its first argument, and the job's default name is `--`.",
+    ),
+    "formats may have doubled braces": Difference(
+        LENIENT,
+        "In an output format, as of `flux jobs -o`, `{{` and `}}` print a single brace.",
+        "The format is parsed more than once, so the command fails or prints other text.",
+    ),
+    "-- may end a batch command": Difference(
+        UNDETECTED, "`flux batch --` reads the script from standard input.", "It fails."
+    ),
+    "events may contain NaN": Difference(
+        UNDETECTED, "`flux kvs eventlog append` accepts NaN in the context and as the timestamp.", "It fails."
+    ),
+    "archives hold any file": Difference(
+        UNDETECTED,
+        "`flux archive` handles file names that are not UTF-8, and small text files that contain a NUL byte.",
+        "`create` fails for such a name, and `extract` for such a file.",
+    ),
+    "--force may be given three times": Difference(
+        UNDETECTED,
+        "`flux resource drain -fff` means the same as `-ff`.",
+        "It ignores the option, and so fails for a node that is already drained.",
+    ),
+    "any job can list its available hosts": Difference(
+        UNDETECTED,
+        "Inside a job, `flux hostlist avail` lists the available hosts of that job.",
+        "It takes the instance's ranks for positions among the job's hosts, so it can fail in a job that lacks some "
+        "nodes.",
+    ),
+    "tasks start with few descriptors": Difference(
+        UNDETECTED,
+        "A job runs with a very low limit on open files, such as `--rlimit=nofile=16`.",
+        "Its job shell cannot start the tasks.",
+    ),
+    "jobs run before all brokers have joined": Difference(
+        UNDETECTED,
+        "Jobs run on the brokers that are up, even if the resources are not configured.",
+        "Without configured resources, no job runs until all brokers have joined.",
+    ),
+    "a kill loses no jobs": Difference(
+        UNDETECTED,
+        "A statedir has every submitted job after rank 0 has been killed.",
+        "The jobs since the last checkpoint are lost.",
+    ),
     "jobs are scheduled at once": Difference(RACE, "A job has R as soon as it is submitted."),
     "eventlogs are committed at once": Difference(
         RACE, "The eventlog is up to date after `submit`, `cancel`, `wait`, `urgency`, `memo` and `update`."

@@ -24,7 +24,7 @@ from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58plain, kvs_key
 from tests.leaks import wait_for_end
-from tests.parity.differences import DIFFERENCES
+from tests.parity.differences import DIFFERENCES, differs
 
 DEADLINE = 60.0
 
@@ -323,6 +323,24 @@ def _crontab(instance: FluxInstance, tmp_path: Path) -> None:
     done = instance.run(["flux", "cron", "tab", str(tmp_path / "crontab")], input="")
     assert done.stdout.startswith("tab: cron-1 created")
     instance.run(["flux", "cron", "delete", "1"], check=True)
+
+
+_UNDETECTED = {
+    "-- may end a batch command": "echo '#!/bin/sh' | flux batch -n1 --dry-run --",
+    "events may contain NaN": """flux kvs eventlog append log event '{"a": NaN}'""",
+    "archives hold any file": r"printf 'a\0b' >a && flux archive create a && rm a && flux archive extract",
+    "--force may be given three times": "flux resource drain 1 old && flux resource drain -fff 1 new",
+    "any job can list its available hosts": "flux run --requires=rank:1 flux hostlist avail",
+    "tasks start with few descriptors": "flux run --rlimit=nofile=16 true",
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", _UNDETECTED)
+def test_only_embedded_brokers_accept(engine, monkeypatch, tmp_path, name):
+    monkeypatch.setenv("PATH", engine.environ()["PATH"])
+    with pytest_flux.start(2, broker=str(engine)) as flux:
+        assert (flux.run(_UNDETECTED[name], cwd=tmp_path).returncode == 0) == differs(engine, name)
 
 
 @pytest.mark.parametrize(

@@ -76,6 +76,14 @@ exec 3>&-; wait; exit $status
 _REPEATED = "flux submit --dependency=afterok:$id --dependency=afterok:$id true"
 _SCRIPT = r"printf '#!/bin/sh\n' >'my job'; chmod +x 'my job'; flux alloc -n1 " + '"$PWD/my job"'
 CASES = {
+    "batch --": Case(
+        "-- may precede a batch script",
+        """printf '#!/bin/sh\\ntest "$1" = input\\n' >job.sh; flux job status $(flux batch -n1 -- job.sh input)""",
+        "has -- before job.sh",
+    ),
+    "doubled braces": Case(
+        "formats may have doubled braces", """flux resource list -no '{{"state": "{state}"}}'""", "doubled braces"
+    ),
     "shared file": Case("jobs share an output file", _SHARED_FILE, "/log with another writer"),
     "piped input": Case("input is not held back", _DIALOGUE, "pass --unbuffered"),
     "repeated dependency": Case(

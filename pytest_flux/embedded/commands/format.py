@@ -5,6 +5,9 @@ Duration), ``!H`` (H:MM:SS), ``!P`` (percent). A spec may end with ``h``, which 
 ``+``, which marks values that are cut off. Text before a field may end with ``?:``, which drops a field that is empty
 for all items, ``+:``, which makes the field as wide as its widest value, or ``?+:``, which does both. A format
 may begin with ``sort:KEY,-KEY``.
+
+flux-core rebuilds a format from its parts without escaping their braces, once for each copy and once more to print.
+Pedantic mode does the same.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import os
 import sys
 import time
 
+from pytest_flux import pedantic
 from pytest_flux.protocol.accelerators import parse_format
 from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.limits import MAX_FIELD_WIDTH, check_limit
@@ -21,7 +25,7 @@ from pytest_flux.protocol.record import NamedTuple
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
     from typing import Any, Protocol
 
     class Item(Protocol):
@@ -140,6 +144,19 @@ class Field(NamedTuple):
         return f"{self.text}{{{self.name}{conversion}{spec}}}"
 
 
+def _parse(form: str, names: Container[str]) -> list[Field]:
+    parts = [
+        Field(text, name or "", spec or "", conversion or "") for text, name, spec, conversion in parse_format(form)
+    ]
+    for part in parts:
+        if part.name and part.name not in names:
+            raise ValueError(f"Unknown format field: {part.name}")
+        for size in ("width", "precision"):
+            digits = _spec(part.spec)[size][:_LONGEST]
+            check_limit(f"{size} of field {part.name}", int(digits or 0), MAX_FIELD_WIDTH)
+    return parts
+
+
 class Format:
     """A format string. ``headings`` has the allowed fields. Raises ValueError for other fields."""
 
@@ -152,16 +169,9 @@ class Format:
             if match := re.match(r"sort:([^{\s]+) ?", text):
                 self.set_sort_keys(match[1])
                 text = text[match.end() :]
-        self.parts = [
-            Field(text, name or "", spec or "", conversion or "")
-            for text, name, spec, conversion in parse_format(text)
-        ]
-        for part in self.parts:
-            if part.name and part.name not in headings:
-                raise ValueError(f"Unknown format field: {part.name}")
-            for size in ("width", "precision"):
-                digits = _spec(part.spec)[size][:_LONGEST]
-                check_limit(f"{size} of field {part.name}", int(digits or 0), MAX_FIELD_WIDTH)
+        self.parts = _parse(text, headings)
+        has_braces = any("{" in part.text or "}" in part.text for part in self.parts)
+        self._loses_braces = has_braces and not pedantic.tolerate("formats may have doubled braces", form=text)
 
     @property
     def fields(self) -> list[str]:
@@ -196,8 +206,20 @@ class Format:
 
     def _copy(self, parts: list[Field]) -> Format:
         copy = Format("", self.headings)
-        copy.parts, copy.sort_keys = parts, self.sort_keys
+        copy.parts, copy.sort_keys = self._rebuilt(parts), self.sort_keys
+        copy._loses_braces = self._loses_braces
         return copy
+
+    def _rebuilt(self, parts: list[Field], prefix: str = "") -> list[Field]:
+        """The parts that flux-core gets when it parses them again, with ``prefix`` before each field's name."""
+        if not self._loses_braces:
+            return parts
+        text = "".join(str(part._replace(name=part.name and prefix + part.name)) for part in parts)
+        try:
+            parts = _parse(text, {prefix + name for name in self.headings})
+        except ValueError as error:
+            raise ValueError(f"{error}; flux-core does not keep doubled braces in a format (pedantic mode)") from None
+        return [part._replace(name=part.name.removeprefix(prefix)) for part in parts]
 
     def fitted(self, items: Sequence[Item], *, header: bool = True) -> Format:
         """Return a copy for these items: the prefixes are applied, which removes some fields and widens others."""
@@ -221,7 +243,7 @@ class Format:
     def header(self, width: int = -1) -> str:
         """Return the line with the headings; for ``width``, see :meth:`print`."""
         line = ""
-        for part in self.parts:
+        for part in self._rebuilt(self.parts):
             line += part.text
             if part.name:
                 spec = _spec(part.spec)
@@ -230,7 +252,8 @@ class Format:
 
     def line(self, item: Item) -> str:
         """Return the line for an item. Raises ValueError if a format spec does not fit a value."""
-        return "".join(part.text + (_show(part, item) if part.name else "") for part in self.parts)
+        parts = self._rebuilt(self.parts, "0.")
+        return "".join(part.text + (_show(part, item) if part.name else "") for part in parts)
 
     def sorted(self, items: Iterable[Item]) -> list[Item]:
         """Return the items in the order of the format's sort keys."""

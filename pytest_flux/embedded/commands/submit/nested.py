@@ -8,6 +8,7 @@ import shlex
 import sys
 import time
 
+from pytest_flux import pedantic
 from pytest_flux.client import jobspec as make
 from pytest_flux.embedded.commands.argument_values import integer, json_or_text, set_dotted
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
@@ -166,18 +167,22 @@ _SHELL = "#!/bin/sh\n"
 def batch(options: Options, context: Context) -> int:
     """Submit a script. Options on the command line override those in the script."""
     request = _request(options, context, BATCH_OPTIONS)
+    words = request.command
     if request.command and request.has("wrap"):
         script, name = " ".join(request.command) + "\n", request.command[0]
     else:
         name = request.command[0] if request.command else "stdin"
         script = read_text(name) if request.command else read_stdin()
         request = _with_directives(script, name, request, context)
+        if words and options.has_separator and not pedantic.tolerate("-- may precede a batch script", script=name):
+            # flux-core parses its command line again after the directives, and then keeps the separator.
+            words = ["--", *words]
     if request.has("wrap"):
         script = _SHELL + script
-    job_name = request.get("job-name") or (request.command[0] if request.command else "batch")
+    job_name = request.get("job-name") or (words[0] if words else "batch")
     jobspec = make_nested(
         request,
-        lambda **how: make.batch(script, job_name, request.command[1:], **how),
+        lambda **how: make.batch(script, job_name, words[1:], **how),
         stdin=request.get("input"),
         stdout=request.get("output") or "flux-{{id}}.out",
         stderr=request.get("error"),
