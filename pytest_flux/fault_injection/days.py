@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from datetime import timedelta
 from typing import Any, Protocol
 
 from pytest_flux.fault_injection.base import Fault, as_text
@@ -69,6 +70,19 @@ def _locate(path: object) -> object:
     return path
 
 
+def _plain(value: object) -> object:
+    """Replace path objects and timedeltas, so that the repr of a setting can be pasted without an import."""
+    if isinstance(value, dict):
+        return {key: _plain(each) for key, each in value.items()}
+    if isinstance(value, (list, tuple)):
+        return type(value)(map(_plain, value))
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
+    if isinstance(value, timedelta):
+        return value.total_seconds()
+    return value
+
+
 class Day:
     """Faults, and the settings of their instance. ``pytest_flux.faults.BadDay`` adds the method that starts it."""
 
@@ -94,7 +108,7 @@ class Day:
         self._is_generated = is_generated
 
     def __repr__(self) -> str:
-        words = [*map(repr, self.faults), *(f"{name}={value!r}" for name, value in self.settings.items())]
+        words = [*map(repr, self.faults), *(f"{name}={_plain(value)!r}" for name, value in self.settings.items())]
         words += [f'mock="{self.mock}"'] if self.mock is not None else []
         return f"bad_day({', '.join(words)})"
 

@@ -58,7 +58,7 @@ def link(directory: str, target: str | None) -> None:
         os.makedirs(directory, exist_ok=True)
         write_script(path, flux_script(sys.executable, preamble))
     except OSError as error:
-        raise LaunchError(f"--link={directory}: {error.filename}: {error.strerror}") from None
+        raise LaunchError(f"--link={directory}: {error.filename or path}: {error.strerror}") from None
     places = [os.path.realpath(place) for place in os.environ.get("PATH", os.defpath).split(os.pathsep)]
     known = os.path.realpath(directory) in places
     print(f"{path}: " + ("it is on PATH" if known else f"put {os.path.abspath(directory)} on PATH"))
@@ -89,7 +89,7 @@ def install_bindings() -> None:
             _install_once(directory)
             _add_to_this_python(directory)
     except OSError as error:
-        raise LaunchError(f"--install-bindings: {error.filename}: {error.strerror}") from None
+        raise LaunchError(f"--install-bindings: {error.filename or directory}: {error.strerror or error}") from None
 
 
 def _install_once(directory: str) -> None:

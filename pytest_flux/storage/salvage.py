@@ -133,7 +133,7 @@ def repair_copy(path: str, name: str) -> list[str]:
     try:
         SqliteBacking(path, volatile=True).close()
     except FluxError as error:
-        return [f"{name}: {error.text}", *_salvage(path, name)]
+        return [f"{name}: {error.strerror}", *_salvage(path, name)]
     return []
 
 

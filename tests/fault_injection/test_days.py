@@ -6,7 +6,7 @@ import re
 import sys
 import threading
 import time
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 
 import pytest
 from hypothesis import given, settings
@@ -214,3 +214,8 @@ def test_a_planted_mistake_is_found() -> None:
     assert found is not None
     day = eval(found[0], vars(faults))
     assert len(day.faults) <= 2
+
+
+def test_the_repr_of_a_day_needs_no_other_imports(tmp_path):
+    day = bad_day(cluster=(tmp_path,), statedir=tmp_path, attrs={"a": tmp_path}, timeout=timedelta(minutes=1))
+    assert eval(repr(day), {"bad_day": bad_day}) == day

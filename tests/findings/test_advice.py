@@ -66,3 +66,29 @@ def test_statedir_of_a_lost_job(tmp_path, has_statedir):
         with pytest.raises(pytest_flux.FluxError, match="without this job") as caught:
             job.cancel()
     assert ("set statedir=" in str(caught.value)) != has_statedir
+
+
+@pytest.mark.usefixtures("flux_python")
+@pytest.mark.parametrize("are_given", [False, True])
+def test_options_in_the_report_of_a_failure(pytester, run_pytest, tmp_path, are_given):
+    pytester.makepyfile("""
+        import subprocess, sys, pytest
+
+        pytestmark = pytest.mark.flux(broker="embedded", fresh=True)
+        handles = []
+
+        @pytest.mark.parametrize("turn", [1, 2])
+        def test_stale_handle(flux_instance, turn):
+            with flux_instance.environ():
+                import flux
+                handles.append(flux.Flux())
+                handles[0].rpc("broker.ping", {}).get()
+
+        def test_long_log_and_program_without_bindings(flux_instance):
+            flux_instance.run("seq -f %0200g 2000 | flux logger")
+            subprocess.run([sys.executable, "-IS", "-c", "import flux"], check=True)
+    """)
+    options = ["--flux-scope=session", "--flux-keep=failed"]
+    output = run_pytest("-v", "--flux-bindings", f"--flux-rundir={tmp_path}", *options * are_given).stdout.str()
+    assert [each in output for each in options] == [not are_given] * 2
+    assert [each in output for each in ("[stale-handle]", "[no-bindings]", "pass --flux-bindings")] == [1, 1, 0]

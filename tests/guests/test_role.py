@@ -127,3 +127,9 @@ def test_real_brokers_skip(pytester, run_pytest, system_flux):
     result = run_pytest(f"--flux-broker={system_flux}", "--flux-role=guest", "-rs")
     result.assert_outcomes(skipped=1)
     result.stdout.fnmatch_lines(["*the role 'guest' needs embedded brokers*"])
+
+
+def test_two_objects_for_the_job_of_another_user_are_equal():
+    with pytest_flux.start(broker="embedded", role="guest", cores=1) as flux:
+        first, second = (int(flux.other_users.submit(runtime="1h")) for _ in range(2))
+        assert flux.job(first) == flux.job(first) != flux.job(second)

@@ -97,3 +97,13 @@ def test_it_goes_on_when_there_is_room_again(disk: Path) -> None:
     assert done.returncode == 0, done.stderr
     lines = [line for line in done.stdout.splitlines() if "Checking" not in line]
     assert lines[4:] == ["ran", "1", "800005"]
+
+
+@pytest.mark.slow
+def test_a_recovery_that_does_not_fit_says_so(disk: Path) -> None:
+    put = "head -c 4000000 /dev/urandom | flux kvs put -r a=-"
+    save = f"mkdir saved && $START -Sstatedir=saved -Scontent.dump=dump.tar sh -c '{put}'"
+    recover = f"for each in dump.tar saved; do $START --rundir={disk}/state --recovery=$each true; done"
+    errors = on_small_disk(disk, f"{save} && {recover}").stderr
+    assert "dump.tar: No space left on device" in errors
+    assert ".recovery: No space left on device" in errors

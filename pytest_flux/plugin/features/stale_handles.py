@@ -16,13 +16,14 @@ from pytest_flux.findings import Finding
 from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.state import state_of
+from pytest_flux.plugin.settings import options
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.verdict.phase import Phase
 
-_REMEDY = "reset the tested code's saved handle for each test, or reuse one instance with --flux-scope=session"
+_REMEDY = "reset the tested code's saved handle for each test"
 
 
 class _Start(NamedTuple):
@@ -60,7 +61,10 @@ def pytest_flux_add_facts(phase: Phase) -> None:
                 # If the directory has been reused, we no longer know the earlier test.
                 origin = f"\nthat instance was started for {start.nodeid}" if start.time <= opened else ""
                 fact = f"the test has used a Flux handle that belongs to the instance of an earlier test{origin}"
-                phase.findings.append(Finding("stale-handle", fact, _REMEDY, is_blamed=True))
+                remedy = _REMEDY
+                if options.value_of(config, "scope") != "session":
+                    remedy += ", or reuse one instance with --flux-scope=session"
+                phase.findings.append(Finding("stale-handle", fact, remedy, is_blamed=True))
 
 
 def _is_stale(start: _Start, opened: float, item: pytest.Item) -> bool:

@@ -106,7 +106,9 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
         text = f"flux: --flux-require=system failed: 0 of {_tests(_count(config))} reached a real Flux"
         terminalreporter.line(f"{text}; --flux-verify checks the tests that need the embedded broker", red=True)
         if summary.attached(config, "flux_has_start"):
-            text = "pytest_flux.start() ignores pytest's options: pass it broker=, or use --flux-environ=session"
+            text = "pytest_flux.start() ignores pytest's options: pass it broker="
+            if options.value_of(config, "environ") != "session":
+                text += ", or use --flux-environ=session"
             terminalreporter.line(f"flux: {text}", red=True)
 
 

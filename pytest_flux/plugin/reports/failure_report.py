@@ -22,6 +22,7 @@ from pytest_flux.plugin.instances.sharing.held import Held
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
+from pytest_flux.plugin.settings import options
 from pytest_flux.plugin.verdict.collection import is_verbose
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase
@@ -71,7 +72,7 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
             for title, text in (*_faults(held), *jobs):
                 evidence.add_section(Position.JOBS, title, shorten(text, is_verbose=verbose))
             if not held.is_log_shown:
-                for title, text in _logs(held, _start_of(item, held)):
+                for title, text in _logs(held, _start_of(item, held), item.config):
                     evidence.add_section(Position.LOGS, title, shorten(text, is_verbose=verbose))
 
 
@@ -138,7 +139,7 @@ def _jobs_if_any(
         yield from _quietly(lambda: list(_jobs(item, held, phase)), [])
 
 
-def _logs(held: Held, since: float) -> Iterator[tuple[str, str]]:
+def _logs(held: Held, since: float, config: pytest.Config) -> Iterator[tuple[str, str]]:
     """The engine, and the output of brokers and launcher since the test began."""
     instance, name = held.instance, held.name
     yield f"flux: broker ({name})", _engine(instance)
@@ -149,18 +150,21 @@ def _logs(held: Held, since: float) -> Iterator[tuple[str, str]]:
             lines = [line for line in lines if _PMI not in line]
         if lines not in ([], [NORMAL_BOOT]):
             title = f"log of {writer}" if writer != LAUNCHER else f"output of {writer}"
-            yield f"flux: {title} ({name})", _end_of(lines)
+            yield f"flux: {title} ({name})", _end_of(lines, config)
     if trace:
-        yield f"flux: PMI ({name})", _end_of(trace)
+        yield f"flux: PMI ({name})", _end_of(trace, config)
 
 
-def _end_of(lines: list[str]) -> str:
+def _end_of(lines: list[str], config: pytest.Config) -> str:
     """The last lines of a log. A complete log could be so long that it hides the rest of the report."""
     text = "\n".join(lines)
     if len(text) <= _MOST_LOG:
         return text
     last = text[-_MOST_LOG:].partition("\n")[2] or text[-_MOST_LOG:]
-    return f"[... {len(lines) - last.count(chr(10)) - 1} lines; --flux-keep=failed keeps them]\n{last}"
+    note = f"{len(lines) - last.count(chr(10)) - 1} lines"
+    if options.value_of(config, "keep") == "no":
+        note += "; --flux-keep=failed keeps them"
+    return f"[... {note}]\n{last}"
 
 
 def _jobs(item: pytest.Item, held: Held, phase: Phase | None) -> Iterator[tuple[str, str]]:

@@ -117,7 +117,9 @@ def _copy_state(attributes: Attributes, log: BrokerLog) -> Cleanup:
                 log.write(LOG_ERR, f"recovery: {line}")
         except OSError as error:
             cleanup.remove()
-            raise _because(error) from None
+            if isinstance(error, FluxError) and error.text:
+                raise
+            raise _because(error, error.filename or f"cannot copy the statedir to {directory}") from None
     return cleanup
 
 
@@ -195,8 +197,5 @@ def banner(attributes: Attributes) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
-def _because(error: OSError, what: str = "") -> FluxError:
-    if isinstance(error, FluxError):
-        return FluxError(error.errnum, f"{what}: {error.text}" if what else error.text)
-    reason = error.strerror or str(error)
-    return FluxError(error.errno or errno.EIO, f"{what or error.filename}: {reason}")
+def _because(error: OSError, what: str) -> FluxError:
+    return FluxError(error.errno or errno.EIO, f"{what}: {error.strerror or error}")

@@ -86,6 +86,8 @@ def replay(options: Options, context: Context) -> int:
         )
         raise CommandError(f"{reason(error)}{hint}") from None
     except OSError as error:
+        if error.filename is None:
+            raise CommandError(error.strerror or str(error)) from None
         raise CommandError(f"{error.filename}: {error.strerror}") from None
     means = sys.stderr if file is sys.stdout else sys.stdout
     for name, value in result.summary().items():

@@ -28,6 +28,11 @@ _NO_BINDINGS = Finding(
     "import flux inside `with flux_instance.environ():`, or pass --flux-bindings; without an installed Flux, both "
     "need pip install 'pytest-flux[bindings]'",
 )
+# --flux-bindings affects only pytest's own process.
+_NO_BINDINGS_IN_PROGRAM = _NO_BINDINGS._replace(
+    remedy="run the program inside `with flux_instance.environ():`; without an installed Flux, that needs "
+    "pip install 'pytest-flux[bindings]'"
+)
 _BLOCKED_BINDINGS = Finding(
     "blocked-bindings",
     "A guest cannot use the bindings of an installed Flux, which would connect to the real cluster",
@@ -40,7 +45,7 @@ _OF_MESSAGES = {
     r"Unable to connect to Flux: Invalid argument": _BLOCKED_BINDINGS,
     r"in _execute_child\n( .*\n)*FileNotFoundError: .*: 'flux'$|^KeyError: 'FLUX_URI'$": _OUTSIDE,
     r": flux: (command )?not found$|: command not found: flux$": _OUTSIDE,
-    r"^(ModuleNotFoundError: No module named 'flux'|ImportError: libflux-core\.so)": _NO_BINDINGS,
+    r"^(ModuleNotFoundError: No module named 'flux'|ImportError: libflux-core\.so)": _NO_BINDINGS_IN_PROGRAM,
 }
 _NOT_FOUND = 127
 _LONGEST = 300
