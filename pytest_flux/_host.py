@@ -42,7 +42,20 @@ class Host:
     def history_started(self, lifecycle: Any) -> None:
         """Note that a Lifecycle has started a new history of jobs."""
 
+    def before_stop(self, lifecycle: Any, *, is_kill: bool) -> None:
+        """Note that the user is about to end a running instance with ``stop()``, a ``with`` block or ``kill()``."""
+
+    def before_disconnect(self, lifecycle: Any) -> None:
+        """Note that any kind of stop or kill is about to close the connections of a Lifecycle."""
+
+    def no_jobs_listed(self, lifecycle: Any) -> None:
+        """Note that the list of jobs has been read while it was empty."""
+
     # -- the instances of fixtures
+
+    def jobs_of_fixtures(self, lifecycle: Any) -> set[int]:
+        """The ids of the jobs that belong to fixtures which outlive the current test."""
+        return set()
 
     def add_finalizer(self, finalizer: Callable[[], None]) -> None:
         """Call ``finalizer`` at the end of the current test or fixture."""

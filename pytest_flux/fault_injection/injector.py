@@ -38,6 +38,11 @@ def tell(history: History) -> str:
     return "\n".join(f"{time:%Y-%m-%d %H:%M:%S} {what}" for time, what in history)
 
 
+def _report_missed(text: str) -> None:
+    if not findings.report(findings.Finding("missed-fault", text)):
+        warnings.warn(text, stacklevel=1)
+
+
 class _Pause(NamedTuple):
     """The virtual time at which the instance was stopped, if it is known, and whether we were following its jobs."""
 
@@ -58,6 +63,7 @@ class Faults:
     def __init__(self, flux: Instance) -> None:
         self._flux = flux
         self._plan = Plan(flux)
+        self._plan.note_use()
         self.history = self._plan.history
         self._lock = threading.RLock()
         self._watcher: Watcher | None = None
@@ -142,6 +148,8 @@ class Faults:
         if not self._plan.conditions or not self._is_reachable():
             # The watcher removes a condition that it finds broken before it records the error.
             self._raise_pending_error(caught_in)
+            if self._flux.is_running:
+                self._report_unchecked("rank 0 does not respond")
             return
         waiting.before_request("")
         with waiting.real_time:
@@ -149,6 +157,12 @@ class Faults:
             with self._lock:
                 self._raise_pending_error(caught_in)
                 self._plan.check_conditions()
+
+    def _report_unchecked(self, reason: str) -> None:
+        """Internal: say that the conditions have missed their last check, if there are any."""
+        if self._plan.conditions:
+            fact = f"the conditions of faults.always() could not be checked once more, because {reason}"
+            findings.report(findings.Finding("not-examined", fact))
 
     def _raise_pending_error(self, caught_in: CodeType | tuple[CodeType, ...] | None) -> None:
         codes = caught_in if isinstance(caught_in, tuple) else (caught_in,)
@@ -214,23 +228,33 @@ class Faults:
         self._plan.abandon()
         self._is_retired = True
 
+    def _undo(self, *, releases_jobs: bool) -> None:
+        """Internal: :meth:`close`, end the lasting faults, and start an empty plan for the next test."""
+        self.close()
+        with waiting.real_time, self._lock:
+            for fault, error in self._plan.undo(releases_jobs=releases_jobs):
+                fact = f"{fault!r} may still be in effect in the instance at {self._flux.uri}: {error}"
+                findings.report(findings.Finding("fault-not-undone", fact, "undo it by hand", is_urgent=True))
+            self._plan, self._pause = Plan(self._flux), None
+            self.history = self._plan.history
+
     def close(self) -> None:
         """Cause no more faults, and report those that never happened."""
         if self._successor is not None:
             self._successor.close()
         self._stop_watcher()
         self._close_journal()
-        texts = []
         for entry in self._plan.entries:
-            if entry.is_expected and not entry.is_reported and (text := entry.why_missed()):
-                texts.append(text)
-            entry.is_reported = True
-        if self._error is not None:
-            texts.append(f"a fault or condition raised {self._error!r}")
-        self._error = None
-        for text in texts:
-            if not findings.report(findings.Finding("missed-fault", text)):
-                warnings.warn(text, stacklevel=1)
+            was_reported, entry.is_reported = entry.is_reported, True
+            if entry.is_expected and not was_reported and (text := entry.why_missed()):
+                _report_missed(text)
+        self._report_pending_error()
+
+    def _report_pending_error(self) -> None:
+        """Internal: report the error that :meth:`check` has had no chance to raise."""
+        error, self._error = self._error, None
+        if error is not None:
+            _report_missed(f"a fault or condition raised {error!r}")
 
     @contextmanager
     def _editing_plan(self) -> Iterator[None]:
@@ -267,7 +291,8 @@ class Faults:
             client = connect(self._flux.uri, self._flux.settings.timeout)
             try:
                 # In an instance that earlier tests have used, the plugin has purged their jobs.
-                self._plan.journal = Journal(client, count_purged=not self._flux.lifecycle.run.is_reused)
+                lifecycle = self._flux.lifecycle
+                self._plan.journal = Journal(client, lifecycle.selection, count_purged=not lifecycle.run.is_reused)
             except BaseException:
                 client.close()
                 raise

@@ -5,6 +5,7 @@ Unlike job-list, the journal never lags behind the job manager, and we still kno
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -13,7 +14,9 @@ from pytest_flux.client.releases import require_journal
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import CLEANUP, NEW, next_state
+from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
+from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
@@ -38,6 +41,18 @@ class KnownJob:
     is_doomed: bool = False
 
 
+class Selection(NamedTuple):
+    """The jobs that faults may select by name or number, in an instance that also has jobs of others.
+
+    Names select the jobs whose ids are above ``before_run``. Numbers count those above ``before_test``, and those in
+    the ranges ``of_fixtures``.
+    """
+
+    before_run: float
+    before_test: float
+    of_fixtures: Collection[range] = ()
+
+
 class Journal:
     """Follows all jobs on the connection ``client``, which it owns.
 
@@ -45,8 +60,15 @@ class Journal:
     event, and ``has_real_events`` by those of jobs that run processes; the caller clears both.
     """
 
-    def __init__(self, client: Flux, *, count_purged: bool) -> None:
+    def __init__(self, client: Flux, selection: Selection | None = None, *, count_purged: bool) -> None:
         require_journal(client)
+        self._selection = Selection(-1, -1)
+        self._userids: set[int] | None = None
+        if selection is not None:
+            # Copy the ranges, so that numbers do not change when a fixture ends.
+            self._selection = selection._replace(of_fixtures=tuple(selection.of_fixtures))
+            # Over ssh, we are the owner under another id.
+            self._userids = {os.getuid(), int(client.getattr("security.owner"))}
         self.has_events = self.has_real_events = False
         self._client = client
         self._latest: KnownJob | None = None
@@ -104,7 +126,7 @@ class Journal:
                 # The submission was rejected, so it has no number.
                 del self._jobs[job.id]
             elif name == "submit":
-                job.is_of_other_user = context.get("userid") in SIMULATED_USERIDS
+                job.is_of_other_user = self._is_other_user(context.get("userid"))
             elif name == "start":
                 job.has_started = True
             elif name == "finish":
@@ -115,9 +137,17 @@ class Journal:
         self.has_events = True
         self.has_real_events = self.has_real_events or not job.is_mock
 
+    def _is_other_user(self, userid: int | None) -> bool:
+        return userid in SIMULATED_USERIDS if self._userids is None else userid not in self._userids
+
     def _own_jobs(self) -> list[KnownJob]:
-        """The jobs that have a number and can be named. Those of simulated users are only found by their id."""
-        return [job for job in self._jobs.values() if not job.is_of_other_user]
+        """The jobs that can be named. Those of other users, and those from before the run, are only found by id."""
+        before_run = self._selection.before_run
+        return [job for job in self._jobs.values() if not job.is_of_other_user and job.id > before_run]
+
+    def _numbered_jobs(self) -> list[KnownJob]:
+        _, before_test, of_fixtures = self._selection
+        return [job for job in self._own_jobs() if job.id > before_test or any(job.id in ids for ids in of_fixtures)]
 
     def validate(self, wanted: int | str) -> None:
         """Raise ValueError if :meth:`find` can never return a job for ``wanted``."""
@@ -159,7 +189,7 @@ class Journal:
             return None
         if wanted >= FIRST_ID:
             return self._jobs.get(wanted)
-        index, jobs = wanted - self._purged - 1, self._own_jobs()
+        index, jobs = wanted - self._purged - 1, self._numbered_jobs()
         return jobs[index] if index < len(jobs) else None
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timezone
@@ -73,6 +73,10 @@ class Entry:
         return ""
 
 
+def _holds_jobs(entry: Entry) -> bool:
+    return isinstance(entry.fault, Lasting) and entry.fault.needs_jobs
+
+
 class Plan:
     """Not thread-safe: :class:`Faults` has the lock. ``journal`` must be set before a fault names a job."""
 
@@ -83,8 +87,10 @@ class Plan:
         self.journal: Journal | None = None
         self.is_over = False
         self._flux = flux
-        # The time from which ``at=`` counts; None from a restart until the test uses the faults again.
-        self._start: float | None = time_of(flux)
+        # The time from which ``at=`` counts; None until the test uses the faults, and again after a restart.
+        self._start: float | None = None
+        # The number of entries that earlier tests and wide fixtures have added.
+        self._inherited = 0
         # A heap of timed actions. The counter keeps those of the same time in order.
         self._timed: list[tuple[float, int, Callable[[], None]]] = []
         self._counter = itertools.count()
@@ -109,7 +115,7 @@ class Plan:
     @property
     def affects_clients(self) -> bool:
         """Whether a fault lasts that clients notice without having a job."""
-        return any(isinstance(entry.fault, Lasting) and not entry.fault.needs_jobs for entry in self._lasting)
+        return not all(map(_holds_jobs, self._lasting))
 
     def note_use(self) -> float:
         """Return the time of the first use in this run of the brokers, which may be now."""
@@ -164,6 +170,29 @@ class Plan:
         """End the faults that are in effect."""
         for entry in list(self._lasting):
             self._end_fault(entry)
+
+    def undo(self, *, releases_jobs: bool) -> Iterator[tuple[Fault, Exception]]:
+        """End the faults that are in effect, and yield those that could not be ended, each with the error.
+
+        Without ``releases_jobs``, skip the kinds that keep jobs from starting.
+        """
+        # Repair the instance itself before waiting jobs start.
+        for entry in sorted(self._lasting, key=_holds_jobs):
+            if _holds_jobs(entry) and not releases_jobs:
+                continue
+            try:
+                self._end_fault(entry)
+            except (OSError, PytestFluxError) as error:
+                yield entry.fault, error
+
+    def hand_on(self) -> None:
+        """Note that the faults so far are not those of the next test."""
+        self._inherited = len(self.entries)
+
+    def excuse(self) -> None:
+        """Never report the current test's faults as missed, because the test has skipped itself."""
+        for entry in self.entries[self._inherited :]:
+            entry.is_reported = True
 
     def note_jobs(self) -> None:
         """Before the journal is closed, record the jobs that each fault depends on."""

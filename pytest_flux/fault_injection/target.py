@@ -10,6 +10,7 @@ from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
+    from pytest_flux.fault_injection.journal import Selection
     from pytest_flux.simtime.clock import InstanceClock
 
 Condition = Callable[[Any], object]
@@ -58,6 +59,8 @@ class _Lifecycle(Protocol):
     def run(self) -> _Run: ...
     @property
     def is_of_fixture(self) -> bool: ...
+    @property
+    def selection(self) -> Selection | None: ...
     def close_connection(self) -> None: ...
 
 

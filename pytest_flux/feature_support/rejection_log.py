@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from typing import Any
 
-_FILE = "rejections"
+FILE = "rejections"
 _MAX_TEXT = 1000
 
 
@@ -51,11 +51,14 @@ def job_of(environ: Mapping[str, object]) -> int | None:
         return None
 
 
-def record(directory: str, command: str, reason: str, jobid: int | None, when: float) -> None:
-    """Append a rejection to the file in ``directory``, if a test has created that directory."""
-    line = json.dumps([command[:_MAX_TEXT], reason[:_MAX_TEXT], jobid, when])
+def record(directory: str, command: str, reason: str, jobid: int | None, when: float, highest: int = 0) -> None:
+    """Append a rejection to the file in ``directory``, if a test has created that directory.
+
+    ``highest`` is the highest job id of the test's instance, if it is known. It orders events of one virtual instant.
+    """
+    line = json.dumps([command[:_MAX_TEXT], reason[:_MAX_TEXT], jobid, when, highest])
     try:
-        line_log.append(f"{directory}/{_FILE}", line.encode(), create=True)
+        line_log.append(f"{directory}/{FILE}", line.encode(), create=True)
     except OSError as error:
         if error.errno in line_log.NO_SPACE:
             line_log.mark_loss(f"{os.path.dirname(directory)}/{scratch.FINDINGS}")
@@ -74,16 +77,20 @@ def read(directory: str) -> list[Rejection]:
     return [Rejection(*fields[:3]) for fields in _read_lines(directory)]
 
 
-def read_times(directory: str) -> dict[str, float]:
-    """Return the time at which each command was last rejected."""
-    # The brokers of an instance that an earlier release has kept alive record no times.
-    return {fields[0]: fields[3] for fields in _read_lines(directory) if fields[3:]}
+def read_times(directory: str) -> dict[str, tuple[float, int]]:
+    """Return the time at which each command was last rejected, and the highest job id at that time."""
+    times = {}
+    for command, _, _, *rest in _read_lines(directory):
+        # The brokers of an instance that an earlier release has kept alive record fewer fields.
+        when, highest = [*rest, 0, 0][:2]
+        times[command] = when, highest
+    return times
 
 
 def _read_lines(directory: str) -> list[Any]:
     found = []
     with suppress(FileNotFoundError):
-        for line in line_log.LineReader(f"{directory}/{_FILE}").read():
+        for line in line_log.LineReader(f"{directory}/{FILE}").read():
             # A full disk may have cut a line short.
             with suppress(ValueError):
                 found.append(json.loads(line))

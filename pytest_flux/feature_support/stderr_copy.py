@@ -2,7 +2,7 @@
 
 A script may move, empty or delete its output file, and a nested instance archives only the end of long output.
 
-Copies lie with the spools of nested instances (``protocol/job_spool.py``), so they exist only during a test.
+Copies lie with the spools of nested instances (``protocol/job_spool.py``), so they end with their test or fixture.
 A copy that cannot be continued is renamed, which tells the reader and stops the job's other shells.
 """
 
@@ -72,6 +72,13 @@ class StderrCopy:
             with suppress(OSError), open(self._path + suffix, "rb") as file:
                 return file.read(), not suffix
         return b"", False
+
+
+def outermost_job(name: str) -> int | None:
+    """The first job id in the name of a file; None if the file does not belong to a copy."""
+    kind, _, jobids = name.partition(".")[0].partition("-")
+    first = jobids.partition("-")[0]
+    return int(first) if kind == "stderr" and first.isdecimal() else None
 
 
 def _checksum(path: str, size: int) -> int:

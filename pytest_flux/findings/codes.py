@@ -319,6 +319,29 @@ CODES = {
         " instance lacks some keys that the ini file or the command line sets. Repeat the keys that the test "
         "needs.",
     ),
+    "not-examined": Code(
+        NOTICE,
+        "checks that could not read their evidence",
+        "An ``error:`` filter, a condition or ``check(strict=True)`` `lacked its evidence "
+        "<failure-details.rst#what-filters-see>`_, as after ``kill()``, so the test may have passed wrongly.",
+    ),
+    "rejections-not-recorded": Code(
+        NOTICE,
+        "rejected submissions are not recorded",
+        "``error:rejected-submission`` is set, but real brokers and attached instances do not record rejections. "
+        "Only the first test that this concerns is named.",
+    ),
+    "fixture-job-failed": Code(
+        NOTICE,
+        "failed jobs of fixtures",
+        "A test with ``error:job-failed`` has requested a class, module, package or session fixture whose job has "
+        "failed or timed out. The filter covers only the test's own jobs.",
+    ),
+    "fault-not-undone": Code(
+        NOTICE,
+        "faults that may still be in effect",
+        "A fault could not be ended in an instance that outlives the test, such as one from ``--flux-uri``.",
+    ),
     "records-lost": Code(
         NOTICE,
         "evidence was lost because the disk was full",

@@ -40,7 +40,15 @@ def arrange(findings: Iterable[Finding]) -> list[Finding]:
             0 if each.when else codes.index(each.code),
         )
 
-    return [first for first, *_ in _group(sorted(findings, key=order), lambda each: each.fact).values()]
+    arranged: list[Finding] = []
+    for first, *others in _group(sorted(findings, key=order), lambda each: each.fact).values():
+        by_instance = {first.instance: first}
+        # Jobs of different instances may have the same id. A finding without an instance may repeat any other.
+        for each in others:
+            if first.instance and each.instance:
+                by_instance.setdefault(each.instance, each)
+        arranged += by_instance.values()
+    return arranged
 
 
 def shorten(text: str, most: int = 30, *, is_verbose: bool) -> str:
@@ -94,6 +102,8 @@ def summary_sections(
         elif group[0].code == "not-isolated":
             # It concerns the run, and each worker of pytest-xdist reports it.
             yield CODES[group[0].code].title, [str(group[0]), _codes(group)]
+        elif group[0].code == "rejections-not-recorded":
+            yield CODES[group[0].code].title, [f"{group[0].test}: {group[0]}", _codes(group)]
         elif is_notice(group[0]):
             text = "\n".join(_by_text(group, None if is_verbose else _MOST_TESTS))
             text = shorten(text, _MOST_LINES_OF_A_NOTICE, is_verbose=is_verbose)

@@ -11,7 +11,7 @@ from pytest_flux.feature_support import waiting
 from pytest_flux.instance.job import Job, JobTimeout
 from pytest_flux.instance.job_sync import GRACE, begin_cancel, time_left
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.job_state import INACTIVE
+from pytest_flux.protocol.job_state import INACTIVE, STATES
 from pytest_flux.simtime.clock import ClockError, InstanceClock, cause_of_delay
 from pytest_flux.simtime.errors import OutlivedError
 from pytest_flux.system.unpatched import time
@@ -26,16 +26,21 @@ ListJobs = Callable[[], Sequence[Job]]
 _MAX_STORIES = 3
 
 
-def _unfinished(flux: Flux, jobs: Sequence[Job]) -> list[Job]:
+def active_states(flux: Flux, jobs: Sequence[Job]) -> dict[int, int]:
+    """The state of each unfinished job among ``jobs``, by id. Other jobs may be included."""
     try:
         listed = flux.rpc("job-manager.list", {"max_entries": 0}, nodeid=0).get()["jobs"]
     except FluxError as error:
         if error.errnum != errno.EPERM:
             raise
         # We are a guest of a real cluster.
-        return [job for job in jobs if job.state != "INACTIVE"]
+        listed = [{"id": job.id, "state": STATES[job.state]} for job in jobs]
     # The job manager also lists finished jobs with the waitable flag, until somebody has waited for them.
-    active = {job["id"] for job in listed if job["state"] != INACTIVE}
+    return {job["id"]: job["state"] for job in listed if job["state"] != INACTIVE}
+
+
+def _unfinished(flux: Flux, jobs: Sequence[Job]) -> list[Job]:
+    active = active_states(flux, jobs)
     return [job for job in jobs if job.id in active]
 
 

@@ -145,6 +145,18 @@ class AttachedLifecycle(Lifecycle):
         """Close our copy of the log."""
         self._end()
 
+    def end_faults(self) -> None:
+        """Also undo the faults, because the instance keeps running. After a stop, connect again for that."""
+        if self.use.faults is None:
+            return
+        was_connected = self.is_running
+        try:
+            # A restoration first cancels the jobs that a fault has held back, so leave those faults to it.
+            self.use.faults._undo(releases_jobs=not self.can_be_restored)
+        finally:
+            if not was_connected:
+                self.run.disconnect()
+
     def move_to(self, uri: str, log: str | None) -> None:
         """After a stop, prepare to attach to another instance."""
         self._uri = uri

@@ -284,6 +284,11 @@ class BrokerRun:
             return not isinstance(error, TimeoutError)
         return False
 
+    @property
+    def leader_restarts(self) -> int:
+        """How often rank 0 has been restarted by itself during this run."""
+        return len(self._former_connections)
+
     def note_restart(self, rank: int) -> None:
         """Forget the former process of a rank."""
         self.ends.note_restart(rank, self.size)

@@ -227,7 +227,7 @@ class FluxInstance(Hinting):
             programs = list(self.lifecycle.use.programs)
             try:
                 if was_running:
-                    self.lifecycle.before_orderly_stop()
+                    self.lifecycle.host.before_stop(self.lifecycle, is_kill=False)
             finally:
                 self.lifecycle.stop()
             for program in programs:
@@ -241,6 +241,8 @@ class FluxInstance(Hinting):
     def kill(self, rank: int | None = None) -> None:
         """Kill the instance immediately; this is not reported as an error. With ``rank``, kill only that broker."""
         if rank is None:
+            if self.is_running:
+                self.lifecycle.host.before_stop(self.lifecycle, is_kill=True)
             self.lifecycle.kill()
         else:
             self.brokers[rank].kill()
@@ -708,7 +710,7 @@ class FluxInstance(Hinting):
         """
         jobs = JobList(self.lifecycle.history.jobs(self._own_job))
         if not jobs:
-            self.lifecycle.on_no_jobs()
+            self.lifecycle.host.no_jobs_listed(self.lifecycle)
         return jobs
 
     @property

@@ -12,23 +12,36 @@ from pytest_flux.client.handle import own_time
 from pytest_flux.client.system_instance import is_guest
 from pytest_flux.environment import scratch
 from pytest_flux.environment.site_environ import ASCII_ONLY_MARK
-from pytest_flux.feature_support import rejection_log
+from pytest_flux.feature_support import rejection_log, waiting
 from pytest_flux.instance.history import own_jobs
 from pytest_flux.instance.history.own_jobs import OwnJobs
 from pytest_flux.instance.history.purged import PurgedFile, PurgedRoots
-from pytest_flux.instance.history.sources import JobSource, in_order
-from pytest_flux.launcher.engine import EMBEDDED_BROKER
+from pytest_flux.instance.history.sources import RC_EXTRA, JobSource, in_order
+from pytest_flux.instance.job import Job
+from pytest_flux.instance.job_sync import GRACE
 from pytest_flux.protocol import job_spool
 from pytest_flux.protocol.duration import parse_starttime
+from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.directories import discard_tree
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
-    from pytest_flux.instance.job import Job
+    from pytest_flux.instance.history.kept_records import KeptRecords
 
-_RC_EXTRA = os.path.join(os.path.dirname(EMBEDDED_BROKER), "archive")
 _UNWATCHED = "PYTEST_FLUX_UNWATCHED"
+
+
+class Judged(NamedTuple):
+    """The part of a history that belongs to finished tests: their finished jobs, and the number of rejections.
+
+    It applies while rank 0 has had ``leader_restarts``. If that ``has_exited``, nothing is left for later tests.
+    """
+
+    jobs: frozenset[int] = frozenset()
+    rejections: int = 0
+    leader_restarts: int = 0
+    has_exited: bool = False
 
 
 class History(JobSource):
@@ -50,6 +63,22 @@ class History(JobSource):
         self._environ: Mapping[str, str] = os.environ
         self._own_spools = ""
         self._listed: tuple[Flux | None, dict[int, Job]] = (None, {})
+        self._kept: KeptRecords | None = None
+        # Several tests share a history if their instance is not restored between them.
+        self.judged = Judged()
+
+    def take_records(self, earlier: History, jobids: set[int]) -> None:
+        """Take over the records of these jobs from the previous history, which would remove them when it closes."""
+        if not jobids or earlier.spools is None:
+            return
+        from pytest_flux.instance.history.kept_records import KeptRecords
+
+        self._kept = KeptRecords(jobids, earlier._kept)
+        directory, earlier._own_spools = earlier._own_spools, ""
+        if directory:
+            # If a nested instance does not respond, keep too much rather than too little.
+            with waiting.real_time, suppress(OSError), earlier.answering_within(0):
+                self._kept.remove_others(directory, lambda jobid: Job(jobid, earlier.connect, GRACE, earlier))
 
     def begin(self, uri: str, engine: str | None, *, exclusive: bool, earlier: History | None = None) -> None:
         """Start keeping purged jobs. ``engine`` is None if the instance was not started for tests."""
@@ -76,21 +105,40 @@ class History(JobSource):
             self._own_spools = f"{os.path.realpath(directory)}/{job_spool.DIRECTORY}" if exclusive else ""
             self._earlier_rejections = len(rejection_log.read(self.spools))
 
+    def stop_archiving(self) -> None:
+        """Stop keeping purged jobs. The records stay, because the teardown of a fixture may still check its jobs."""
+        super().close()
+        self._listed = None, {}
+
     def close(self) -> None:
         """See JobSource."""
-        super().close()
+        self.stop_archiving()
         if self._own_spools and self.spools is not None:
             discard_tree(self._own_spools)
-        self.spools, self._listed = None, (None, {})
+        self.spools = None
 
-    def rejections(self) -> list[rejection_log.Rejection] | None:
+    def _is_kept(self, jobid: int | None) -> bool:
+        return self._kept is not None and jobid in self._kept.jobids
+
+    def has_records_of(self, jobid: int) -> bool:
+        """See JobSource."""
+        if self.spools is None or not os.path.isdir(self.spools):
+            return False
+        if self._is_kept(jobid):
+            return True
+        since, highest = self._beginning()
+        return jobid > highest or Job(jobid, self.connect, GRACE, self)._current().t_submit > since
+
+    def rejections(self, jobid: int | None = None) -> list[rejection_log.Rejection] | None:
         """See JobSource."""
         if self._engine != "embedded" or self.spools is None:
             return None
         self.require_records()
         # If pytest itself runs in a job, the test's submissions have the variables of that job.
         outside = rejection_log.job_of(self._environ)
-        recorded = rejection_log.read(self.spools)[self._earlier_rejections :]
+        recorded = rejection_log.read(self.spools)
+        if not self._is_kept(jobid):
+            del recorded[: self._earlier_rejections]
         return [each._replace(jobid=None) if each.jobid == outside else each for each in recorded]
 
     def stand_ins(self) -> list[str]:
@@ -120,8 +168,8 @@ class History(JobSource):
         if self.spools is not None:
             environ[job_spool.VARIABLE] = self.spools
         if self._engine != "embedded":
-            others = [place for place in environ.get("FLUX_RC_EXTRA", "").split(":") if place not in ("", _RC_EXTRA)]
-            environ.update(FLUX_RC_EXTRA=":".join([*others, _RC_EXTRA]), PYTEST_FLUX_ARCHIVER=sys.executable)
+            others = [place for place in environ.get("FLUX_RC_EXTRA", "").split(":") if place not in ("", RC_EXTRA)]
+            environ.update(FLUX_RC_EXTRA=":".join([*others, RC_EXTRA]), PYTEST_FLUX_ARCHIVER=sys.executable)
 
     def note_submitted(self, jobid: int) -> int:
         """Record a job that the test has submitted itself, and return its id."""
@@ -155,10 +203,13 @@ class History(JobSource):
         """Whether a job is not among those that :meth:`skip_existing` has left out."""
         return self._start is None or submitted > self._start[0] or jobid > self._start[1]
 
+    def _beginning(self) -> tuple[float, float]:
+        # An instance that was restarted from a state directory also holds the jobs of its earlier runs.
+        return self._start or (parse_starttime(self.connect().getattr("broker.starttime")) - 0.01, math.inf)
+
     def ids(self) -> list[int]:
         """See JobSource. In an instance that was not started for tests, only our own user's jobs count."""
-        # An instance that was restarted from a state directory also holds the jobs of its earlier runs.
-        since, highest = self._start or (parse_starttime(self.connect().getattr("broker.starttime")) - 0.01, math.inf)
+        since, highest = self._beginning()
         if self.is_foreign:
             ids = [jobid for jobid in reversed(self.connect().jobs.last("[:]")) if jobid > highest]
             return ids if self._own is None else self._own.select(self.connect(), ids)

@@ -29,7 +29,7 @@ from pytest_flux.instance.broker_run import BrokerRun
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.history.epochs import Epoch
-from pytest_flux.instance.job_history import History
+from pytest_flux.instance.job_history import History, Judged
 from pytest_flux.instance.log import InstanceLog, tail
 from pytest_flux.instance.old_releases import report_unsupported
 from pytest_flux.instance.preparation import Preparation, prepare
@@ -44,6 +44,7 @@ from pytest_flux.system.unpatched import os
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.client.timeouts import Timeout
+    from pytest_flux.fault_injection.journal import Selection
     from pytest_flux.instance.run_command import RunCommand
 
 # The time, in seconds, within which a broker must exit after SIGKILL.
@@ -97,11 +98,8 @@ class Lifecycle:
 
         # The source of the mark for new programs, if a test or fixture owns them.
         self.started_by: Callable[[], started_by.Mark] | None = None
-        # Called before the user's stop() of a running instance, and before any stop or kill.
-        self.before_orderly_stop: Callable[[], None] = lambda: None
-        self.before_stop: Callable[[], None] = lambda: None
-        # Lets the plugin explain an empty list of jobs.
-        self.on_no_jobs: Callable[[], None] = lambda: None
+        # The jobs that faults may select by name or number; None for all.
+        self.selection: Selection | None = None
 
     def _make_run(self, output: InstanceLog) -> BrokerRun:
         return BrokerRun(lambda: self.settings, output)
@@ -110,6 +108,7 @@ class Lifecycle:
         history = History(lambda: self.client, lambda: [program.name for program in self.use.programs])
         history.find_sandbox = lambda: self.run.sandbox
         history.watches_scripts = lambda: self.settings.watch_scripts
+        history.judged = Judged(leader_restarts=self.run.leader_restarts)
         return history
 
     # -- starting
@@ -183,8 +182,10 @@ class Lifecycle:
         self.use.resume_faults(highest_jobid)
 
     def record_jobs(self, *, skip_existing: bool = False) -> None:
-        """Start a new history of jobs."""
-        earlier, self.history = self.history, self._make_history()
+        """Start a new history of jobs. It keeps the records of the jobs of wide fixtures."""
+        earlier, history = self.history, self._make_history()
+        history.take_records(earlier, self.fixture_host.jobs_of_fixtures(self))
+        self.history = history
         earlier.close()
         self.history.begin(self.uri, self.engine(), exclusive=self.can_be_restored, earlier=earlier)
         if self.engine() is not None:
@@ -251,6 +252,7 @@ class Lifecycle:
 
     def renew(self) -> None:
         """Kill the instance, and prepare to start one that replaces it."""
+        self.end_faults()
         self.use.retire_faults()
         self.kill()
         self.keep = self._keeps_errors
@@ -264,9 +266,14 @@ class Lifecycle:
 
     def end_use(self) -> None:
         """End the stand-ins and faults, because the instance's fixture gives it up."""
-        self.before_stop()
+        self.host.before_disconnect(self)
+        self.end_faults()
         use, self.use = self.use, Use()
         use.end()
+
+    def end_faults(self) -> None:
+        """End the faults and conditions of an instance that will not be restored. Their effects end with it."""
+        self.use.retire_faults()
 
     def forget_faults(self, *, repair: bool = False) -> None:
         """Cause no more faults. With ``repair``, also end those that still have an effect, for the next test."""
@@ -276,7 +283,7 @@ class Lifecycle:
     def _disconnect(self) -> None:
         """Let go of everything that needs the brokers."""
         if self.is_of_fixture:
-            self.before_stop()
+            self.host.before_disconnect(self)
             self.use.pause()
         else:
             self.end_use()
@@ -331,6 +338,11 @@ class Lifecycle:
     def has_ended(self) -> bool:
         """Whether another process has ended the instance. For single brokers, see ``run.dead_brokers``."""
         return False
+
+    @property
+    def host(self) -> _host.Host:
+        """The session whose fixture holds the instance, or else the innermost session."""
+        return self._host if self.is_of_fixture else _host.current()
 
     @property
     def fixture_host(self) -> _host.Host:
@@ -388,6 +400,11 @@ class Lifecycle:
             return self.brokers[0].is_suspended
         except (OSError, InstanceError):
             return False
+
+    @property
+    def may_respond(self) -> bool:
+        """Whether a request is worth sending: rank 0 is not known to have exited, or to be suspended."""
+        return self.is_running and 0 not in self.run.dead_brokers() and not self.is_suspended
 
     def is_leader_alive(self) -> bool:
         """Whether rank 0 is running. If it is about to exit, as after `flux shutdown`, wait for that."""

@@ -16,7 +16,7 @@ import pytest
 
 from pytest_flux import _moved, _safeguards  # noqa: F401 - _moved installs the earlier names of modules
 from pytest_flux.plugin import activation, events, hooks, host
-from pytest_flux.plugin.session.state import state_of
+from pytest_flux.plugin.session.state import elapsed, state_of
 from pytest_flux.plugin.settings.interface import FAULTS_MARKER, MARKER, add_options, is_given
 
 if TYPE_CHECKING:
@@ -322,6 +322,18 @@ def pytest_runtest_makereport(
     from pytest_flux.plugin.verdict import outcome
 
     return (yield from outcome.make_report(item, call))
+
+
+@pytest.hookimpl(optionalhook=True, tryfirst=True)
+def pytest_timeout_set_timer(item: pytest.Item, settings: Any) -> None:  # noqa: ANN401 - it has no types
+    """Record the timer of pytest-timeout, which starts before the test's first fixture."""
+    state_of(item.config).timer = item, settings, elapsed() + settings.timeout
+
+
+@pytest.hookimpl(optionalhook=True, tryfirst=True)
+def pytest_timeout_cancel_timer(item: pytest.Item) -> None:
+    """Forget that timer."""
+    state_of(item.config).timer = None
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:

@@ -37,6 +37,7 @@ WHEN_ACTIVE = (
 """For a run that uses the package, has one of our settings, or has pytest-xdist workers. They must import little."""
 
 WITH_INSTANCES = (
+    "instances.ending",
     "instances.prestart",
     "instances.users",
     "reports.dumping",
@@ -51,6 +52,7 @@ WITH_INSTANCES = (
     "features.stale_handles",
     "features.stuck.hooks",
     "features.unused_instance",
+    "features.wide_fixtures.failed_jobs",
     "features.wide_fixtures.ignored_markers",
     "features.wide_fixtures.lost_state",
     "features.wide_fixtures.omitted_jobs",
@@ -67,6 +69,7 @@ WITH_OPTIONS = {
     "features.environ.isolation": ["flux_isolate"],
     "features.environ.of_session": ["flux_environ"],
     "features.environ.of_test": ["flux_environ"],
+    "features.job_selection": ["flux_uri", "flux_attach"],
     "features.show_config": ["flux_show_config"],
     "features.sweep": ["flux_sweep"],
     "features.verify.hooks": ["flux_verify"],

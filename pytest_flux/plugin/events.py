@@ -130,8 +130,17 @@ def pytest_flux_started_another(config: pytest.Config, instance: FluxInstance) -
     """A call such as ``flux_instance(size=4)`` has started an instance."""
 
 
-def pytest_flux_before_orderly_stop(config: pytest.Config, instance: FluxInstance) -> None:
-    """The user's code, in any thread, is about to stop a running instance with ``stop()`` or a ``with`` block."""
+def pytest_flux_before_orderly_stop(
+    config: pytest.Config, instance: FluxInstance, error: BaseException | None
+) -> None:
+    """The user's code, in any thread, is about to stop a running instance with ``stop()`` or a ``with`` block.
+
+    ``error`` is the exception that is being handled. Do not keep it: its frames may own locks or ports.
+    """
+
+
+def pytest_flux_before_kill(item: pytest.Item, instance: FluxInstance) -> None:
+    """``kill()`` is about to end a running instance, in any thread. Send no request: that would delay the crash."""
 
 
 def pytest_flux_before_release(item: pytest.Item, held: Held, failed: bool) -> None:
@@ -151,6 +160,19 @@ def pytest_flux_before_stop(config: pytest.Config, held: Held) -> None:
 
 def pytest_flux_history_started(config: pytest.Config, lifecycle: Lifecycle) -> None:
     """An instance has started a new history of jobs."""
+
+
+def pytest_flux_before_disconnect(config: pytest.Config, lifecycle: Lifecycle) -> None:
+    """An instance is about to be stopped or killed, in any thread. This may be called several times."""
+
+
+def pytest_flux_no_jobs_listed(config: pytest.Config, lifecycle: Lifecycle) -> None:
+    """The user's code has got an empty list from ``jobs`` or ``wait_all()``."""
+
+
+@pytest.hookspec(firstresult=True)
+def pytest_flux_jobs_of_fixtures(config: pytest.Config, lifecycle: Lifecycle) -> set[int] | None:
+    """Return the ids of the jobs whose records a new history must keep."""
 
 
 def pytest_flux_hide_slurm_job(environ: dict[str, str]) -> None:

@@ -62,6 +62,23 @@ class SessionHost(_host.Host):
     def history_started(self, lifecycle: Lifecycle) -> None:
         self._config.hook.pytest_flux_history_started(config=self._config, lifecycle=lifecycle)
 
+    def before_stop(self, lifecycle: Lifecycle, *, is_kill: bool) -> None:
+        from pytest_flux.plugin.instances import users
+
+        users.announce_stop(self._config, lifecycle, is_kill=is_kill)
+
+    def before_disconnect(self, lifecycle: Lifecycle) -> None:
+        self._config.hook.pytest_flux_before_disconnect(config=self._config, lifecycle=lifecycle)
+
+    def no_jobs_listed(self, lifecycle: Lifecycle) -> None:
+        from pytest_flux.plugin.features.unused_instance import used_member
+
+        if used_member() in ("jobs", "wait_all"):
+            self._config.hook.pytest_flux_no_jobs_listed(config=self._config, lifecycle=lifecycle)
+
+    def jobs_of_fixtures(self, lifecycle: Lifecycle) -> set[int]:
+        return self._config.hook.pytest_flux_jobs_of_fixtures(config=self._config, lifecycle=lifecycle) or set()
+
     def add_finalizer(self, finalizer: Callable[[], None]) -> None:
         from pytest_flux.plugin.session import current
 

@@ -29,6 +29,7 @@ def flux():
 
 def plan_of(flux, *faults, job=None):
     plan = Plan(flux)
+    plan.note_use()
     plan.journal = mock.Mock(**{"find.return_value": job})
     for fault in faults:
         plan.add(fault, 0, is_expected=True)

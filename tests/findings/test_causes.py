@@ -88,13 +88,14 @@ def test_the_working_directory_in_a_sandbox_is_not_another_directory(monkeypatch
 def test_a_stand_in_that_is_the_command_of_a_job_is_not_bypassed(tmp_path):
     with pytest_flux.start(broker="embedded", cores=3) as flux:
         solver = flux.program("solver")
-        flux.program("./mesher")
-        # Mock jobs run no task, like jobs that are canceled at their start.
-        mock = {"exec": {"test": {"run_duration": "0.001s"}}}
+        mesher = flux.program("./mesher")
         for command in (solver.path, f"{tmp_path}/mesher"):
-            flux.submit([command], cwd=tmp_path, attributes=mock).wait()
+            flux.submit([command], cwd=tmp_path).wait()
+        # A job that is canceled at its start makes no call.
+        solver.calls.clear()
+        mesher.calls.clear()
         assert list(stand_ins.find_bypassed(flux)) == []
-        flux.submit(["/opt/solver"], attributes=mock).wait()
+        flux.submit(["/opt/solver"]).wait()
         assert [each.code for each in stand_ins.find_bypassed(flux)] == ["stand-in-bypassed"]
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import binascii
 import json
 from collections.abc import Sequence
 from contextlib import suppress
@@ -12,8 +11,9 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.job_archive import end_of_run, nested_uri
 from pytest_flux.client.job_follow import JobResult
+from pytest_flux.instance.history.sources import environment_of
 from pytest_flux.protocol import job_request
-from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, set_path, system_attributes
@@ -26,6 +26,10 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.resource_set import ResourceSet
 
 _J = TypeVar("_J")
+_D = TypeVar("_D", bound="JobDetails")
+_KEYS = ("eventlog", "jobspec")
+_PIPELINE = 100
+"""The number of lookups that are sent before their responses are read."""
 
 
 class Dependency(str, Generic[_J]):
@@ -104,7 +108,9 @@ class JobDetails(Hinting):
     def _current(self) -> _Current:
         if self._final is not None:
             return self._final
-        values = self._lookup("eventlog", "jobspec")
+        return self._decode(self._lookup(*_KEYS))
+
+    def _decode(self, values: dict[str, Any]) -> _Current:
         events = decode_eventlog(values["eventlog"])
         times = {event["name"]: event["timestamp"] for event in events}
         jobspec, result = job_request.with_updates(json.loads(values["jobspec"]), events), None
@@ -229,9 +235,7 @@ class JobDetails(Hinting):
     @property
     def env(self) -> dict[str, str]:
         """The environment with which the job was submitted. Flux adds further variables when it starts tasks."""
-        # Flux removes the environment from the stored jobspec. The signed original is HEADER.JOBSPEC.SIGNATURE.
-        original = json.loads(binascii.a2b_base64(self._lookup("J")["J"].split(".")[1]))
-        return dict(system_attributes(original).get("environment", {}))
+        return environment_of(self._lookup("J")["J"])
 
     @property
     def dependencies(self) -> list[Dependency[Self]]:
@@ -247,3 +251,19 @@ class JobDetails(Hinting):
         dependency: Dependency[Self] = Dependency(f"{scheme}:{value}" if value else scheme)
         dependency.scheme, dependency.job = scheme, job
         return dependency
+
+
+def read_details(jobs: Sequence[_D]) -> list[tuple[_D, _Current]]:
+    """Read many jobs of the test's instance, without a round trip for each. Leave out the unreadable ones."""
+    found = []
+    for start in range(0, len(jobs), _PIPELINE):
+        batch = jobs[start : start + _PIPELINE]
+        lookups = {job: job._source.send_lookup(job.id, _KEYS) for job in batch if job._final is None}
+        for job in batch:
+            try:
+                found.append((job, job._decode(lookups[job].get()) if job in lookups else job._current()))
+            except FluxError:
+                # The archive may have the job.
+                with suppress(FluxError):
+                    found.append((job, job._current()))
+    return found

@@ -7,10 +7,11 @@ shell printed for lines that never reached Flux, and the failed commands that ba
 
 from __future__ import annotations
 
+import errno
 import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.job_follow import JobFailed, JobResult
@@ -31,7 +32,9 @@ from pytest_flux.instance.history.shell_errors import (
     without_directory,
 )
 from pytest_flux.instance.history.stderr import lineage, read_stderr, unopened_files
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_request import counted
+from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.sandbox.reports import READ_ONLY_REMEDY
 
 if TYPE_CHECKING:
@@ -61,9 +64,24 @@ _SUBMISSION_ERROR = re.compile(
 _FLUX_ERROR = re.compile(f"{_UNKNOWN_SUBCOMMAND.pattern}|{_SUBMISSION_ERROR.pattern}")
 
 
+class Problems(NamedTuple):
+    """The problems that were ``found`` in a job, and the reasons why those of steps or in stderr may be missing."""
+
+    found: list[Finding]
+    unknown_steps: list[str]
+    unknown_stderr: list[str]
+
+
+def examine(job: JobDetails, records: Records | None = None) -> Problems:
+    """Search a job and everything inside it so far, causes before effects. Several searches may share ``records``."""
+    search = _Search(job, records=records)
+    found = [finding for _, finding in search.of(job)]
+    return Problems(found, [str(error.strerror) for error in search.unknown_steps], search.unknown_stderr)
+
+
 def find_problems(job: JobDetails) -> list[Finding]:
-    """Return the problems of a job and of everything inside it so far, causes before effects."""
-    return [finding for _, finding in _Search(job).of(job)]
+    """Return the problems that :func:`examine` finds."""
+    return examine(job).found
 
 
 def compile_patterns(ignore: object) -> list[re.Pattern[str]]:
@@ -95,6 +113,12 @@ def check(job: JobDetails, result: JobResult, *, strict: bool, ignore: Sequence[
         error = JobFailed(result, _describe(job, problems))
         error.findings = [finding for _, finding in problems]
         raise error
+    if search.unknown_steps:
+        raise search.unknown_steps[0]
+    if strict and search.lacks_records:
+        fact = f"check(strict=True) may have missed failed commands, because the records of job {job} are gone"
+        remedy = "check a job before a restart, and before the end of the test or fixture that has submitted it"
+        search.doubts.append(Finding("not-examined", fact, remedy, job.id))
     if gaps := [gap for gap in dict.fromkeys(search.gaps) if not search.ignores(gap)]:
         advice = "To accept this, match it with ignore=, or call check() without strict=True."
         lines = ["check(strict=True) cannot tell whether a command has failed:", *gaps[:_MAX_LINES], advice]
@@ -110,29 +134,53 @@ class _Search:
     If the search ``is_strict``, ``gaps`` receives the reasons why it may have missed a failed command.
     """
 
-    def __init__(self, job: JobDetails, *, is_strict: bool = False, ignore: Sequence[re.Pattern[str]] = ()) -> None:
+    def __init__(
+        self,
+        job: JobDetails,
+        *,
+        is_strict: bool = False,
+        ignore: Sequence[re.Pattern[str]] = (),
+        records: Records | None = None,
+    ) -> None:
         self._is_strict = is_strict
         self._ignore = ignore
         outermost = lineage(job)[0]
         self._source = outermost._source
         self._outermost = outermost.id
-        self._rejections = self._source.rejections()
+        self._rejections = self._source.rejections(outermost.id)
         self._stand_ins = set(self._source.stand_ins())
         # `flux run` copies the errors of a step to the script's output.
         self._seen: set[str] = set()
         # The lines of scripts that have a message, and need no second report as a failed command.
         self._reported: set[tuple[str, int]] = set()
-        records = Records(self._source.spools)
-        self._scripts_of = cache(lambda each: JobScripts(each, records))
+        self._records = records or Records(self._source.spools)
+        self._scripts_of = cache(partial(JobScripts, records=self._records))
         self._files = SharedFiles(job)
         self.doubts: list[Finding] = []
         self.gaps: list[str] = []
+        self.unknown_steps: list[FluxError] = []
+        self.unknown_stderr: list[str] = []
 
     @cached_property
+    def lacks_records(self) -> bool:
+        """Whether the instance keeps records, but no longer has those of the job. This takes requests."""
+        return self._source.spools is not None and not self._source.has_records_of(self._outermost)
+
+    @property
     def _has_record(self) -> bool:
-        """Whether the job's rejections have been recorded. Ask only if it matters, because this lists all jobs."""
-        # If a fixture of a wider scope has run the job, the record of this test lacks them.
-        return self._rejections is not None and self._outermost in self._source.ids()
+        """Whether the job's rejections have been recorded."""
+        return self._rejections is not None and not self.lacks_records
+
+    def _steps_of(self, job: JobDetails) -> Sequence[JobDetails]:
+        """If the steps are unknown, go on: the job may have problems of its own."""
+        try:
+            return job.jobs
+        except FluxError as error:
+            # The other errors say what the test needs, or what has removed the records.
+            if error.errnum != errno.ENODATA:
+                raise
+            self.unknown_steps.append(error)
+            return []
 
     def ignores(self, fact: str, before: int = sys.maxsize) -> bool:
         """Whether the test expects a problem. The match must start ``before`` this index."""
@@ -150,7 +198,7 @@ class _Search:
             for finding in (*self._printed_errors(job, has_finished=has_finished), *self._failed_commands(job)):
                 if not self.ignores(finding.fact):
                     yield job, finding._replace(job=job.id, when=started)
-        for step in job.jobs:
+        for step in self._steps_of(job):
             yield from self.of(step, is_abandoned=has_finished or is_abandoned)
         if not result.succeeded and (has_finished or is_abandoned):
             failure = self._failure(job, result)
@@ -209,13 +257,14 @@ class _Search:
     def _doubt(self, code: str, job: JobDetails, reason: str, remedy: str) -> None:
         fact = f"check() may have missed errors in the stderr of job {job} ({reason})"
         self.doubts.append(Finding(code, fact, remedy, job.id))
+        self.unknown_stderr.append(f"errors in the stderr of job {job} may have been missed ({reason})")
         if self._is_strict:
             self.gaps.append(f"{fact}; {remedy}")
 
     def _is_handled(self, job: JobDetails, error: ShellError) -> bool:
         """Whether the job handles an error, or one of its steps, whose errors `flux run` copies."""
         return error.can_be_handled and (
-            self._scripts_of(job).handles(error) or any(self._is_handled(step, error) for step in job.jobs)
+            self._scripts_of(job).handles(error) or any(self._is_handled(step, error) for step in self._steps_of(job))
         )
 
     def _has_printed(self, job: JobDetails, line: str, error: ShellError | None) -> bool:

@@ -6,10 +6,12 @@ happen between two requests, so every request goes to the instance first and fal
 
 from __future__ import annotations
 
+import binascii
 import errno
+import json
 import math
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, TypeVar
 
@@ -26,24 +28,28 @@ from pytest_flux.client.releases import require_journal
 from pytest_flux.client.uri import local_uri
 from pytest_flux.feature_support import waiting
 from pytest_flux.instance.history.purged import PurgedFile, PurgedJobs
-from pytest_flux.protocol import job_archive
+from pytest_flux.launcher.engine import EMBEDDED_BROKER
+from pytest_flux.protocol import job_archive, job_spool
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_event, decode_eventlog
 from pytest_flux.protocol.fluid import f58, f58plain
 from pytest_flux.protocol.job_spool import decode_spool, spool_path
+from pytest_flux.protocol.jobspec import system_attributes
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
-    from pytest_flux.client import Flux
+    from pytest_flux.client import Flux, Rpc
     from pytest_flux.feature_support.rejection_log import Rejection
     from pytest_flux.protocol.eventlog import Event
     from pytest_flux.sandbox.view import Sandbox
 
 _T = TypeVar("_T")
 _PROBE_TIMEOUT = 2.0
+RC_EXTRA = os.path.join(os.path.dirname(EMBEDDED_BROKER), "archive")
+"""The rc scripts with which the nested instances of a real Flux save their jobs."""
 
 
 class _Totals(NamedTuple):
@@ -107,6 +113,10 @@ class JobSource:
                 raise
         return question(archived_flux(record))
 
+    def send_lookup(self, jobid: int, keys: Iterable[str]) -> Rpc:
+        """Ask the instance for values from a job's KVS directory, without waiting for the response."""
+        return self.connect().rpc("job-info.lookup", {"id": jobid, "keys": list(keys), "flags": 0})
+
     def connection_for(self, jobid: int) -> Flux | None:
         """Return the connection that can answer for the job, or None if the instance does not respond quickly."""
 
@@ -140,9 +150,16 @@ class JobSource:
         """Return the ids of all jobs, in order of submission."""
         return in_order(self._submit_times())
 
-    def rejections(self) -> list[Rejection] | None:
-        """Return the test's rejected submissions, at any level; None if they are not recorded."""
+    def rejections(self, jobid: int | None = None) -> list[Rejection] | None:
+        """Return the test's rejected submissions, at any level; None if they are not recorded.
+
+        If ``jobid`` is a job of a wide fixture, include the rejections from before the test.
+        """
         return None
+
+    def has_records_of(self, jobid: int) -> bool:
+        """Whether the directory ``spools`` has existed since a job was submitted, and still has its records."""
+        return False
 
     def require_records(self) -> None:
         """Raise FluxError if a program in the sandbox has removed the records of steps, rejections and stderr."""
@@ -259,6 +276,10 @@ class NestedJobs(JobSource):
         log = self._parent.ask(self._jobid, lambda flux: flux.jobs.lookup(self._jobid, "eventlog")["eventlog"])
         return decode_eventlog(log)
 
+    def has_records_of(self, jobid: int) -> bool:
+        """See JobSource."""
+        return self._parent.has_records_of(self._jobid)
+
     def rundirs(self) -> list[str]:
         """See JobSource."""
         return [*self._parent.rundirs(), *([] if self._uri is None else [_rundir(self._uri)])]
@@ -292,10 +313,22 @@ class NestedJobs(JobSource):
                 self.require_records()
                 if not isinstance(self._parent, NestedJobs):
                     require_journal(self._parent.connect())
-                raise FluxError(errno.ENODATA, _NOT_ARCHIVED.format(f58(self._jobid)))
-            self._archive = records
+                if not self._was_ended_during_start():
+                    raise FluxError(errno.ENODATA, _NOT_ARCHIVED.format(f58(self._jobid)))
+            self._archive = records or {}
             self._disconnect()
         return self._archive
+
+    def _was_ended_during_start(self) -> bool:
+        """Whether the lack of a spool proves that the instance had no jobs: rc1 would have created one."""
+        was_ended = any(
+            each["name"] == "exception" and not each["context"]["severity"] for each in self._events_of_job()
+        )
+        if not was_ended or not self._parent.has_records_of(self._jobid):
+            return False
+        environ = environment_of(self._parent.ask(self._jobid, lambda flux: flux.jobs.lookup(self._jobid, "J")["J"]))
+        has_script = RC_EXTRA in environ.get("FLUX_RC_EXTRA", "").split(":") and "PYTEST_FLUX_ARCHIVER" in environ
+        return has_script and environ.get(job_spool.VARIABLE) == self.spools
 
     def _saved_jobs(self, flux: Flux) -> dict[int, job_archive.Record] | None:
         text = read_key(flux, self._jobid, job_archive.NESTED)
@@ -363,6 +396,11 @@ def _times_of(records: dict[int, job_archive.Record]) -> dict[int, float]:
         for jobid, submit in submits.items()
         if submit["context"]["userid"] not in SIMULATED_USERIDS
     }
+
+
+def environment_of(signed: str) -> dict[str, str]:
+    """Return the environment in a signed jobspec (HEADER.JOBSPEC.SIGNATURE). Flux removes it from the stored one."""
+    return dict(system_attributes(json.loads(binascii.a2b_base64(signed.split(".")[1]))).get("environment", {}))
 
 
 def in_order(times: dict[int, float]) -> list[int]:

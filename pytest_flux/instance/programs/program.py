@@ -261,11 +261,15 @@ class Program(Hinting):
         while self._inputs:
             self._inputs.pop().abandon()
 
+    def _take_errors(self) -> list[BaseException]:
+        """Internal: return and forget the exceptions of the test's functions so far."""
+        errors, self._errors = self._errors, []
+        return errors
+
     def check(self) -> None:
         """Internal: raise the first exception of the test's functions, which ran in another thread."""
-        errors, self._errors = self._errors, []
         most_tasks, self._most_tasks = self._most_tasks, 0
-        if errors:
+        if errors := self._take_errors():
             raise errors[0]
         highest = max(self._behaviour.special_ranks, default=0)
         if 0 < most_tasks <= highest:

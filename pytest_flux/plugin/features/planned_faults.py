@@ -1,8 +1,7 @@
-"""Faults in ordinary tests: plan those of the marker, raise their errors, and report those that never happened."""
+"""Plan the faults of a test's ``flux_faults`` marker. ``instances/ending.py`` ends them."""
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
@@ -10,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import pytest
 
 from pytest_flux import findings
-from pytest_flux.plugin.instances import run
+from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import marker_order
 
@@ -75,7 +74,7 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
     marked = read_marker(item)
     if marked is None or not marked.faults:
         return
-    instances = run.of_fixtures(item)
+    instances = users.held_by(item, with_enclosing=False)
     for held in instances:
         # With restore=False, an earlier test may have made the first use, from which times otherwise count.
         held.instance.faults._add(marked.faults, counts_from_now=held.keeps_state)
@@ -83,14 +82,3 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
         for fault in marked.faults:
             fact = f"{fault!r} never happened: the test had no instance when it started"
             findings.report(findings.Finding("missed-fault", fact))
-
-
-def pytest_flux_after_call(item: pytest.Item) -> None:
-    """After the test function has passed, raise the error of a fault or condition, unless the test has caught it."""
-    # Either the test or one of its decorators may have caught the error. unwrap() shows each wrapper to ``stop``.
-    wrappers: list[object] = []
-    test = inspect.unwrap(getattr(item, "function", object), stop=wrappers.append)
-    codes = tuple(each.__code__ for each in (*wrappers, test) if hasattr(each, "__code__"))
-    for held in run.of_fixtures(item):
-        if (faults := held.instance.lifecycle.use.faults) is not None:
-            faults.check(caught_in=codes)

@@ -26,7 +26,7 @@ def pytest_flux_started_another(config: pytest.Config, instance: FluxInstance) -
 
 
 def used_member() -> str:
-    """In a callback for ``on_use``, the method or property that the test has used.
+    """In a function that the library has called, the method or property that the test has used.
 
     The result is empty if the plugin is the user, because it uses all instances for reports.
     """

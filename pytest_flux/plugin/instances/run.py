@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.instances.fixture_setup import FluxInstanceFactory
-    from pytest_flux.plugin.instances.sharing.held import Held
     from pytest_flux.plugin.instances.sharing.pool import Pool
     from pytest_flux.plugin.verdict.phase import Phase
 
@@ -50,24 +49,6 @@ def pool_of(config: pytest.Config) -> Pool:
 def pool_if_any(config: pytest.Config) -> Pool | None:
     """The pool of this pytest process; None if no test has needed an instance yet."""
     return config.stash.get(_POOL, None)
-
-
-def used_by(item: pytest.Item) -> list[Held]:
-    """The instances of the pool that a test uses."""
-    pool = pool_if_any(item.config)
-    return [] if pool is None else list(pool.used_by(item))
-
-
-def of_fixtures(item: pytest.Item) -> list[Held]:
-    """The instances that a test has from its fixtures."""
-    pool = pool_if_any(item.config)
-    return [] if pool is None else list(pool.of_fixtures(item))
-
-
-def instances_for_report(phase: Phase) -> list[Held]:
-    """The instances that a report is about: those in use, and those that the teardown has released."""
-    pool = pool_if_any(phase.item.config)
-    return [] if pool is None else list(dict.fromkeys([*pool.used_by(phase.item), *pool.released]))
 
 
 def provide_instance(
@@ -185,13 +166,6 @@ def pytest_flux_add_facts(phase: Phase) -> None:
     errors = phase.item.stash.get(_STOP_ERRORS, [])
     phase.failures += [("flux: shutdown", text) for text in errors]
     errors.clear()
-
-
-def pytest_flux_add_evidence(phase: Phase) -> None:
-    """Mark the instances of a failed test for ``--flux-keep=failed``."""
-    if phase.failed:
-        for held in instances_for_report(phase):
-            held.failed = True
 
 
 def finish_loop(config: pytest.Config) -> None:

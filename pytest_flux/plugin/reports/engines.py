@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.plugin.instances import run
+from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.reports import header, summary
-from pytest_flux.plugin.session import pytest_private, skips
+from pytest_flux.plugin.session import definitions, skips
 from pytest_flux.plugin.settings import options
 
 if TYPE_CHECKING:
@@ -55,15 +55,14 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
     if remedy := skips.remedies.get(skipped or ""):
         evidence.attach("flux_remedy", remedy)
     # A test with instances of its own has not run on the one that encloses the session.
-    used = run.of_fixtures(item) or run.used_by(item)
+    used = users.held_by(item, with_enclosing=False) or users.held_by(item)
     if used or remedy or _is_flux_test(item):
         has_run = phase.when == "call" and skipped is None
         evidence.attach("flux_engines", [_kind(held.instance) for held in used] if has_run else [])
 
 
 def _is_flux_test(item: pytest.Item) -> bool:
-    modules = (str(getattr(each.func, "__module__", "")) for each in pytest_private.fixture_definitions(item))
-    return item.get_closest_marker("flux") is not None or any(name.startswith("pytest_flux.") for name in modules)
+    return item.get_closest_marker("flux") is not None or definitions.has_flux_fixture(item)
 
 
 def _kind(instance: FluxInstance) -> str:

@@ -17,10 +17,11 @@ from pytest_flux.instance.job_overview import list_submitted
 from pytest_flux.instance.log import LAUNCHER, NORMAL_BOOT, by_writer, without_boots
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.plugin.instances import run
+from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.instances.sharing.held import Held
-from pytest_flux.plugin.session import pytest_private
+from pytest_flux.plugin.session import current, pytest_private
 from pytest_flux.plugin.session.state import state_of
+from pytest_flux.plugin.session.timeout_pause import paused_timeout
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options
 from pytest_flux.plugin.verdict.collection import is_verbose
@@ -49,6 +50,28 @@ def pytest_flux_before_release(item: pytest.Item, held: Held, failed: bool) -> N
     item.stash.setdefault(_LAST_JOBS, {})[held] = list(_jobs_if_any(item, held, failed=failed)) if is_asked else []
 
 
+def pytest_flux_before_orderly_stop(
+    config: pytest.Config, instance: FluxInstance, error: BaseException | None
+) -> None:
+    """Describe the jobs of an instance that an exception stops on its way out of a ``with`` block."""
+    item = current.current_item(config)
+    if item is None or not current.could_fail_test(error) or current.is_teardown(config):
+        return
+    for held in users.held_by(item):
+        if held.instance is instance:
+            with paused_timeout(config):
+                sections = list(_jobs_if_any(item, held, Phase(item, "call", False, error), failed=True))
+            item.stash.setdefault(_LAST_JOBS, {})[held] = sections
+
+
+def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> None:
+    """After a restart, a report is about the new run of the instance."""
+    if (item := current.current_item(config)) is not None and not current.is_teardown(config):
+        last_jobs = item.stash.get(_LAST_JOBS, {})
+        for held in [held for held in last_jobs if held.instance is instance]:
+            del last_jobs[held]
+
+
 def _is_cleaned_up(item: pytest.Item, name: str) -> bool:
     """Whether a test has fixtures that use the fixture ``name`` and have a teardown."""
     return any(
@@ -60,7 +83,7 @@ def _is_cleaned_up(item: pytest.Item, name: str) -> bool:
 def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
     """Describe each instance in a property of the test, and in the report of a failure."""
     item, verbose = phase.item, is_verbose(phase.item.config)
-    for held in run.instances_for_report(phase):
+    for held in users.held_for_report(phase):
         last_jobs = item.stash.get(_LAST_JOBS, {}).pop(held, None)
         if phase.is_test_call:
             # JUnit files use the properties of the test's last report, which pytest copies from the test.

@@ -36,7 +36,7 @@ from pytest_flux.findings import text as findings_text
 from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.log import LAUNCHER, by_writer
 from pytest_flux.instance.settings import describe
-from pytest_flux.plugin.instances import run
+from pytest_flux.plugin.instances import run, users
 from pytest_flux.plugin.instances.sharing.held import Held
 from pytest_flux.plugin.reports import summary
 from pytest_flux.plugin.reports.failure_report import facts
@@ -167,7 +167,7 @@ class Recorder:
         item = state_of(self._config).item
         if item is None:
             return
-        for held in run.used_by(item):
+        for held in users.held_by(item):
             if held.instance is instance:
                 use = self.use(held, item)
                 self._uses.remove(use)
@@ -190,7 +190,7 @@ class Recorder:
         """Add data about a test, and about instances that have ended, to the test's reports."""
         item, used = phase.item, self._finish_stopped()
         if (phase.when, phase.outcome) != ("setup", "skipped"):
-            used += [self.use(held, item).key for held in run.used_by(item) if held.instance.is_running]
+            used += [self.use(held, item).key for held in users.held_by(item) if held.instance.is_running]
         if phase.when == "teardown":
             for use in self._uses:
                 if use.key in used:

@@ -56,6 +56,16 @@ def is_in_wide_fixture(config: pytest.Config) -> bool:
     return any(request.scope != "function" for request in state_of(config).requests)
 
 
+def is_before_verdict(config: pytest.Config) -> bool:
+    """Whether the code that is running counts for the test's call: it is neither a wide fixture nor a teardown."""
+    return not (is_in_wide_fixture(config) or is_teardown(config))
+
+
+def could_fail_test(error: BaseException | None) -> bool:
+    """Whether an exception fails the test unless it is caught, unlike a skip or Ctrl-C."""
+    return isinstance(error, (Exception, pytest.fail.Exception))
+
+
 def add_finalizer(config: pytest.Config, finalizer: Callable[[], None]) -> None:
     """Call ``finalizer`` when the fixture that is being set up is torn down, or else when the current test is."""
     owner = current_request(config) or (None if is_teardown(config) else current_item(config))

@@ -31,6 +31,12 @@ def with_dependencies(item: pytest.Item, names: Iterable[str]) -> set[str]:
     return found
 
 
+def has_flux_fixture(item: pytest.Item) -> bool:
+    """Whether a test declares a fixture that this package has defined."""
+    modules = (str(getattr(each.func, "__module__", "")) for each in pytest_private.fixture_definitions(item))
+    return any(name.startswith("pytest_flux.") for name in modules)
+
+
 def parameters_of(item: pytest.Item) -> dict[str, object]:
     """The parameters of a test and of its fixtures, by name."""
     return getattr(getattr(item, "callspec", None), "params", {})

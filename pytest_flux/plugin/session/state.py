@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 import pytest
@@ -34,6 +34,8 @@ class State:
     item: pytest.Item | None = None
     next_item: pytest.Item | None = None
     terminal: int | None = None
+    timer: tuple[pytest.Item, Any, float] | None = None
+    """The test, the settings and the deadline of pytest-timeout's running timer."""
 
     def __init__(self) -> None:
         # Tests patch os, not posix. Using unpatched.os would make every run build the copies.
@@ -67,3 +69,8 @@ _STATE: pytest.StashKey[State] = pytest.StashKey()
 def state_of(config: pytest.Config) -> State:
     """The state of a session. It is created on first use."""
     return config.stash.get(_STATE, None) or config.stash.setdefault(_STATE, State())
+
+
+def elapsed() -> float:
+    """The real time since an arbitrary moment, in seconds. It needs no import, and tests do not patch it."""
+    return posix.times().elapsed

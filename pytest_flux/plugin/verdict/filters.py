@@ -13,6 +13,7 @@ from pytest_flux.plugin.settings import markers, options
 from pytest_flux.settings.table import OPTIONS
 
 IGNORE = "ignore"
+_OF_ANY_TEST = pytest.StashKey[frozenset[str]]()
 
 
 def kinds_of(config: pytest.Config, item: pytest.Item | None = None) -> dict[str, str]:
@@ -54,6 +55,22 @@ def _covered_by(text: str) -> Iterable[str]:
     return [name for name in notices if CODES[name].kind == NOTICE]
 
 
-def forbids_a_cause(config: pytest.Config, item: pytest.Item | None = None) -> bool:
-    """Whether a filter makes a cause an error, so that passing tests must be searched too."""
-    return any(kind == ERROR and CODES[name].kind == CAUSE for name, kind in kinds_of(config, item).items())
+def errors_of(item: pytest.Item) -> frozenset[str]:
+    """The codes that fail a test."""
+    return frozenset(code for code, kind in kinds_of(item.config, item).items() if kind == ERROR)
+
+
+def has_a_cause(codes: Iterable[str]) -> bool:
+    """Whether one of the codes is a cause. If such a code is an error, passing tests must be searched too."""
+    return any(CODES[code].kind == CAUSE for code in codes)
+
+
+def errors_of_any_test(session: pytest.Session) -> frozenset[str]:
+    """The codes that fail at least one test of the run. Without them, no evidence is needed for later tests."""
+    if _OF_ANY_TEST not in session.stash:
+        codes = {code for code, kind in kinds_of(session.config).items() if kind == ERROR}
+        for item in session.items:
+            if any("findings" in marker.kwargs for marker in item.iter_markers("flux")):
+                codes |= errors_of(item)
+        session.stash[_OF_ANY_TEST] = frozenset(codes)
+    return session.stash[_OF_ANY_TEST]

@@ -56,7 +56,7 @@ def test_spools_are_removed_by_their_only_user(flux, tmp_path, exclusive):
 def test_real_brokers_get_the_script_that_saves_jobs_once(flux, tmp_path):
     history = begin(flux, tmp_path, "system")
     environ = variables_of(history, **variables_of(history, FLUX_RC_EXTRA="mine"))
-    assert environ["FLUX_RC_EXTRA"].split(":") == ["mine", job_history._RC_EXTRA]
+    assert environ["FLUX_RC_EXTRA"].split(":") == ["mine", job_history.RC_EXTRA]
     history.close()
     job_history.PurgedRoots().close.assert_called_once()
 

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.service import Request
 
 
-def record_rejection(attributes: Attributes, request: Request, reason: str, when: float) -> None:
-    """Record a request to ``job-ingest.submit`` that has failed for ``reason``."""
+def record_rejection(attributes: Attributes, request: Request, reason: str, when: float, highest: int) -> None:
+    """Record a request to ``job-ingest.submit`` that has failed for ``reason``, after the job ``highest``."""
     if request.message.userid in SIMULATED_USERIDS:
         return
     command, submitter = "(invalid jobspec)", None
@@ -37,4 +37,4 @@ def record_rejection(attributes: Attributes, request: Request, reason: str, when
         submitter = parse_fluid(jobid)
     parent = attributes.get("parent-uri")
     directory = scratch.find_spools(os.environ if parent else {}, parent or attributes.get("local-uri") or "")
-    rejection_log.record(directory, command, reason, submitter, when)
+    rejection_log.record(directory, command, reason, submitter, when, 0 if parent else highest)

@@ -107,7 +107,7 @@ class JobIngestService(Service):
         self._counts["errors"] += 1
         reason = str(error.strerror if isinstance(error, FluxError) else error)
         self._submissions.record(request, error=reason)
-        record_rejection(self._attributes, request, reason, self._manager.clock.time())
+        record_rejection(self._attributes, request, reason, self._manager.clock.time(), self._manager.table.max_jobid)
 
     def _submit(self, request: Request) -> None:
         try:

@@ -78,21 +78,29 @@ class Records:
             return
         with suppress(OSError):
             for name in sorted(os.listdir(directory)):
-                if name.startswith(_PREFIX):
-                    owner = name.removeprefix(_PREFIX).rpartition("-")[0]
+                if owner := owner_of_file(name):
                     self._files.setdefault(owner, []).append(f"{directory}/{name}")
 
     def of(self, job: JobDetails) -> list[Run | InlineShell]:
         """The shells of a job, without those in its steps."""
         if not self._files:
             return []
-        owners = {f58(job.id), f58plain(job.id)}
-        if job._current().is_instance and (uri := nested_uri(decode_eventlog(job._lookup("eventlog")["eventlog"]))):
-            owners = {local_uri(uri).removeprefix("local://").replace("/", "%")}
-        runs = [run for owner in owners for path in self._files.get(owner, ()) for run in _read(path)]
+        runs = [run for owner in owners_of(job) for path in self._files.get(owner, ()) for run in _read(path)]
         # Nested instances may use the same ids.
         job_path = "".join(f"/{f58plain(each.id)}" for each in lineage(job))
         return [run for run in runs if not run.job_path or run.job_path.replace("ƒ", "f").endswith(job_path)]
+
+
+def owner_of_file(name: str) -> str:
+    """The owner in the name of a file; empty if bash has not written that file."""
+    return name.removeprefix(_PREFIX).rpartition("-")[0] if name.startswith(_PREFIX) else ""
+
+
+def owners_of(job: JobDetails) -> set[str]:
+    """The owners that the records of a job may have."""
+    if job._current().is_instance and (uri := nested_uri(decode_eventlog(job._lookup("eventlog")["eventlog"]))):
+        return {local_uri(uri).removeprefix("local://").replace("/", "%")}
+    return {f58(job.id), f58plain(job.id)}
 
 
 def _read(path: str) -> Iterator[Run | InlineShell]:

@@ -21,6 +21,7 @@ from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 if TYPE_CHECKING:
     from pytest_flux.faults import BadDay
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.instance.settings import Settings
 
 __tracebackhide__ = is_plain
@@ -99,12 +100,17 @@ class Attempt:
                 stack.enter_context(self.day.happen(flux))
                 stack.enter_context(self._measuring(flux))
                 self._held = flux, stack
-                # A test that stops the instance itself must not go on with a clock that no longer exists.
-                flux.lifecycle.before_stop = stack.close
                 yield
         finally:
             # A plugin that reruns the test gets the same day again.
             self._started, self._held = 0, None
+
+    def leave_clock(self, lifecycle: Lifecycle) -> None:
+        """A test that stops the target itself must not go on with a clock that no longer exists."""
+        if self._held is not None:
+            target, stack = self._held
+            if target.lifecycle is lifecycle:
+                stack.close()
 
     def follow_restart(self, flux: FluxInstance) -> None:
         """Use the clock of the target again if the test has restarted it. Its faults have outlived the stop."""

@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from pytest_flux.fault_injection.base import Fault
     from pytest_flux.faults import BadDay
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.instance.settings import Settings
     from pytest_flux.plugin.instances.sharing.held import Held
 
@@ -175,6 +176,11 @@ class BadDays:
     def pytest_flux_holding(self, config: pytest.Config, held: Held) -> AbstractContextManager[None] | None:
         """Cause the faults while a fixture holds that instance."""
         return None if self._attempt is None or state_of(config).is_teardown else self._attempt.live(held.instance)
+
+    def pytest_flux_before_disconnect(self, lifecycle: Lifecycle) -> None:
+        """Stop following that instance before it stops."""
+        if self._attempt is not None:
+            self._attempt.leave_clock(lifecycle)
 
     def pytest_flux_after_start(self, config: pytest.Config, instance: FluxInstance) -> None:
         """Follow that instance after a restart. The block must begin in the thread that will end it."""

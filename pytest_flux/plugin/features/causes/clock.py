@@ -13,6 +13,7 @@ from pytest_flux.environment import following
 from pytest_flux.findings import Finding
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.plugin.features.causes.jobs import some_jobs, started
+from pytest_flux.plugin.features.causes.unknown import OF_CLOCK, Unknown
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK
 from pytest_flux.simtime.holds import WORKING
@@ -70,9 +71,10 @@ def span(seconds: float) -> str:
     return format_duration(max(round(seconds), 0), digits=4)
 
 
-def find(instance: FluxInstance, state: dict[str, Any], *, is_moving: bool) -> Iterator[Finding]:
+def find(instance: FluxInstance, state: dict[str, Any], *, is_moving: bool) -> Iterator[Finding | Unknown]:
     """Examine the clock, given its :func:`state_of`. ``is_moving`` says that the test drives it."""
     if not state:
+        yield Unknown(OF_CLOCK, "the clock has not responded")
         return
     is_due = state["next"] is not None
     if is_due and state["is_stopped"] and not is_moving:
@@ -85,7 +87,10 @@ def find(instance: FluxInstance, state: dict[str, Any], *, is_moving: bool) -> I
     if is_due:
         yield from state.get("crawls", ())
     stand_ins = {program.name for program in instance.lifecycle.use.programs}
-    for job in started(some_jobs(instance)):
+    for job in started(instance, some_jobs(instance), frozenset({"python-off-clock"})):
+        if isinstance(job, Unknown):
+            yield job
+            continue
         program = os.path.basename(job.command[0])
         if _PYTHON.fullmatch(program) and program not in stand_ins and following.VARIABLE not in job.env:
             fact = f"Python in job {job} sees the real date and sleeps in real time, without follow(processes=True)"

@@ -13,14 +13,17 @@ from pytest_flux.client.mpi_mismatch import find_mismatch
 from pytest_flux.client.pending_reason import why_active
 from pytest_flux.feature_support import rejection_log
 from pytest_flux.findings import Finding
-from pytest_flux.instance.history.stderr import read_stderr
+from pytest_flux.instance.history.details import read_details
+from pytest_flux.instance.history.stderr import lineage, read_stderr
 from pytest_flux.plugin.features.causes import errors, processes
+from pytest_flux.plugin.features.causes.unknown import OF_ACTIVE_JOBS, OF_FAILED_JOBS, OF_STDERR, OF_STEPS, Unknown
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.history.scripts.records import Records
     from pytest_flux.instance.job import Job
 
 _MOST_JOBS = 200
@@ -65,15 +68,46 @@ def some_jobs(instance: FluxInstance) -> list[Job]:
     return [*jobs[:half], *middle, *jobs[-half:]]
 
 
-def started(jobs: Iterable[Job]) -> Iterator[Job]:
-    """The jobs whose shells got as far as starting tasks, including those in nested instances."""
+def unjudged_jobs(instance: FluxInstance) -> list[Job]:
+    """The test's jobs, without those that had finished by the end of an earlier test with the same history."""
+    judged = instance.lifecycle.history.judged
+    # After a restart of rank 0, the same ids may belong to other jobs.
+    is_current = judged.leader_restarts == instance.lifecycle.run.leader_restarts
+    return [job for job in instance.jobs if not (is_current and job.id in judged.jobs)]
+
+
+def started(instance: FluxInstance, jobs: list[Job], codes: frozenset[str]) -> Iterator[Job | Unknown]:
+    """The jobs and steps whose shells got as far as starting tasks. The caller searches them for ``codes``."""
+    if jobs and not _are_all_mock(instance):
+        pending = {job for job, details in read_details(jobs) if details.t_run is None}
+        yield from _started([job for job in jobs if job not in pending], codes)
+
+
+def _started(jobs: Iterable[Job], codes: frozenset[str]) -> Iterator[Job | Unknown]:
     for job in jobs:
-        result = job._partial_result()
-        has_shell_failed = result.values.get("exception_type") == "exec" and result.returncode not in _CANNOT_EXECUTE
-        if job.runtime is not None and not has_shell_failed:
-            yield job
-            with suppress(OSError):
-                yield from started(job.jobs)
+        try:
+            result = job._partial_result()
+            is_exec_error = result.values.get("exception_type") == "exec"
+            has_shell_failed = is_exec_error and result.returncode not in _CANNOT_EXECUTE
+            if job._current().t_run is not None and not has_shell_failed and not is_mock(job):
+                yield job
+                yield from _started(job.jobs, codes)
+        except OSError as error:
+            yield unreadable(job, error, codes)
+
+
+def unreadable(job: Job, error: OSError, codes: frozenset[str]) -> Unknown:
+    """Let a search go on after an error of one job. Raises OSError if the test's instance itself has failed."""
+    if not isinstance(error, FluxError):
+        lineage(job)[0]._lookup("eventlog")
+    return Unknown(codes, str(error.strerror or error))
+
+
+def known_steps(job: Job) -> list[Job]:
+    """The steps of a job, for a search that has already noted it if they are unknown."""
+    with suppress(FluxError):
+        return job.jobs
+    return []
 
 
 def find_problems(job: Job) -> list[Finding]:
@@ -90,18 +124,29 @@ def last_error_line(job: Job) -> str:
     return stderr.rstrip().rpartition("\n")[2][:_LONGEST_LINE]
 
 
-def find(instance: FluxInstance, *, has_clock: bool, is_complete: bool) -> Iterator[Finding]:
+def find(instance: FluxInstance, *, has_clock: bool, is_complete: bool) -> Iterator[Finding | Unknown]:
     """Examine the test's jobs: all if the search ``is_complete``, and otherwise enough of them for a report."""
-    jobs = list(instance.jobs) if is_complete else some_jobs(instance)
-    rejections = list(_rejections(instance, jobs))
-    yield from rejections
+    from pytest_flux.instance.history.scripts.records import Records
+
+    history = instance.lifecycle.history
+    jobs = unjudged_jobs(instance) if is_complete else some_jobs(instance)
+    read_details(jobs)
+    recorded = history.rejections()
+    if recorded is None:
+        reason = "only embedded instances that were started for tests record rejections"
+        yield Unknown(frozenset({"rejected-submission"}), reason, "rejections-not-recorded")
+    else:
+        yield from _rejections(instance, recorded[history.judged.rejections if is_complete else 0 :], jobs)
+    records = Records(history.spools)
     for number, job in enumerate(jobs, 1):
         # A retry follows its job soon, or after all other jobs.
         later = jobs[number : number + _MOST_JOBS] + jobs[max(number + _MOST_JOBS, len(jobs) - _MOST_JOBS // 2) :]
-        # The steps of a job are lost if its instance could not save them.
-        with suppress(FluxError):
-            problems = _problems(instance, job, later)
-            yield from (each for each in problems if not (rejections and each.code == "rejected-submission"))
+        try:
+            for each in _problems(instance, job, later, records):
+                if isinstance(each, Unknown) or not (recorded and each.code == "rejected-submission"):
+                    yield each
+        except OSError as error:
+            yield unreadable(job, error, OF_FAILED_JOBS)
     yield from _of_mpi(jobs)
     yield from _of_active(instance, jobs, has_clock=has_clock, is_complete=is_complete)
 
@@ -113,30 +158,38 @@ def mark_retry(finding: Finding) -> Finding:
     return finding
 
 
-def _rejections(instance: FluxInstance, jobs: list[Job]) -> Iterator[Finding]:
+def _rejections(
+    instance: FluxInstance, rejections: list[rejection_log.Rejection], jobs: list[Job]
+) -> Iterator[Finding]:
     """A rejection is only a guess at the cause if its command was accepted afterwards."""
-    history = instance.lifecycle.history
-    if rejections := history.rejections():
-        times = rejection_log.read_times(history.spools or "")
+    if rejections:
+        times = rejection_log.read_times(instance.lifecycle.history.spools or "")
         accepted = {
-            shlex.join(["flux", "batch", job.name] if job.script else job.command): job._current().t_submit
+            shlex.join(["flux", "batch", job.name] if job.script else job.command): (job._current().t_submit, job.id)
             for job in jobs
         }
         for each in rejections:
             remedy = errors.remedy_for_rejection(each.reason)
-            when = times.get(each.command, 0.0)
-            is_retried = accepted.get(each.command, -1.0) >= when
+            when, highest = times.get(each.command, (0.0, 0))
+            is_retried = each.command in accepted and accepted[each.command] > (when, highest)
             yield Finding("rejected-submission", str(each), remedy, each.jobid, when, is_guess=is_retried)
 
 
-def _problems(instance: FluxInstance, job: Job, later: list[Job]) -> Iterator[Finding]:
+def _problems(instance: FluxInstance, job: Job, later: list[Job], records: Records) -> Iterator[Finding | Unknown]:
     """What has gone wrong in a job. It is only a guess at the cause if one of the ``later`` jobs is its retry."""
-    problems, current = find_problems(job), job._current()
+    from pytest_flux.instance.history.problems import examine
+
+    if job._final is not None and job.status == "COMPLETED" and is_mock(job):
+        return
+    problems, unknown_steps, unknown_stderr = examine(job, records)
+    yield from (Unknown(OF_STEPS, reason) for reason in unknown_steps)
+    yield from (Unknown(OF_STDERR, reason) for reason in unknown_stderr)
+    current = job._current()
     when = current.t_cleanup or current.t_run or current.t_submit
     is_retried = bool(problems) and any(_is_retry(other, job, when) for other in later)
     if job.status == "TIMEOUT" and not _was_working(instance, job):
         yield from _starved_steps(job)
-    steps = {step.id: step for step in job.jobs[:_MOST_JOBS]} if problems else {}
+    steps = {step.id: step for step in known_steps(job)[:_MOST_JOBS]} if problems else {}
     for problem in problems:
         finding = problem._replace(is_guess=is_retried)
         exception = job._partial_result().fatal_exception
@@ -174,7 +227,7 @@ def _steps_at_limit(job: Job) -> tuple[list[Job], list[Job]]:
     moment = (job._current().t_run or 0.0) + job._system().get("duration", 0.0) - 1
     running: list[Job] = []
     pending: list[Job] = []
-    for step in job.jobs:
+    for step in known_steps(job):
         times = step._current()
         if times.t_submit < moment < (times.t_cleanup or math.inf):
             (running if (times.t_run or math.inf) < moment else pending).append(step)
@@ -184,11 +237,17 @@ def _steps_at_limit(job: Job) -> tuple[list[Job], list[Job]]:
 def _was_working(instance: FluxInstance, job: Job) -> bool:
     """Whether a job that has timed out had a known run time: that of a mock job or a stand-in."""
     callers = {call.job for program in instance.lifecycle.use.programs for call in program.calls}
-    return _is_mock(job) or not callers.isdisjoint([job, *_steps_at_limit(job)[0]])
+    return is_mock(job) or not callers.isdisjoint([job, *_steps_at_limit(job)[0]])
 
 
-def _is_mock(job: Job) -> bool:
+def is_mock(job: Job) -> bool:
+    """Whether a job runs no program."""
     return "run_duration" in job._system().get("exec", {}).get("test", {})
+
+
+def _are_all_mock(instance: FluxInstance) -> bool:
+    config = instance.lifecycle.history.connect().rpc("config.get", {}, nodeid=0).get()
+    return "mock" in config.get("exec", {})
 
 
 def _is_retry(other: Job, job: Job, failed_at: float) -> bool:
@@ -212,20 +271,23 @@ def _of_mpi(jobs: list[Job]) -> Iterator[Finding]:
 
 def _of_active(
     instance: FluxInstance, jobs: Iterable[Job], *, has_clock: bool, is_complete: bool
-) -> Iterator[Finding]:
+) -> Iterator[Finding | Unknown]:
     states = Counter[str]()
     for job in jobs:
         state = job.state
         states[state] += 1
         if state == "INACTIVE" or (states[state] > _MOST_OF_A_STATE and not is_complete):
             continue
-        # The job may finish, and its instance may exit, at any moment.
-        with suppress(FluxError, ConnectionError):
-            for each in _of_active(instance, job.jobs, has_clock=has_clock, is_complete=is_complete):
-                yield each._replace(job=job.id)
+        try:
+            for of_step in _of_active(instance, known_steps(job), has_clock=has_clock, is_complete=is_complete):
+                yield of_step if isinstance(of_step, Unknown) else of_step._replace(job=job.id)
             for each in _reasons(instance, job, has_clock=has_clock):
                 kind = "job" if job._enclosing is None else "step"
                 yield each._replace(fact=f"{kind} {job} ({job.name}) is {each.fact}", job=job.id)
+        except (FluxError, ConnectionError) as error:
+            # The job may finish, and its instance may exit, at any moment.
+            if job.state != "INACTIVE":
+                yield unreadable(job, error, OF_ACTIVE_JOBS)
 
 
 def _reasons(instance: FluxInstance, job: Job, *, has_clock: bool) -> Iterator[Finding]:
@@ -258,7 +320,7 @@ def _running_submitter(job: Job) -> Job | None:
 
 def _timed_wait(instance: FluxInstance, job: Job, pids: list[int]) -> str:
     """Describe the wait of a running job that a virtual clock would skip; empty if it has none."""
-    if _is_mock(job):
+    if is_mock(job):
         return "a mock job that runs in real time"
     for program in instance.lifecycle.use.programs:
         if any(processes.runs(pid, program.path) for pid in pids):

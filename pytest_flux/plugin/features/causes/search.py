@@ -7,7 +7,7 @@ import math
 from collections.abc import Collection, Iterator, Sequence
 from logging import LogRecord
 from types import FrameType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from pytest_flux.client.job_follow import JobFailed
 from pytest_flux.environment.login_node import instance_uri
@@ -24,12 +24,18 @@ from pytest_flux.plugin.features.causes import (
     remedies,
     stand_ins,
     threads,
+    unknown,
 )
+from pytest_flux.plugin.features.causes.unknown import Unknown
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
+
+_R = TypeVar("_R")
+_Search = tuple[frozenset[str], Iterator[Finding | Unknown]]
+"""The codes that a search can find, and its results."""
 
 _TIMEOUT = 2.0
 _VERDICT_TIMEOUT = 10.0
@@ -61,6 +67,8 @@ class Scene(NamedTuple):
     """Whether it is in a wait, or has given up on one."""
     has_passed: bool = False
     """If so, the findings decide its outcome, and no job may be left out to save time."""
+    errors: frozenset[str] = frozenset()
+    """If it has passed, the codes that would fail it. It gets a notice if their evidence is unknown."""
 
     def is_in(self, *modules: str) -> bool:
         """Whether it is in a call of one of these modules."""
@@ -119,10 +127,33 @@ def find_all(scene: Scene) -> list[Finding]:
 def find_in_instance(scene: Scene, instance: FluxInstance) -> list[Finding]:
     """Return the findings about one of the test's instances."""
     timeout = _verdict_timeout(instance) if scene.has_passed else _TIMEOUT
-    return [
-        *_ask(instance, _of_instance(scene, instance, clock.state_of(instance)), timeout),
-        *stand_ins.find_unused(instance),
-    ]
+    results = _ask(instance, _searches(scene, instance, clock.state_of(instance)), timeout)
+    return [*unknown.resolve(results, scene.errors), *stand_ins.find_unused(instance)]
+
+
+def find_bypassed(instances: Collection[FluxInstance], errors: frozenset[str] = frozenset()) -> Iterator[Finding]:
+    """The findings that concern a passing test even if none of the codes in ``errors`` is a cause."""
+    for instance in instances:
+        if instance.lifecycle.use.programs:
+            searches = [(unknown.OF_BYPASS, stand_ins.find_bypassed(instance))]
+            yield from filter(
+                is_notice, unknown.resolve(_ask(instance, searches, _verdict_timeout(instance)), errors)
+            )
+
+
+def find_failed_jobs(instance: FluxInstance) -> list[Finding]:
+    """The findings about the jobs alone, for the report of a failure that has not reached pytest yet."""
+    search = jobs.find(instance, has_clock=instance.settings.clock is not None, is_complete=False)
+    return list(unknown.resolve(_ask(instance, [(unknown.OF_JOBS, search)], _TIMEOUT), frozenset()))
+
+
+def describe_kill(instance: FluxInstance, errors: frozenset[str]) -> list[Finding]:
+    """The notice for an instance that is killed before it has been searched. This sends no request."""
+    codes = {each.code for each in stand_ins.find_unused(instance)}
+    if _may_have_jobs(instance):
+        # A search does nothing until it is iterated.
+        codes.update(*(of_search for of_search, _ in _searches(Scene({}, 0.0), instance, {})))
+    return list(unknown.resolve([Unknown(frozenset(codes), "the instance was killed")], errors))
 
 
 def _verdict_timeout(instance: FluxInstance) -> float:
@@ -130,51 +161,69 @@ def _verdict_timeout(instance: FluxInstance) -> float:
     return _VERDICT_TIMEOUT if instance.lifecycle.use.faults is None else _TIMEOUT
 
 
-def _of_instance(scene: Scene, instance: FluxInstance, clock_state: dict[str, Any]) -> Iterator[Finding]:
-    yield from jobs.find(instance, has_clock=bool(clock_state), is_complete=scene.has_passed)
-    yield from clock.find(instance, clock_state, is_moving=instance in scene.moving)
-    yield from stand_ins.find_blocked(instance)
-    yield from stand_ins.find_bypassed(instance)
+def _may_have_jobs(instance: FluxInstance) -> bool:
+    """Whether the test could have submitted a job."""
+    judged = instance.lifecycle.history.judged
+    if judged.has_exited and judged.leader_restarts == instance.lifecycle.run.leader_restarts:
+        return False
+    return instance.settings.personality not in ("minimal", "kvs")
+
+
+def _searches(scene: Scene, instance: FluxInstance, clock_state: dict[str, Any]) -> list[_Search]:
+    has_clock = bool(clock_state)
+    searches: list[_Search] = [
+        (unknown.OF_JOBS, jobs.find(instance, has_clock=has_clock, is_complete=scene.has_passed))
+    ]
+    if has_clock or instance.settings.clock is not None:
+        searches.append((unknown.OF_CLOCK, clock.find(instance, clock_state, is_moving=instance in scene.moving)))
+    if instance.lifecycle.use.programs:
+        searches.append((frozenset(), stand_ins.find_blocked(instance)))
+        searches.append((unknown.OF_BYPASS, stand_ins.find_bypassed(instance)))
+    searches.append((unknown.OF_IDLE, _of_idle(scene, instance, has_clock=has_clock)))
+    return searches
+
+
+def _of_idle(scene: Scene, instance: FluxInstance, *, has_clock: bool) -> Iterator[Finding]:
     has_environ = instance_uri(os.environ) == instance.uri or scene.is_in("pytest_flux.instance.flux_instance")
     commands = objects.commands(scene.frames)
-    yield from idle.find(instance, scene.started, commands, has_environ=has_environ, has_clock=bool(clock_state))
+    yield from idle.find(instance, scene.started, commands, has_environ=has_environ, has_clock=has_clock)
 
 
-def find_bypassed(instances: Collection[FluxInstance]) -> Iterator[Finding]:
-    """The findings that concern a passing test too."""
-    for instance in instances:
-        if instance.lifecycle.use.programs:
-            yield from filter(
-                is_notice, _ask(instance, stand_ins.find_bypassed(instance), _verdict_timeout(instance))
-            )
+def _ask(instance: FluxInstance, searches: Sequence[_Search], timeout: float) -> Iterator[Finding | Unknown]:
+    """Run searches that send requests. The test may have broken the instance, and may stop it meanwhile."""
+    results = _guarded(_run_searches(instance, searches, timeout))
+    return (each for each in results if instance.is_running or isinstance(each, Unknown))
 
 
-def _ask(instance: FluxInstance, search: Iterator[Finding], timeout: float) -> Iterator[Finding]:
-    """Run a search that sends requests. The test may have broken the instance in any way."""
-
-    def run() -> Iterator[Finding]:
-        if instance.is_suspended:
-            yield Finding("no-response", "rank 0 is suspended", "resume it with flux_instance.brokers[0].cont()")
-            return
+def _run_searches(instance: FluxInstance, searches: Sequence[_Search], timeout: float) -> Iterator[Finding | Unknown]:
+    lifecycle, obstacle = instance.lifecycle, None
+    if instance.is_suspended:
+        obstacle = Finding("no-response", "rank 0 is suspended", "resume it with flux_instance.brokers[0].cont()")
+    for codes, search in searches:
+        if lifecycle.run.leader_restarts != lifecycle.history.judged.leader_restarts:
+            yield Unknown(codes, "rank 0 was restarted, and only the jobs since then were examined")
         try:
-            with instance.lifecycle.history.answering_within(timeout):
-                yield from search
+            if obstacle is None:
+                with lifecycle.history.answering_within(timeout):
+                    yield from search
         except FluxError as error:
-            # Other errors come from jobs that have finished or been purged meanwhile.
             if error.errnum == errno.ENOSYS:
                 fact = "the instance has no job services, which need personality='full' or 'job'"
-                yield Finding("no-job-services", fact, is_guess=True)
+                obstacle = Finding("no-job-services", fact, is_guess=True)
+            else:
+                yield Unknown(codes, str(error.strerror))
         except TimeoutError:
             # It may just be busy.
-            yield Finding("no-response", f"the instance has not responded within {timeout:g} s", is_guess=True)
+            obstacle = Finding("no-response", f"the instance has not responded within {timeout:g} s", is_guess=True)
         except OSError:
-            yield Finding("no-response", "the instance does not respond")
+            obstacle = Finding("no-response", "the instance does not respond")
+        if obstacle is not None and _may_have_jobs(instance):
+            yield Unknown(codes, obstacle.fact if obstacle.code == "no-response" else "a job service is not loaded")
+    if obstacle is not None:
+        yield obstacle
 
-    # The test may stop the instance while it is being examined.
-    return (each for each in _guarded(run()) if instance.is_running)
 
-
-def _guarded(search: Iterator[Finding]) -> Iterator[Finding]:
+def _guarded(search: Iterator[_R]) -> Iterator[_R | Finding]:
     """An error in one search must neither hide the test's own, nor end the other searches."""
     try:
         yield from search

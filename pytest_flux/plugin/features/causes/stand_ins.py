@@ -12,15 +12,23 @@ import re
 import shlex
 from collections.abc import Iterator
 from contextlib import suppress
-from itertools import pairwise
+from itertools import filterfalse, pairwise
 from string import Template
 from typing import TYPE_CHECKING
 
 from pytest_flux.feature_support.stand_in_links import find_executable, starts_stand_in
 from pytest_flux.findings import Finding
 from pytest_flux.instance.history.missing_programs import only_tasks
-from pytest_flux.plugin.features.causes.jobs import find_problems, started
+from pytest_flux.plugin.features.causes.jobs import (
+    find_problems,
+    is_mock,
+    known_steps,
+    started,
+    unjudged_jobs,
+    unreadable,
+)
 from pytest_flux.plugin.features.causes.processes import END_THE_INPUT
+from pytest_flux.plugin.features.causes.unknown import OF_BYPASS, Unknown
 from pytest_flux.sandbox.inside import has_content_of
 from pytest_flux.system.unpatched import open, os
 
@@ -60,19 +68,25 @@ def find_blocked(instance: FluxInstance) -> Iterator[Finding]:
             yield Finding("awaiting-input", fact, END_THE_INPUT)
 
 
-def find_bypassed(instance: FluxInstance) -> Iterator[Finding]:
+def find_bypassed(instance: FluxInstance) -> Iterator[Finding | Unknown]:
     """For each stand-in, find the first job that was meant to call it, but has not."""
     callers = _callers(instance)
     if not callers:
         return
     # A bypass can fail a test that has passed, so no job is left out.
-    for job in started(instance.jobs):
-        silent = [name for name, jobs in callers.items() if job not in jobs and not _starts(job, name)]
-        words = _words_of(job) if silent else []
-        for name in silent:
-            if finding := _examine(instance, job, name, words, is_called=bool(callers[name])):
-                del callers[name]
-                yield finding
+    for job in started(instance, unjudged_jobs(instance), OF_BYPASS):
+        if isinstance(job, Unknown):
+            yield job
+            continue
+        try:
+            silent = [name for name, jobs in callers.items() if job not in jobs and not _starts(job, name)]
+            words = _words_of(job) if silent else []
+            for name in silent:
+                if finding := _examine(instance, job, name, words, is_called=bool(callers[name])):
+                    del callers[name]
+                    yield finding
+        except OSError as error:
+            yield unreadable(job, error, OF_BYPASS)
 
 
 def repeats_failure(finding: Finding, others: list[Finding]) -> bool:
@@ -111,7 +125,7 @@ def _examine(instance: FluxInstance, job: Job, name: str, words: list[str], *, i
 
 def _examine_commands(job: Job, name: str, never: str) -> Finding | None:
     """Look for a stand-in that was never called among the commands of a job and its steps."""
-    for each in (job, *job.jobs):
+    for each in (job, *filterfalse(is_mock, known_steps(job))):
         command = each.command[0]
         if command == name and each.status == "FAILED":
             return Finding("stand-in-bypassed", f"{never}; {find_problems(each)[0].fact}", job=job.id)
@@ -176,8 +190,10 @@ def _is_hidden(instance: FluxInstance, path: str) -> bool:
 
 def _words_of(job: Job) -> list[str]:
     """The words of a job's script with their variables expanded, and ``;`` before each line."""
-    variables, words = {**job.env, "PWD": job.cwd or ""}, []
-    for line in _script_of(job).replace("\\\n", "").splitlines():
+    script, words = _script_of(job), []
+    # The environment takes a request of its own.
+    variables = {**job.env, "PWD": job.cwd or ""} if "$" in script else {}
+    for line in script.replace("\\\n", "").splitlines():
         lexer = shlex.shlex(f"; {line}", posix=True, punctuation_chars=True)
         lexer.whitespace_split = True
         # A quotation may continue on the next line.

@@ -15,7 +15,7 @@ import pytest
 
 from pytest_flux.environment import dead_uri
 from pytest_flux.environment.login_node import instance_uri
-from pytest_flux.plugin.instances import run
+from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options, resolve_settings
@@ -82,7 +82,7 @@ class EnvironOfTests:
         item = current.current_item(self._config)
         if item is None:
             return
-        for held in run.of_fixtures(item):
+        for held in users.held_by(item, with_enclosing=False):
             self.pytest_flux_provided(held)
 
     def pytest_flux_after_start(self, instance: FluxInstance) -> None:
@@ -90,7 +90,7 @@ class EnvironOfTests:
         item = current.current_item(self._config)
         if item is None:
             return
-        for held in run.of_fixtures(item):
+        for held in users.held_by(item, with_enclosing=False):
             if held.instance is not instance:
                 continue
             if held in self._entered:

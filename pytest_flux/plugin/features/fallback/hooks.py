@@ -32,7 +32,7 @@ from pytest_flux.findings.codes import ERROR
 from pytest_flux.plugin.features.fallback import fake_nodes
 from pytest_flux.plugin.features.fallback.abandoned_run import AbandonedRun
 from pytest_flux.plugin.features.fallback.stale_connection import StaleConnections
-from pytest_flux.plugin.instances import run, users
+from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.instances.broker_choice import preferring_embedded
 from pytest_flux.plugin.session import current, pytest_private, skips
 from pytest_flux.plugin.session.rerun import Rerunner
@@ -217,9 +217,9 @@ class Fallback:
         return not (self._logged_call and self._logged_call.failed) and not _is_expected(phase.item, phase.error)
 
     def _replaceable(self, item: pytest.Item) -> set[FluxInstance]:
-        used = {*self._new, *(held.instance for held in run.of_fixtures(item))}
+        used = {*self._new, *(held.instance for held in users.held_by(item, with_enclosing=False))}
         # A new instance would lack what earlier tests have done in one with restore=False.
-        used -= {held.instance for held in run.of_fixtures(item) if held.keeps_state}
+        used -= {held.instance for held in users.held_by(item, with_enclosing=False) if held.keeps_state}
         return {each for each in used if each in self._instances and each.settings.broker == "auto"}
 
     def _explain(self, phase: Phase, *, is_unmet: bool) -> None:

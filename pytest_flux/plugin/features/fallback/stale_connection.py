@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pytest_flux.plugin.instances import run
+from pytest_flux.plugin.instances import run, users
 from pytest_flux.plugin.instances.sharing.reloads import read_loads, request_log
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ class StaleConnections:
 
     def _own(self) -> list[FluxInstance]:
         """The instances that end with the test."""
-        return [held.instance for held in run.of_fixtures(self._item) if held.scope == "function"]
+        return [held.instance for held in users.held_by(self._item, with_enclosing=False) if held.scope == "function"]
 
     def pytest_flux_provided(self, held: Held) -> None:
         """Start counting only now, because the teardown of wide fixtures may rightly submit to their instance."""

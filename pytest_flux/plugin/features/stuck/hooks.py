@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import math
 import threading
 from contextlib import suppress
 from functools import partial
 
 import pytest
 
-from pytest_flux.findings import Finding
-from pytest_flux.findings.codes import ERROR
-from pytest_flux.findings.text import is_notice
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.plugin.features.causes.errors import has_ended_wait, listed_by
-from pytest_flux.plugin.features.causes.jobs import mark_retry
-from pytest_flux.plugin.features.causes.search import Scene, find_all, find_bypassed, find_causes, find_in_instance
+from pytest_flux.plugin.features.causes.examination import Examination
+from pytest_flux.plugin.features.causes.search import Scene, find_causes
 from pytest_flux.plugin.features.stuck import location
 from pytest_flux.plugin.features.stuck.threads import StalledThreads
 from pytest_flux.plugin.features.stuck.watch import Watch
@@ -24,22 +20,9 @@ from pytest_flux.plugin.session import current, pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.ticker import ticker
 from pytest_flux.plugin.settings import resolve_settings
-from pytest_flux.plugin.verdict import filters
 from pytest_flux.plugin.verdict.collection import register_of
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.simtime.errors import was_moving_clock
-
-_ONLY_OF_LAST_RUN = ("no-jobs", "stand-in-unused")
-"""A test that starts its instance again may still do what these findings miss."""
-
-_WITHOUT_JOBS = ("no-jobs", "no-job-services", "no-response")
-"""An instance has one of these findings unless we have seen a job in it."""
-
-_OF_WAITING_JOBS = (
-    *("job-held", "job-pending", "queue-stopped", "nodes-unavailable", "resources-busy"),
-    *("real-time-wait", "clock-stopped", "clock-held"),
-)
-"""A job that waits during a stop may still run in an instance that starts from the saved state."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -57,46 +40,33 @@ class StuckTests:
         # A test may have stopped its instances by the time of its report.
         self._last_user: pytest.Item | None = None
         self._threads = StalledThreads()
-        # The findings about the instances that the current test has stopped, until they are added to a phase.
-        self._of_stopped: dict[FluxInstance, list[Finding]] = {}
-        self._has_stopped_jobs = False
+        self._examination: Examination | None = None
+
+    def _examination_of(self, item: pytest.Item) -> Examination:
+        if self._examination is None or self._examination.item is not item:
+            self._examination = Examination(item)
+        return self._examination
 
     def pytest_flux_before_setup(self) -> None:
         """Forget the instances of a run that has ended before its call."""
-        self._of_stopped, self._has_stopped_jobs = {}, False
+        self._examination = None
 
-    def pytest_flux_before_orderly_stop(self, instance: FluxInstance) -> None:
-        """Examine an instance now, as it would have been examined after the test function."""
-        config, item = self._config, current.current_item(self._config)
-        # The jobs of a wide fixture are not the test's, and the teardown comes after the examination.
-        if item is None or current.is_in_wide_fixture(config) or current.is_teardown(config):
-            return
-        instances = users.instances_of(item)
-        if instance not in instances:
-            return
-        if filters.forbids_a_cause(config, item):
+    def pytest_flux_before_orderly_stop(self, instance: FluxInstance, error: BaseException | None) -> None:
+        """Examine an instance while it still responds."""
+        if (item := current.current_item(self._config)) is not None:
             started = 0.0 if self._watch is None else self._watch.started
-            found = find_in_instance(Scene(instances, started, is_waiting=False, has_passed=True), instance)
-            self._has_stopped_jobs |= not any(each.code in _WITHOUT_JOBS for each in found)
-        else:
-            found = list(find_bypassed([instance]))
-        self._of_stopped.setdefault(instance, []).extend(found)
+            self._examination_of(item).before_stop(instance, started, error)
+
+    def pytest_flux_before_kill(self, item: pytest.Item, instance: FluxInstance) -> None:
+        """Note an instance that cannot be examined."""
+        self._examination_of(item).before_kill(instance)
 
     def pytest_flux_after_start(self, instance: FluxInstance) -> None:
         """Watch the rest of the current phase."""
-        if earlier := self._of_stopped.get(instance):
-            self._of_stopped[instance] = [each for each in earlier if each.code not in _ONLY_OF_LAST_RUN]
-        self._forget_saved_jobs(instance)
-        item = current.current_item(self._config)
-        if item is not None and threading.current_thread() is threading.main_thread():
-            self._begin(item)
-
-    def _forget_saved_jobs(self, started: FluxInstance) -> None:
-        """Drop the findings about waiting jobs if an instance has started with jobs."""
-        has_waiting = any(each.code in _OF_WAITING_JOBS for found in self._of_stopped.values() for each in found)
-        if has_waiting and 0 < started.lifecycle.run.highest_jobid() < math.inf:
-            for found in self._of_stopped.values():
-                found[:] = [each for each in found if each.code not in _OF_WAITING_JOBS]
+        if (item := current.current_item(self._config)) is not None:
+            self._examination_of(item).after_start(instance)
+            if threading.current_thread() is threading.main_thread():
+                self._begin(item)
 
     def _begin(self, item: pytest.Item) -> None:
         is_wide = any(request.scope != "function" for request in state_of(self._config).requests)
@@ -140,43 +110,24 @@ class StuckTests:
     @pytest.hookimpl(trylast=True)
     def pytest_flux_add_facts(self, phase: Phase) -> None:
         """Search for the causes of a failure. For a stall, the watch has done that before interrupting the test."""
-        examined = []
+        item = phase.item
         if not phase.interruption:
             phase.listed += listed_by(phase.error)
-            examined = self._examine(phase, self._ended)
-        if phase.is_test_call and not phase.obstacle:
-            stopped, self._of_stopped = self._of_stopped, {}
-            found = [each for of_instance in stopped.values() for each in of_instance]
+        if phase.obstacle or state_of(self._config).is_hidden:
+            return
+        if phase.failed and not phase.interruption and (item is self._last_user or users.instances_of(item)):
+            phase.findings += find_causes(self._scene_of(phase), register_of(item).reported())
+        if phase.is_test_call:
+            examination, self._examination = self._examination_of(item), None
             if phase.outcome == "passed":
-                examined = self._for_filters(phase.item, examined, found)
+                phase.findings += examination.of_passed_test(partial(self._scene_of, phase))
             elif phase.failed:
-                # The causes were searched for without regard to the failure, so they may be misleading.
-                examined += filter(is_notice, found)
-        phase.findings += examined
+                phase.findings += examination.of_ended_instances(phase.error)
 
-    def _for_filters(self, item: pytest.Item, of_running: list[Finding], of_stopped: list[Finding]) -> list[Finding]:
-        """Combine the findings about the instances of a passing test."""
-        found = [*of_running, *of_stopped]
-        without_jobs = sum(each.code in _WITHOUT_JOBS for each in of_running)
-        if self._has_stopped_jobs or without_jobs < len(users.instances_of(item)):
-            found = [each for each in found if each.code != "no-jobs"]
-        # A failure that was retried keeps its own code too, for the filters that name that.
-        retried = [each for each in map(mark_retry, found) if each.code == "retried"]
-        if retried and filters.kinds_of(self._config, item)["retried"] == ERROR:
-            found += retried
-        return found
-
-    def _examine(self, phase: Phase, watch: Watch | None) -> list[Finding]:
-        item, error = phase.item, phase.error
-        has_passed = phase.outcome == "passed" and phase.is_test_call
-        if not (phase.failed or has_passed) or phase.obstacle or state_of(self._config).is_hidden:
-            return []
+    def _scene_of(self, phase: Phase) -> Scene:
+        item, error, watch = phase.item, phase.error, self._ended
         instances = users.instances_of(item)
-        if has_passed and not filters.forbids_a_cause(self._config, item):
-            return list(find_bypassed(instances))
-        if not instances and (has_passed or item is not self._last_user):
-            return []
-        scene = Scene(
+        return Scene(
             instances,
             started=0.0 if watch is None else watch.started,
             frames=[frame for frame, _ in location.of_traceback(item, getattr(error, "__traceback__", None))],
@@ -186,9 +137,7 @@ class StuckTests:
             stderr=phase.stderr,
             records=pytest_private.log_records(self._config),
             is_waiting=error is not None and has_ended_wait(error),
-            has_passed=has_passed,
         )
-        return find_all(scene) if has_passed else find_causes(scene, register_of(item).reported())
 
     def pytest_keyboard_interrupt(self, excinfo: pytest.ExceptionInfo[BaseException]) -> None:
         """Explain what the test was waiting for. Its fixtures have not been torn down yet."""

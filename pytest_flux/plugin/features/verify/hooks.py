@@ -18,10 +18,10 @@ from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin.features.verify.service import Result, Service
-from pytest_flux.plugin.features.verify.timeout_pause import TimeoutPause
 from pytest_flux.plugin.instances.broker_choice import preferring_embedded
 from pytest_flux.plugin.reports import summary
 from pytest_flux.plugin.session.state import state_of
+from pytest_flux.plugin.session.timeout_pause import paused_timeout
 from pytest_flux.plugin.settings import options, resolve_settings
 from pytest_flux.plugin.verdict.evidence import Evidence
 from pytest_flux.plugin.verdict.phase import Phase
@@ -81,8 +81,7 @@ def pytest_flux_sessionstart(config: pytest.Config) -> None:
     preference.enter_context(preferring_embedded(config, is_for_one_test=False))
     config.add_cleanup(preference.close)
     service = Service(config, partial(_make_verifier, uri, dict(os.environ), max(settings.timeout, _LEAST_TIMEOUT)))
-    pause = TimeoutPause()
-    for plugin in (service, pause, Collection(service, pause, wants_models=uri is not None)):
+    for plugin in (service, Collection(service, wants_models=uri is not None)):
         config.pluginmanager.register(plugin)
     if service.verifier is not None:
         config.pluginmanager.register(Totals(config, service.verifier))
@@ -117,8 +116,8 @@ def find_real_flux(environ: dict[str, str]) -> tuple[str, str]:
 class Collection:
     """Records the submissions and has them verified, in the process that runs the tests."""
 
-    def __init__(self, service: Service, timeout: TimeoutPause, *, wants_models: bool) -> None:
-        self._service, self._timeout = service, timeout
+    def __init__(self, service: Service, *, wants_models: bool) -> None:
+        self._service = service
         self._result: Result | None = None
         self._wants_models = wants_models
         self._recorder = Recorder()
@@ -145,7 +144,7 @@ class Collection:
         if recording and not state_of(phase.item.config).is_hidden:
             # A fixture of the test may still be following a virtual clock, which stands still meanwhile. So no
             # finalizer may run, because it could wait for a thread that sleeps.
-            with self._timeout.paused(), paused_collector, waiting.real_time:
+            with paused_timeout(phase.item.config), paused_collector, waiting.real_time:
                 self._result = self._service.verify(phase.item.nodeid, recording)
             if self._result.failure:
                 phase.failures.append(("flux: verification", self._result.failure))

@@ -9,7 +9,7 @@ import pytest
 
 from pytest_flux.findings import Finding
 from pytest_flux.plugin.features.wide_fixtures import notices
-from pytest_flux.plugin.instances import run, users
+from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.settings import markers, resolve_settings
 from pytest_flux.plugin.settings.resolve_settings import FRESH
 from pytest_flux.settings.table import OF_TEST
@@ -28,7 +28,7 @@ def pytest_flux_add_facts(phase: Phase) -> None:
     """Compare after the call, because the test may start or request further instances."""
     if not phase.is_test_call or phase.outcome == "skipped":
         return
-    used = run.of_fixtures(phase.item)
+    used = users.held_by(phase.item, with_enclosing=False)
     callers = {held: held.request for held in used if held.request and held.request.scope != "function"}
     if not used or any(held.keywords is None or held not in callers for held in used):
         return

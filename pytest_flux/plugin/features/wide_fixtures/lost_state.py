@@ -74,7 +74,7 @@ def _lost_jobs(request: pytest.FixtureRequest) -> Iterator[str]:
 
 def _has_lost_faults(request: pytest.FixtureRequest) -> bool:
     return any(
-        work.faults is not None and work.faults is not held.instance.lifecycle.use.faults
+        work.plan is not None and work.plan is not held.instance.lifecycle.use.plan
         for held, work in by_fixture(request.config)[request].items()
     )
 

@@ -20,7 +20,8 @@ from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
-    from pytest_flux.fault_injection.injector import Faults
+    from pytest_flux.fault_injection.plan import Plan
+    from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.plugin.instances.sharing.held import Held
     from pytest_flux.plugin.instances.sharing.state import State
 
@@ -36,8 +37,8 @@ class Work:
     earlier_jobs: set[int] = field(default_factory=set)
     earlier_faults: int = 0
     has_changes: bool = False
-    faults: Faults | None = None
-    """The injector, if the fixture has left a condition or an unfinished fault in it."""
+    plan: Plan | None = None
+    """The plan of faults, if the fixture has left a condition or an unfinished fault in it."""
     jobs: set[int] = field(default_factory=set)
     completed: set[int] = field(default_factory=set)
 
@@ -71,7 +72,7 @@ def pytest_flux_wide_fixture_ran(request: pytest.FixtureRequest) -> None:
         work = _work_of(request, held)
         work.jobs |= _jobs_of(held) - work.earlier_jobs
         if _count_faults(held) > work.earlier_faults:
-            work.faults = held.instance.lifecycle.use.faults
+            work.plan = held.instance.lifecycle.use.plan
 
 
 @pytest.hookimpl(trylast=True)
@@ -82,6 +83,16 @@ def pytest_flux_after_wide_fixture(request: pytest.FixtureRequest) -> None:
         work = _work_of(request, held)
         if work.earlier_state is not None and (state := _state_of(held, is_at_baseline=is_adopted)):
             work.has_changes = state.has_changed_since(work.earlier_state)
+
+
+def pytest_flux_jobs_of_fixtures(config: pytest.Config, lifecycle: Lifecycle) -> set[int]:
+    """The jobs that tests may still check, because their fixtures have not been torn down."""
+    jobs: set[int] = set()
+    for by_instance in list(by_fixture(config).values()):
+        for held, work in by_instance.items():
+            if held.instance.lifecycle is lifecycle and work.generation == len(held.replaced_after):
+                jobs |= work.jobs
+    return jobs
 
 
 def _work_of(request: pytest.FixtureRequest, held: Held) -> Work:
@@ -120,8 +131,8 @@ def _jobs_of(held: Held) -> set[int]:
 
 
 def _count_faults(held: Held) -> int:
-    faults = held.instance.lifecycle.use.faults
-    return 0 if faults is None else faults._plan.unfinished
+    plan = held.instance.lifecycle.use.plan
+    return 0 if plan is None else plan.unfinished
 
 
 def _state_of(held: Held, *, is_at_baseline: bool) -> State | None:

@@ -556,7 +556,7 @@ class Pool:
         with held.breaking_on_error():
             self.config.hook.pytest_flux_before_restore(held=held)
             # Do not archive the jobs that the restoration purges.
-            held.instance.lifecycle.history.close()
+            held.instance.lifecycle.history.stop_archiving()
             verdict = held.baseline.check()
             held.broken = verdict.broken
             when = f"during {held.user.nodeid}" if held.user and is_teardown(self.config) else "by another fixture"

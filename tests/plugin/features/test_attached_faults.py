@@ -1,0 +1,97 @@
+"""Faults spare the user's jobs in an attached instance, and leave it as they have found it."""
+
+import pytest
+
+import pytest_flux
+from tests.findings.support import avoids, produces
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("options", [["--flux-scope=function"], ["--flux-scope=session", "-n1"]], ids=" ".join)
+def test_names_and_numbers_select_only_our_jobs(run, pytester, engine, options):
+    pytester.makeconftest("""
+        import subprocess
+        import pytest
+
+        def submit(name):
+            return subprocess.check_output(["flux", "submit", f"--job-name={name}", "sleep", "600"]).decode().strip()
+
+        def pytest_configure(config):
+            if not hasattr(config, "workerinput"):
+                submit("early")
+
+        @pytest.fixture(scope="class")
+        def server():
+            return submit("server")
+    """)
+    source = """
+        import pytest
+        from pytest_flux.faults import kill
+
+        @pytest.mark.flux_faults(kill(job="solver"), kill(job="early"))
+        def test_name(flux_instance):
+            assert flux_instance.submit(["sleep", "600"], name="solver").wait().returncode == 137
+
+        class TestFixture:
+            def test_before(self, server, flux_instance):
+                flux_instance.submit(["true"]).check()
+
+            @pytest.mark.flux_faults(kill(job=2))
+            def test_number(self, server, flux_instance):
+                assert flux_instance.job(server).wait().returncode == 137
+
+        @pytest.mark.flux_faults(kill(job=2))
+        def test_number(flux_instance):
+            assert flux_instance.submit(["sleep", "600"]).wait().returncode == 137
+    """
+    with pytest_flux.start(broker=engine, cores=4) as flux, flux.environ():
+        mine = flux.submit(["sleep", "600"], name="solver")
+        mine.wait("RUN")
+        result = run(source, "--flux-attach", "--flux-findings=error:missed-fault", *options)
+        assert mine.state == "RUN"
+    result.assert_outcomes(passed=4)
+
+
+@avoids("fault-not-undone")
+@pytest.mark.parametrize("scope", ["function", "session"])
+def test_faults_end_with_their_test(run, engine, scope):
+    source = """
+        import pytest
+        from pytest_flux.faults import drain, refuse, stop_queue
+
+        @pytest.mark.parametrize("ending", ["start", "stop", "kill", "interrupt"])
+        def test_it(flux_instance, ending):
+            flux_instance.submit(["true"]).check()
+            flux_instance.faults.add(drain(rank="0-1"), stop_queue(), refuse())
+            if ending == "interrupt":
+                raise KeyboardInterrupt
+            getattr(flux_instance, ending)()
+    """
+    with pytest_flux.start(broker=engine, size=2) as flux:
+        flux.drain(1, "bad memory")
+        result = run(source, f"--flux-uri={flux.uri}", f"--flux-scope={scope}")
+        assert {ranks: each["reason"] for ranks, each in flux.resources["drain"].items()} == {"1": "bad memory"}
+        flux.submit(["true"]).check()
+    result.assert_outcomes(passed=3)
+    result.stdout.no_fnmatch_line("*fault-not-undone*")
+
+
+@produces("fault-not-undone")
+def test_a_fault_that_cannot_end_is_reported_and_the_others_end(run):
+    source = """
+        from pytest_flux.faults import outage, refuse
+
+        class stubborn(refuse):
+            def end(self, flux, others):
+                flux.rpc("absent.service")
+
+        def test_it(flux_instance):
+            flux_instance.faults.add(stubborn(), outage())
+            flux_instance.stop()
+    """
+    with pytest_flux.start(broker="embedded") as flux:
+        result = run(source, f"--flux-uri={flux.uri}", "--flux-findings=error")
+        flux.run("flux jobs", check=True)
+    result.assert_outcomes(passed=1)
+    result.stdout.fnmatch_lines(["*::test_it: stubborn() may still be in effect*"])
