@@ -85,6 +85,22 @@ def cost_beside_batch_job(nodes: int) -> float:
         return cost(partial(poll_and_log, flux), 5 * POLLS)
 
 
+def cost_of_event() -> float:
+    """The cost of one of the events that ``advance()`` passes, beside a Python program that only polls."""
+
+    def advance(count: int) -> None:
+        flux.clock.advance(600 * count)
+
+    with pytest_flux.start(broker="embedded", clock="manual", cores=1) as flux, flux.clock.follow(processes=True):
+        for _ in range(POLLS + 3):
+            flux.submit_mock(600)
+        with subprocess.Popen([sys.executable, "-c", "import time\nwhile True: time.sleep(60)"]) as poller:
+            try:
+                return cost(advance)
+            finally:
+                poller.kill()
+
+
 def measure() -> dict[str, float]:
     """All results of one run."""
     unit, small, large = cost(start_python), cost_beside_batch_job(4), cost_beside_batch_job(16)
@@ -95,6 +111,7 @@ def measure() -> dict[str, float]:
         "a request and a log line beside 4 nodes, in P": small / unit,
         "the same beside 16 nodes, in P": large / unit,
         "16 nodes / 4 nodes": large / small,
+        "an event in advance() beside a polling program, in P": cost_of_event() / unit,
     }
 
 

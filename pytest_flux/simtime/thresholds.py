@@ -95,9 +95,6 @@ MOST_TURNS = 32
 MOST_INSTANT_TASKS = 32
 """A stand-in without a duration does not wait for its turn if this number of processes is waiting already."""
 
-TURN_BESIDE_KILL = 2.0
-"""Processes that are due wait this long for a job that is being killed. It is less than Flux's delay of SIGKILL."""
-
 INSTANT_TASK_DELAY = 5.0
 """A stand-in without a duration waits at most this long for its turn, as beside a test that never pauses."""
 
@@ -105,6 +102,18 @@ INSTANT_TASK_DELAY = 5.0
 
 OVERDUE_POLL = 0.1
 """How often a ``sleep`` or script that is overdue in real time checks whether the clock has stopped."""
+
+BETWEEN_STEPS = 2.0
+"""The clock counts as driven this long after a step of ``run_until()`` or ``wait_all()``, for a slow condition."""
+
+BETWEEN_CALLS = 1.0
+"""The same after any other request that has moved time, as in a series of calls of ``advance()``."""
+
+SLEEP_BESIDE_KILL = 2.0
+"""Due and overdue sleeps wait this long for another job that is being killed: less than Flux's delay of SIGKILL."""
+
+SLEEP_BESIDE_START = 20.0
+"""The same for jobs that are starting, which may take seconds on a busy machine."""
 
 SHORT_SCRIPT = 1.0
 """A modelled prolog, epilog or housekeeping of up to this length ends in real time if nobody moves the clock."""
@@ -160,6 +169,9 @@ EXACT_STEPS = 200
 
 STEP_REACH = 60
 """After those, a thread that only polls may run this many virtual seconds ahead between two checks."""
+
+SHORT_STEPS = 1000
+"""Under ``processes=True``, that limit applies for this number of steps. Afterwards, threads count as members do."""
 
 SHARE_OF_THREADS = 0.25
 """The share of the timeout by which the test's threads may delay a call that moves time."""

@@ -519,6 +519,18 @@ class Subsystems:
         """Whether no job is being started or killed at the moment."""
         return self._executor is None or self._executor.is_settled
 
+    def executing_jobs(self) -> list[int]:
+        """The ids of the jobs that have processes, or are about to."""
+        if self._executor is None:
+            return []
+        return self._executor.executing_jobs()
+
+    def killed_jobs(self) -> list[int]:
+        """The ids of the jobs that are being killed."""
+        if self._executor is None:
+            return []
+        return self._executor.killed_jobs()
+
     def has_active_jobs(self) -> bool:
         """Whether any job is pending or running."""
         return self._manager is not None and bool(self._manager.table.active)

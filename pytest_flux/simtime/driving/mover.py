@@ -112,12 +112,14 @@ class Mover:
         if file_times is not None:
             file_times.end_moment(self._looked_at, now * 1000, is_exact=goal - now >= MICROSECONDS)
 
-    def _prepare_move(self, goal: int) -> None:
+    def _prepare_move(self, goal: int, due: float) -> None:
         driver = self.driver
         self._end_moment(goal)
+        # An event may start a job whose Python reads the board before the instance has answered us.
+        may_start_member = self._members is not None and goal == due
         # A process may wake a thread that does not wait for ``driver.moving``, so move our own clocks first. A step
         # of one microsecond only runs into a fault's guard, where the instance may not move.
-        if driver.link.is_busy and goal > driver.now + 1:
+        if (driver.link.is_busy or may_start_member) and goal > driver.now + 1:
             driver.set_time(goal)
             driver.restamp_files()
 
@@ -291,13 +293,12 @@ class Mover:
         if self._members is not None and goal - driver.now >= MICROSECONDS:
             self._members.outsiders.warn_of_real_clocks()
         step.has_moved = True
-        if step is not self._no_step and goal == due:
-            # The caller may be waiting for this event.
-            step.reach = 0
+        if goal == due:
+            step.note_change()
         with driver.moving:
             if goal > driver.now:
                 is_deadline = goal == driver.next_deadline()
-                self._prepare_move(goal)
+                self._prepare_move(goal, due)
                 due, is_resting = self._reach(goal, due, is_deadline=is_deadline)
                 if not is_resting:
                     return 0.0
@@ -320,16 +321,18 @@ class Mover:
         return deadline > now and (is_beyond or step.has_moved or now >= step.horizon)
 
     def _wake_next(self, due: float, requests: int, progress: object, *, has_running: bool) -> float:
-        driver = self.driver
+        driver, step = self.driver, self._step
         has_news = self._has_news(progress)
         if not has_news and due <= driver.now < driver.next_deadline():
             if driver.link.poller:
                 self.crawl.note_script(driver.link.poller, driver.link.poll_length)
             driver.look(is_event=True, wakes=True, keeps_delays=True)
             return 0.0
-        furthest = min(due, self._step.horizon, driver.now + self._step.reach)
+        furthest = min(due, step.horizon, driver.now + step.reach)
+        # Only the first waiter of a step gets a lease. If several are due, the first may meet the condition.
+        step.note_change()
         if self._members is None or (not has_news and driver.next_deadline() <= driver.now):
-            driver.allow_local_jumps(min(furthest, self._next_of_members()), requests)
+            driver.allow_local_jumps(min(furthest, driver.now + step.thread_reach, self._next_of_members()), requests)
             if not has_news and not self._wake_thread():
                 return 0.0
             return SHORTEST_PAUSE if has_running else LONGEST_PAUSE
@@ -356,7 +359,7 @@ class Mover:
         driver.share_event()
         with driver.moving:
             if goal > driver.now:
-                self._prepare_move(goal)
+                self._prepare_move(goal, due)
                 driver.link.own_holds += [each for each in self.arbiter.holds if each.pid == os.getpid()]
                 due, _ = driver.look(goal, is_event=True, keeps_delays=True)
             while due <= driver.now:

@@ -24,6 +24,7 @@ from pytest_flux.simtime.patching.debuggers import is_in_debugger
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
+    from pytest_flux.simtime.driving.driver import Driver
     from pytest_flux.simtime.driving.mover import Mover
 
 NOTHING_DUE, TOO_LATE = "nothing more is due", "the limit has passed"
@@ -48,10 +49,13 @@ class Stepper:
         self._timeout = timeout
         self._state = None if mover else look({})
         now = mover.driver.now if mover else round((self._state or {})["now"] * MICROSECONDS)
+        self._first = now
         self._last = seconds if seconds == math.inf else now + round(seconds * MICROSECONDS)
         # Whether everything that happens without a jump had happened when the caller last had control.
         self._is_at_rest = self._state is not None and not self._state["holds"]
         self._must_stay = False
+        # Whether the condition is the user's, which a mere poll can meet. That of wait_all() needs a job event.
+        self._sees_polls = False
         # The holds of resting processes that have run during a check, and have blocked again.
         self._excused: set[tuple[str, int]] = set()
         self._own = self._arbiter = Arbiter()
@@ -71,7 +75,7 @@ class Stepper:
         If time was held during the check, the condition may become true when the holds end. The next step does not
         jump then, so that the caller can check it again.
         """
-        self._must_stay = not self._is_at_rest
+        self._must_stay, self._sees_polls = not self._is_at_rest, True
         # A condition that asks a process of a job wakes it each time, which must not hold time forever.
         resting = self._state["inferred"] if self._state and self._is_at_rest else ()
         self._excused = {(CHANGED, pid) for pid in resting}
@@ -102,19 +106,42 @@ class Stepper:
             return None
         return self._mover if driver.members or len(driver.threads) > 1 or driver.programs.pids() else None
 
-    def _step_with(self, mover: Mover, force: Force) -> str:
-        driver, step = mover.driver, Step(self._last, force)
-        self._state, self._arbiter = None, mover.arbiter
-        # A step that has already moved ends as soon as nothing holds time.
-        step.has_moved = self._must_stay
-        self._steps += 1
-        started = time.monotonic()
+    def _plan_step(self, driver: Driver, force: Force, started: float) -> Step:
+        step = Step(self._last, force)
+        step.has_condition = force is not over_all
         if driver.members is None:
-            step.stops_short = force is not over_all
-            step.reach = thresholds.STEP_REACH * MICROSECONDS if self._steps > thresholds.EXACT_STEPS else 0
+            step.stops_short = step.has_condition
+            # A step that has already moved ends as soon as nothing holds time.
+            step.has_moved = self._must_stay
+            step.reach = self._thread_reach()
             step.gives_up_at = started + self._budget
-        elif force is over_all:
+        elif not step.has_condition:
             step.gives_up_at = started + max(self._timeout, thresholds.LONGEST_GRACE + thresholds.FORCED_GRACE)
+        elif not self._is_at_rest:
+            # The condition may become true when the holds end, as when a job takes no virtual time.
+            step.has_moved = True
+        elif self._sees_polls:
+            # Pollers react soon after an event, if at all. So the reach starts at zero, and doubles with each step.
+            step.reach = driver.now - max(self._first, driver.shared_event)
+            if self._steps <= thresholds.SHORT_STEPS:
+                step.thread_reach = self._thread_reach()
+        else:
+            # Beside an endless job, an endless poller would keep wait_all() from noticing its timeout.
+            step.gives_up_at = started + self._timeout
+        if step.has_moved:
+            step.note_change()
+        return step
+
+    def _thread_reach(self) -> int:
+        if self._steps <= thresholds.EXACT_STEPS:
+            return 0
+        return thresholds.STEP_REACH * MICROSECONDS
+
+    def _step_with(self, mover: Mover, force: Force) -> str:
+        self._state, self._arbiter = None, mover.arbiter
+        self._steps += 1
+        driver, started = mover.driver, time.monotonic()
+        step = self._plan_step(driver, force, started)
         try:
             mover.step(step)
         except NothingDue:
@@ -123,8 +150,10 @@ class Stepper:
         if self._is_at_rest and step.gives_up_at != math.inf:
             self._budget -= time.monotonic() - started
         if time.monotonic() > step.gives_up_at:
-            self._mover = None
-            reports.report(_SKIPPED)
+            # A caller without force never jumps over a wait.
+            if force is not over_none:
+                self._mover = None
+                reports.report(_SKIPPED)
         elif driver.now >= self._last or (step.stops_short and not step.has_moved and step.next):
             return NOTHING_DUE if step.next == math.inf and driver.now < self._last else TOO_LATE
         return ""
@@ -148,7 +177,11 @@ class Stepper:
         elif due == math.inf or due > self._last:
             goal, reason = now, NOTHING_DUE if due == math.inf else TOO_LATE
         self._passive = find_passive(self._passive, holds, sees_input=False)
-        self._state = self._look({"to": goal / MICROSECONDS, "passive": self._passive})
+        request: dict[str, Any] = {"passive": self._passive}
+        # A goal marks the clock as driven. While a test polls with limit=0, sleeps must still end in real time.
+        if self._last > self._first:
+            request["to"] = goal / MICROSECONDS
+        self._state = self._look(request)
         # The holds that allow a jump, such as a long sleep in real time, may still be there.
         lasting = state["holds"] if how == JUMP else []
         self._is_at_rest = all(hold in lasting for hold in self._state["holds"])

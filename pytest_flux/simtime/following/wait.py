@@ -135,8 +135,12 @@ class Step(Wait):
 
     stops_short = False
     """Whether time stays where it is if nothing is due up to the horizon."""
+    has_condition = False
+    """Whether the caller waits for something that an event, a thread or a member may bring about."""
     reach = math.inf
     """The microseconds by which a woken thread or member may move time by itself."""
+    thread_reach = math.inf
+    """A further limit for the test's threads."""
     gives_up_at = math.inf
     """The real time at which the step ends in any case."""
     has_moved = False
@@ -146,6 +150,11 @@ class Step(Wait):
     def __init__(self, horizon: float, force: Callable[[Hold], bool]) -> None:
         super().__init__(math.inf)
         self.horizon, self.force = horizon, force
+
+    def note_change(self) -> None:
+        """Record that the condition may have become true, so that nobody may move time before the next check."""
+        if self.has_condition:
+            self.reach = 0
 
 
 class FollowedThread:

@@ -18,6 +18,7 @@ from pytest_flux.embedded.broker.clock.auto import AutoHolds
 from pytest_flux.embedded.broker.clock.inspection import Inspections, Leadership
 from pytest_flux.embedded.broker.clock.job_times import JobTimes
 from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
+from pytest_flux.embedded.broker.clock.overdue import OverdueSleeps
 from pytest_flux.embedded.broker.clock.polling import Polling
 from pytest_flux.embedded.broker.clock.request_queue import RequestQueue
 from pytest_flux.embedded.broker.clock.root import RootTimekeeper
@@ -84,6 +85,7 @@ class LeadingTimekeeper(RootTimekeeper):
         self.polling = Polling(clock, self.count_job_events)
         self._sleepers = Sleepers(reactor, self.polling, self._is_stuck, self._note_waking)
         self._table = HoldTable(reactor, self._sleepers, self._look_again)
+        self._overdue = OverdueSleeps(self, reactor, workload, self._sleepers, self._table)
         processes = self._sleepers, self._table, self.outliving
         self.socket = SocketService(self, router, *processes, lambda: bool(self._drivers))
         self.auto = AutoHolds(self, workload, *processes)
@@ -187,6 +189,10 @@ class LeadingTimekeeper(RootTimekeeper):
     def _take_advance(self) -> Request:
         advance = self._advances.popleft()
         self._asked_at = self._reactor.monotonic()
+        if advance.look is not None and not self._drivers:
+            self._overdue.note_look(has_goal=advance.goal is not None)
+        elif advance.has_moved:
+            self._overdue.note_step(thresholds.BETWEEN_CALLS)
         advance.answered(advance.request)
         self._reactor.stir()
         return advance.request
@@ -259,7 +265,7 @@ class LeadingTimekeeper(RootTimekeeper):
     # -- moving time
 
     def _at_rest(self) -> None:
-        if self._is_turn_overdue() or self.clock.is_running:
+        if self._sleepers.due and (self.clock.is_running or self._overdue.is_clock_blocked()):
             self._sleepers.due.wake_all()
         must_wake = bool(self._sleepers.due) and not self._driver_gives_turns()
         is_asked = bool(self._advances or self.inspections)
@@ -343,6 +349,7 @@ class LeadingTimekeeper(RootTimekeeper):
         if advance.look is not None and self.stops.has_misled(advance.goal) and not advance.look.is_first:
             advance.goal = None
         goal = now if advance.goal is None else advance.goal
+        advance.has_moved |= now < goal
         if now < goal and (holds := self.outliving.holds()):
             self._take_advance().error(errno.EDEADLK, f"the clock cannot move because {explain(holds)}")
         elif due is not None and due <= max(goal, now):
@@ -387,12 +394,6 @@ class LeadingTimekeeper(RootTimekeeper):
         look, goal = self._advances[0].look, self._advances[0].goal
         return look is not None and bool(look.driver) and (goal or 0) <= self.clock.state[0]
 
-    def _is_turn_overdue(self) -> bool:
-        """A job that is being killed holds time until it exits, which may need the end of its sleep."""
-        is_blocked = self._sleepers.due and self._workload.unsettled()
-        cause = [self._workload.job_events()] if is_blocked else []
-        return self._table.has_lapsed("turn", cause, thresholds.TURN_BESIDE_KILL)
-
     def _give_turn(self) -> None:
         """Wake the next process that is due, once everything before it has settled."""
         if self._has_passed_holds:
@@ -422,10 +423,8 @@ class LeadingTimekeeper(RootTimekeeper):
             fact = f"virtual time ended a `timeout` command after {limit:g} s"
             reports.report(Finding("timeout-expired", fact, remedy))
 
-    def _is_stuck(self) -> bool:
-        """Whether time will not move for now: the clock has no driver, or waits for a job that is being killed."""
-        is_held = not self._is_on or self._workload.unsettled() or any(each.unsettled for each in self.child_reports)
-        return is_held or not self._is_driven
+    def _is_stuck(self, job: str, sleep: int) -> bool:
+        return not self._is_on or self._overdue.must_end(job, sleep, is_driven=self._is_driven)
 
     def _expire_if_unattended(self, timer: Timer, delay: float) -> None:
         def check() -> None:

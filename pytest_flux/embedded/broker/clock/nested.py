@@ -4,6 +4,9 @@ Rank 0 of a nested instance connects to the clock socket of the outermost instan
 then on it is one more child in the surveys of ``timekeeper.py``. It receives ``{start, moment, base, survey}``,
 answers with ``{report}`` if ``survey`` is true, and sends ``{changed}`` when its last report is outdated. The clock
 of a nested instance starts when the instance does, so times are converted on the nested side.
+
+No survey takes place while the test is busy. So the instance sends ``{killed, changing}`` as soon as these change:
+the jobs that it is killing and, while it starts or stops, its own job. Their sleeps are real (``overdue.py``).
 """
 
 from __future__ import annotations
@@ -29,6 +32,8 @@ class NestedInstance:
     def __init__(self, channel: Channel, on_change: Callable[[], None], on_close: Callable[[], None]) -> None:
         self.has_timer = False
         self.job_events = 0
+        self.killed: list[int] = []
+        self.changing: str | None = None
         self._channel = channel
         self._on_change = on_change
         self._on_close = on_close
@@ -49,6 +54,8 @@ class NestedInstance:
             # A survey replaces any earlier one that is still running, so one report answers them all.
             while self._surveys:
                 self._surveys.popleft()(report)
+        elif "killed" in message:
+            self.killed, self.changing = message["killed"], message["changing"]
         else:
             self.has_timer = True
             self._on_change()
@@ -64,6 +71,7 @@ class NestedTimekeeper(Timekeeper):
 
     _channel: Channel | None = None
     _is_released = False
+    _announced: tuple[list[int], str | None] = ([], None)
 
     def join(self) -> None:
         """Follow the clock of the outermost instance. If that instance is gone, let time pass in real time."""
@@ -103,6 +111,25 @@ class NestedTimekeeper(Timekeeper):
         work = self._workload
         report = report._replace(due=due, job_events=work.job_events(), initial_program=work.initial_program())
         self._channel.send({"report": report._asdict()})
+
+    def state_changed(self, state: str) -> None:
+        """See Timekeeper."""
+        super().state_changed(state)
+        self._announce_jobs()
+
+    def _idle(self) -> None:
+        self._announce_jobs()
+        super()._idle()
+
+    def _announce_jobs(self) -> None:
+        if self._channel is None:
+            return
+        killed, changing = self._workload.killed_jobs(), None
+        if not self._is_on:
+            changing = (self._attributes.get("jobid-path") or "").rpartition("/")[2].replace("ƒ", "f")
+        if (killed, changing) != self._announced:
+            self._announced = killed, changing
+            self._channel.send({"killed": killed, "changing": changing})
 
     def _release(self) -> None:
         self._is_released = True

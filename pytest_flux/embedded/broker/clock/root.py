@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from pytest_flux.embedded.broker.clock.listener import Channel
 from pytest_flux.embedded.broker.clock.nested import NestedInstance
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper, Workload, earliest, merge
+from pytest_flux.protocol.fluid import f58plain
 from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
 from pytest_flux.simtime.holds import FIRM, Hold
 from pytest_flux.system.process_table import has_exited
@@ -67,6 +68,15 @@ class RootTimekeeper(Timekeeper):
         """The job events so far, in nested instances too."""
         nested = self._events_of_exited + sum(each.job_events for each in self._nested.values())
         return self._workload.job_events() + nested
+
+    def killed_jobs(self) -> set[str]:
+        """The ids in F58 of the jobs that are being killed, in nested instances too."""
+        nested = [job for each in self._nested.values() for job in each.killed]
+        return set(map(f58plain, [*self._workload.killed_jobs(), *nested]))
+
+    def changing_jobs(self) -> set[str]:
+        """The ids in F58 of the jobs whose nested instances are starting or stopping; "" for one outside jobs."""
+        return {each.changing for each in self._nested.values() if each.changing is not None}
 
     def _children(self) -> list[int]:
         return [*self._overlay.online, *self._nested]

@@ -48,8 +48,9 @@ class _Work:
 
 
 class Sleepers:
-    """The sleeping processes and their timers. ``is_stuck`` tells whether the clock will stay stopped.
+    """The sleeping processes and their timers.
 
+    ``is_stuck`` gets the job and the number of a sleep, and tells whether the clock will not reach its end.
     ``on_waking`` gets the id of a process that is about to wake, and its limit if it is the command ``timeout``.
     """
 
@@ -57,7 +58,7 @@ class Sleepers:
         self,
         reactor: Reactor,
         polling: Polling,
-        is_stuck: Callable[[], bool],
+        is_stuck: Callable[[str, int], bool],
         on_waking: Callable[[int, float | None], None],
     ) -> None:
         self._on_waking = on_waking
@@ -146,6 +147,7 @@ class Sleepers:
         timers: dict[str, Timer] = {}
         pause: Pause | None = None
         self.count += 1
+        number = self.count
 
         def forget() -> None:
             self._sleeps.pop(channel, None)
@@ -175,7 +177,7 @@ class Sleepers:
             self.due.add(take_turn, turn)
 
         def overdue() -> None:
-            if self._is_stuck():
+            if self._is_stuck(turn.job, number):
                 wake()
             else:
                 timers["real"] = self._reactor.call_later(thresholds.OVERDUE_POLL, overdue)

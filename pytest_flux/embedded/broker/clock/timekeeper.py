@@ -91,6 +91,10 @@ class Workload(NamedTuple):
     """Whether any job is pending or running."""
     live_jobs: Callable[[], list[int]]
     """The ids of the jobs that have yet to reach the state CLEANUP."""
+    executing_jobs: Callable[[], list[int]]
+    """The ids of the jobs that have processes, or are about to."""
+    killed_jobs: Callable[[], list[int]]
+    """The ids of the jobs that are being killed."""
     initial_program: Callable[[], int]
     """The process id of the initial program, or 0."""
     waits_for_site: Callable[[], bool]

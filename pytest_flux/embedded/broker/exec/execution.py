@@ -186,6 +186,11 @@ class Execution:
         return self._state in (State.RUNNING, State.OVER) or races.holds_step(races.steps.START, self._work.job_id)
 
     @property
+    def is_being_killed(self) -> bool:
+        """Whether the job has had a fatal exception, and its shells have yet to exit."""
+        return self._state is State.ENDING
+
+    @property
     def is_recoverable(self) -> bool:
         """Whether the job goes on if the module job-exec is loaded again (RFC 50)."""
         return self._method == "bgexec" and not self._not_running

@@ -63,6 +63,7 @@ class Broker:
         self.attributes = Attributes({"clock.mode": "manual", "rundir": rundir})
         self.work = SimpleNamespace(busy=False, unsettled=False, helpers=set(), job_events=0, has_jobs=False)
         vars(self.work).update(roots=[], spares=[], clients=[], live_jobs=[], initial_program=0, waits_for_site=False)
+        vars(self.work).update(executing_jobs=[], killed_jobs=[])
         workload = Workload(*(lambda name=name: getattr(self.work, name) for name in Workload._fields))
         self.keeper = kind(self.clock, self, self.router, self.overlay, self.attributes, workload)
         self.holds = []
@@ -303,7 +304,7 @@ def test_sleepers_wake_when_the_driver_says_so(broker):
     assert broker.keeper._sleepers.pids == []
 
 
-@pytest.mark.parametrize("cause", ["later goal", "advance", "driver leaves", "kill"])
+@pytest.mark.parametrize("cause", ["later goal", "advance", "driver leaves", "kill", "start"])
 def test_sleepers_do_not_wait_for_the_driver_in_vain(broker, cause):
     broker.keeper.drive(driver := request())
     channel = broker.sleep(5)
@@ -313,9 +314,10 @@ def test_sleepers_do_not_wait_for_the_driver_in_vain(broker, cause):
         "later goal": lambda: broker.advance(6, look=Look(driver=1)),
         "advance": lambda: broker.advance(5),
         "driver leaves": lambda: broker.keeper.let_go(driver),
-        "kill": lambda: broker.change(unsettled=True),
+        "kill": lambda: broker.change(unsettled=True, killed_jobs=[1]),
+        "start": lambda: broker.change(unsettled=True),
     }[cause]()
-    broker.run(thresholds.TURN_BESIDE_KILL)
+    broker.run(thresholds.SLEEP_BESIDE_START if cause == "start" else thresholds.SLEEP_BESIDE_KILL)
     channel.send.assert_called_once_with(True)
 
 
@@ -357,15 +359,52 @@ def test_the_order_of_turns(broker):
         assert not any(each.send.called for turn in channels for each in turn)
 
 
-@pytest.mark.parametrize("obstacle", ["unsettled", "no driver"])
+@pytest.mark.parametrize("obstacle", ["kill", "no driver"])
 def test_a_sleep_ends_in_real_time_only_if_the_clock_is_stuck(broker, obstacle):
     broker.keeper.drive(driver := request())
-    channel, exact = broker.sleep(5, or_real=True), broker.sleep(9)
+    channel, exact = broker.connect(sleep=5, pid=7, or_real=True, job="/f2"), broker.sleep(9)
     broker.run(10)
     assert not channel.send.called
-    broker.change(unsettled=True) if obstacle == "unsettled" else broker.keeper.let_go(driver)
+    broker.change(unsettled=True, killed_jobs=[1]) if obstacle == "kill" else broker.keeper.let_go(driver)
     broker.run(0.1)
     assert (channel.send.called, exact.send.called, broker.clock.due()) == (True, False, 9 * S)
+
+
+@pytest.mark.parametrize(
+    ("killed", "seconds"), [([], thresholds.SLEEP_BESIDE_START), ([1], thresholds.SLEEP_BESIDE_KILL)]
+)
+def test_an_overdue_sleep_waits_for_another_job_but_not_forever(broker, killed, seconds):
+    broker.keeper.drive(request())
+    channel = broker.connect(sleep=1, pid=7, or_real=True, job="/f3")
+    broker.change(unsettled=True, killed_jobs=killed)
+    broker.run(1)
+    broker.run(seconds - 0.5)
+    assert not channel.send.called
+    broker.run(0.5)
+    assert channel.send.called
+
+
+@pytest.mark.parametrize(
+    ("killed", "changing", "ended"), [([], None, []), ([2], None, ["/f2/f3"]), ([], "f2", ["/f2", "/f2/f3"])]
+)
+def test_a_nested_instance_ends_only_its_own_sleeps(broker, killed, changing, ended):
+    broker.keeper.drive(request())
+    broker.connect(join=True).on_message({"killed": killed, "changing": changing})
+    sleeps = {job: broker.connect(sleep=1, pid=7, or_real=True, job=job) for job in ("", "/f2", "/f2/f3", "/f4")}
+    broker.run(1)
+    assert [job for job, channel in sleeps.items() if channel.send.called] == ended
+
+
+@pytest.mark.parametrize(("look", "seconds"), [(None, thresholds.BETWEEN_CALLS), (Look(), thresholds.BETWEEN_STEPS)])
+def test_only_new_work_sleeps_in_real_time_between_two_steps(broker, look, seconds):
+    broker.change(executing_jobs=[1])
+    sleeps = [broker.sleep(0.5, or_real=True)]
+    broker.advance(0.1, look=look)
+    sleeps += [broker.connect(sleep=0.5, pid=7, or_real=True, job=job) for job in ("/f2", "/f3", "")]
+    broker.run(seconds - 0.2)
+    assert [each.send.called for each in sleeps] == [False, False, True, True]
+    broker.run(0.2)
+    assert all(each.send.called for each in sleeps)
 
 
 def test_alarms(broker, monkeypatch):

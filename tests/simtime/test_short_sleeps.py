@@ -1,0 +1,70 @@
+"""A short sleep takes virtual time while the test moves the clock, and real time only otherwise."""
+
+from __future__ import annotations
+
+import sys
+import time
+from contextlib import suppress
+
+import pytest
+
+from pytest_flux import ClockError, flux_instance
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
+
+flux = flux_instance(broker="embedded", clock="manual", cores=4)
+
+BUSY = [sys.executable, "-c", "import time\nwhile time.process_time() < 0.5: pass"]
+
+
+@pytest.fixture
+def gated(flux):
+    """An instance whose jobs start only when the clock moves."""
+    flux.submit_mock(1, cores_per_task=4)
+    return flux
+
+
+def test_limits_apply_beside_a_busy_job(gated):
+    gated.program("probe", takes=0.05)
+    gated.submit(BUSY)
+    gated.submit(["sleep", "0.1"], time_limit=0.05)
+    gated.submit(["timeout", "0.1", "probe"])
+    assert [job.status for job in gated.wait_all()][2:] == ["TIMEOUT", "COMPLETED"]
+
+
+def test_only_the_job_that_is_being_killed_sleeps_in_real_time(gated, tmp_path):
+    gated.submit("trap 'sleep 0.4; touch saved; exit' ALRM; sleep inf & wait", time_limit=0.05, cwd=tmp_path)
+    job = gated.submit(["sleep", "0.2"])
+    gated.wait_all()
+    assert (job.runtime.total_seconds(), (tmp_path / "saved").exists()) == (0.2, True)
+
+
+def test_a_handler_in_a_batch_job_may_sleep(flux, tmp_path):
+    (tmp_path / "step.sh").write_text("trap 'sleep 0.2; touch saved; exit' ALRM; sleep inf & wait")
+    flux.run("flux batch -n1 --wrap flux run -t 1h bash step.sh", cwd=tmp_path, check=True)
+    flux.wait_all()
+    assert (tmp_path / "saved").exists()
+
+
+def test_a_slow_condition_shortens_no_sleep(gated):
+    job = gated.submit("sleep 0.01; sleep 0.01")
+    gated.clock.run_until(lambda: time.sleep(0.15) or job.state == "INACTIVE")
+    assert job.runtime.total_seconds() == 0.02
+
+
+@pytest.mark.parametrize(
+    "ask",
+    [
+        lambda clock: clock.advance(0),
+        lambda clock: clock.run_until(lambda: True),
+        lambda clock: clock.run_until(lambda: False, limit=0),
+    ],
+    ids=["advance", "met", "limit"],
+)
+def test_a_sleep_ends_while_the_test_polls_a_stopped_clock(flux, ask):
+    job, deadline = flux.submit(["sleep", "0.2"]), time.monotonic() + 60
+    while job.state != "INACTIVE":
+        assert time.monotonic() < deadline
+        with suppress(ClockError):
+            ask(flux.clock)
+        time.sleep(0.03)
