@@ -8,14 +8,17 @@ import signal
 import subprocess
 import sys
 import textwrap
+import threading
 import time
+from contextlib import contextmanager
 
 import pytest
 
-from pytest_flux import ClockError, flux_instance, start
+from pytest_flux import ClockError, JobTimeout, flux_instance, start
 from pytest_flux.environment import following
 from pytest_flux.faults import kill
 from pytest_flux.simtime.commands.date import at_time
+from pytest_flux.simtime.driving.link import Link
 from pytest_flux.simtime.inspection import real_sleep
 from pytest_flux.system import process_table, unpatched
 
@@ -349,7 +352,8 @@ def test_pytest_can_be_a_member(flux, tmp_path):
 def test_clock_gettime(flux):
     script = "import os, time; time.sleep(3600); print(time.clock_gettime(time.CLOCK_MONOTONIC), os.times().elapsed)"
     begin, elapsed = time.clock_gettime(time.CLOCK_MONOTONIC), os.times().elapsed
-    assert [float(word) - begin for word in output_of(script)] == [HOUR, HOUR]
+    monotonic, times = map(float, output_of(script))
+    assert [monotonic - begin, times - elapsed] == [HOUR, HOUR]
     assert os.times().elapsed - elapsed == HOUR
     assert time.clock_gettime_ns(time.CLOCK_MONOTONIC) / 1e9 - begin == HOUR
 
@@ -588,3 +592,106 @@ def test_a_forked_child_can_join_the_threads_of_its_parent(flux):
         print(os.wait()[1])
     """
     assert output_of(script, timeout=3600) == ["0"]
+
+
+@pytest.mark.slow
+def test_the_elapsed_time_of_os_times_is_continuous(instance):
+    with instance.clock.follow():
+        time.sleep(3600)
+        time.monotonic()
+    for _ in range(2):
+        before = os.times().elapsed
+        with instance.clock.follow(processes=True):
+            time.sleep(3600)
+            inside = os.times().elapsed
+            assert eval("os.times().elapsed", {"__name__": "pluggy", "os": os}) < before + 600
+        assert inside - before == HOUR
+        assert inside <= os.times().elapsed < inside + 600
+
+
+@contextmanager
+def daemon(polls=2000):
+    with subprocess.Popen(python(f"import time\nfor _ in range({polls}): time.sleep(60)")) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seconds", [0, 3600])
+def test_wait_all_returns_at_the_end_of_a_python_job(flux, seconds):
+    begin = time.time()
+    flux.submit(python(f"import time\nwhile time.process_time() < 0.3: pass\ntime.sleep({seconds})"))
+    if seconds:
+        # The older process wakes first.
+        flux.clock.advance(0)
+    with daemon():
+        flux.wait_all()
+        assert time.time() - begin == pytest.approx(seconds, abs=30)
+
+
+@pytest.mark.slow
+def test_wait_all_times_out_beside_an_endless_poller(flux):
+    job = flux.submit(["sleep", "inf"])
+    with daemon(10**12), pytest.raises(JobTimeout, match="within 2 s"):
+        flux.wait_all(timeout=2)
+    job.cancel()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("seconds", "expected"), [(3600, 3640), pytest.param(30 * 86400, 30 * 86400 + 30, marks=pytest.mark.heavy)]
+)
+def test_run_until_sees_what_a_monitor_thread_has_found(flux, seconds, expected):
+    begin, job, states, stop = time.time(), flux.submit_mock(seconds), set(), threading.Event()
+
+    def monitor():
+        while not stop.wait(70):
+            if time.time() - begin > seconds - 3600:
+                states.add(job.state)
+
+    thread = threading.Thread(target=monitor)
+    thread.start()
+    try:
+        flux.clock.run_until(lambda: "INACTIVE" in states, limit=2 * seconds)
+        assert time.time() - begin == pytest.approx(expected, abs=30)
+    finally:
+        stop.set()
+        thread.join()
+
+
+@pytest.mark.slow
+def test_run_until_checks_rarely_beside_an_idle_daemon(flux):
+    job, states = flux.submit_mock("8h"), []
+    with daemon():
+        flux.clock.run_until(lambda: states.append(job.state) or "INACTIVE" in states)
+    assert len(states) < 50
+
+
+@pytest.mark.slow
+def test_a_job_that_an_event_starts_sees_the_time_of_that_event(flux, monkeypatch, tmp_path):
+    begin, ask = time.time(), Link._ask
+
+    def answer_late(link, payload):
+        state = ask(link, payload)
+        while link.reached < state["now"] * 1e6 - 1e9 and link.members and not path.exists():
+            unpatched.time.sleep(0.01)
+        return state
+
+    path = tmp_path / "started"
+    monkeypatch.setattr(Link, "_ask", answer_late)
+    script = "import os, sys, time; print(time.time()); os.mkfifo(sys.argv[1])"
+    job = flux.submit(python(script, path), dependency=f"afterok:{flux.submit_mock('1h').id}")
+    flux.wait_all()
+    assert float(job.output().stdout) - begin == HOUR
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("processes", [False, True])
+@pytest.mark.parametrize("tests", ["", "-mmin -5", "-printf '%.0TY'"])
+def test_find_keeps_the_environment(instance, tmp_path, processes, tests):
+    function = "f() { echo ${PYTEST_FLUX_CLOCK:+clock} $PYTEST_FLUX_ENVIRON; }; export -f f"
+    script = f"{function}; touch new; find new {tests} -exec bash -c f ';'"
+    with instance.clock.follow(processes=processes):
+        assert instance.run(["bash", "-c", script], cwd=tmp_path, check=True).stdout == "clock\n"

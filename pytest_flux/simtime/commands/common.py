@@ -77,6 +77,15 @@ def other_options(pairs: Sequence[tuple[str, str]], omitted: Container[str]) -> 
     return [f"{name}={value}" if value else name for name, value in pairs if name not in omitted]
 
 
+def original_environ() -> dict[bytes, bytes]:
+    """The environment of the script. Its shell drops exported bash functions, and Python may set LC_CTYPE."""
+    import binascii
+
+    saved = binascii.a2b_base64(os.environ.pop("PYTEST_FLUX_ENVIRON", ""))
+    pairs = (entry.partition(b"=") for entry in saved.split(b"\0"))
+    return {name: value for name, _, value in pairs if name} or dict(os.environb)
+
+
 def find_real_command(name: str) -> str | None:
     """The path of the command that ours hides: the next on PATH, because an earlier one may have called ours."""
     directories = os.get_exec_path()

@@ -54,14 +54,15 @@ def at_time(arguments: list[str], now: int) -> list[str]:
     if files:
         return [*_for_file(files[-1]), *other_options(pairs, ("-r", "--reference")), *iso, *operands]
     if any(name in ("-f", "--file") for name, _ in pairs):
-        return _for_list(pairs, [*iso, *operands], seconds) or arguments
+        return _for_list(pairs, [*iso, *operands], now * 1000) or arguments
     wanted = [value for name, value in pairs if name in ("-d", "--date")]
     if not wanted:
         # BusyBox rejects a fraction, so we pass one only if it may be shown.
         is_precise = any("N" in word or word.endswith("ns") for word in arguments)
         return ["-d", f"@{seconds}.{microseconds:06}" if is_precise else f"@{seconds}", *arguments]
     options = other_options(pairs, ("-d", "--date"))
-    return ["-d", _complete_date(wanted[-1], seconds, is_utc=not _UTC.isdisjoint(options)), *options, *iso, *operands]
+    completed = _complete_date(wanted[-1], now * 1000, is_utc=not _UTC.isdisjoint(options))
+    return ["-d", completed, *options, *iso, *operands]
 
 
 def _for_list(pairs: list[tuple[str, str]], others: list[str], now: int) -> list[str]:
@@ -84,7 +85,7 @@ def _for_list(pairs: list[tuple[str, str]], others: list[str], now: int) -> list
 
 def parse_date(text: str, now: int) -> int:
     """Parse a date as ``date -d`` does at the time ``now``. Both times are in nanoseconds. Raises ValueError."""
-    completed = _complete_date(text, now // _SECOND, is_utc=False)
+    completed = _complete_date(text, now, is_utc=False)
     seconds, nanoseconds = _run_date("-d", completed, "+%s %N").stdout.split()
     return int(seconds) * _SECOND + int(nanoseconds)
 
@@ -103,8 +104,9 @@ def _for_file(path: str) -> list[str]:
 
 
 def _complete_date(text: str, now: int, *, is_utc: bool) -> str:
-    """Add the present date and time to a string such as "+1 hour" or "10:00", unless it has its own."""
-    moment = time.gmtime(now) if is_utc else time.localtime(now)
+    """Add ``now``, in nanoseconds, to a string such as "+1 hour" or "10:00", unless it has its own date and time."""
+    seconds, fraction = divmod(now, _SECOND)
+    moment = time.gmtime(seconds) if is_utc else time.localtime(seconds)
     # Blank out counts and times, so that the remaining numbers are those of the calendar date.
     calendar = text.lower()
     for item in (r'^\s*tz="[^"]*"', _COUNT, _TIME):
@@ -127,7 +129,10 @@ def _complete_date(text: str, now: int, *, is_utc: bool) -> str:
     # `date` rejects a string with two dates or two times. A string with a date, or an empty one, means midnight.
     # Without its zone, a time is ambiguous in the hour that repeats when daylight saving time ends.
     zone = "%z" if "TZ=" in text else "%Z"
-    forms = ("%F",) if not text.strip() else (f"%F %T {zone}", "%F %T", "%F")
+    full = "%F %T"
+    if fraction:
+        full += f".{fraction:09}"
+    forms = ("%F",) if not text.strip() else (f"{full} {zone}", full, "%F")
     for candidate in (f"{text} {time.strftime(form, moment)}" for form in forms):
         if _run_date("-d", candidate).returncode == 0:
             return candidate

@@ -8,7 +8,8 @@ import sys
 from contextlib import suppress
 
 from pytest_flux.environment import following
-from pytest_flux.simtime.commands.common import find_real_command, other_options, run_real_command
+from pytest_flux.feature_support import clock_socket
+from pytest_flux.simtime.commands.common import find_real_command, original_environ, other_options, run_real_command
 from pytest_flux.simtime.commands.converter import Converter
 from pytest_flux.simtime.commands.date import parse_date
 from pytest_flux.system.unpatched import os, subprocess, time
@@ -203,6 +204,14 @@ def _date_of_digits(text: str, now: int) -> str:
 
 def main(name: str, arguments: list[str]) -> NoReturn:
     """Run the system's command. Only the options of the GNU commands are converted."""
+    if name == "find" and "PYTEST_FLUX_ENVIRON" in os.environ:
+        # The shell part has removed this variable if no time needs converting.
+        is_plain = clock_socket.VARIABLE not in os.environ
+        environ = original_environ()
+        os.environb.clear()
+        os.environb.update(environ)
+        if is_plain:
+            run_real_command(name, arguments)
     # Without a clock, and for arguments that we do not understand, the system's command has the answer.
     with suppress(LookupError, ValueError, FileNotFoundError, getopt.GetoptError):
         if sys.platform != "darwin":

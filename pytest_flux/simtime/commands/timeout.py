@@ -7,13 +7,18 @@ so the request also makes the clock watch this process and its descendants, as i
 
 from __future__ import annotations
 
-import binascii
 import errno
 import math
 import sys
 
 from pytest_flux.feature_support.clock_socket import ORPHAN_RECHECK, is_abandoned, start_alarm
-from pytest_flux.simtime.commands.common import find_real_command, parse_duration, run_real_command, set_process_name
+from pytest_flux.simtime.commands.common import (
+    find_real_command,
+    original_environ,
+    parse_duration,
+    run_real_command,
+    set_process_name,
+)
 from pytest_flux.system.unpatched import os, select, signal, time
 
 TYPE_CHECKING = False
@@ -238,16 +243,9 @@ def _die_by_signal(number: int) -> None:
     os.kill(os.getpid(), number)
 
 
-def _original_environ() -> dict[bytes, bytes]:
-    """The environment of the script. Its shell drops exported bash functions, and Python may set LC_CTYPE."""
-    saved = binascii.a2b_base64(os.environ.pop("PYTEST_FLUX_ENVIRON", ""))
-    pairs = (entry.partition(b"=") for entry in saved.split(b"\0"))
-    return {name: value for name, _, value in pairs if name} or dict(os.environb)
-
-
 def main(arguments: list[str]) -> int:
     """Run ``timeout`` with these arguments, and return its exit code."""
-    environ = _original_environ()
+    environ = original_environ()
     try:
         timeout = Timeout(arguments)
     except ValueError:

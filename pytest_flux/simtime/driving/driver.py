@@ -16,7 +16,7 @@ from pytest_flux.simtime.following import board as shared
 from pytest_flux.simtime.following.collector import paused_collector
 from pytest_flux.simtime.following.follower import Follower
 from pytest_flux.simtime.following.late_waits import finish_in_real_time
-from pytest_flux.simtime.following.monotonic import continued
+from pytest_flux.simtime.following.monotonic import ELAPSED_UNIT, continued
 from pytest_flux.simtime.following.wait import MICROSECONDS, FollowedThread, Wait
 from pytest_flux.simtime.holds import CHANGED, Hold
 from pytest_flux.simtime.reports import STRETCHED
@@ -109,6 +109,8 @@ class Driver(Follower):
             fields[shared.REACHED], fields[shared.MONOTONIC] = self.link.reached, self.monotonic.nanoseconds(now)
             fields[shared.STRETCHES], fields[shared.ANSWERS_LATE] = self._stretcher.stretches_all, self._answers_late
             fields[shared.STRETCH_LIMIT], fields[shared.EVENT] = self.stretch_limit, self.shared_event
+            elapsed = os.times().elapsed + continued.elapsed_lead
+            fields[shared.ELAPSED] = math.ceil((elapsed - self.monotonic.seconds(now)) / ELAPSED_UNIT)
         self.link.members = members
         self._use_board(None if members is None else members.board)
 

@@ -27,6 +27,7 @@ from pytest_flux.simtime.patching import joining, pool_tasks
 from pytest_flux.simtime.patching.date_patches import complete_time_machine
 from pytest_flux.simtime.patching.imported_names import replacing_imported
 from pytest_flux.simtime.patching.mocked_clocks import without_mocks
+from pytest_flux.simtime.patching.process_patches import keep_lead_of_times
 from pytest_flux.simtime.patching.replacements import Replacements
 from pytest_flux.simtime.patching.saved_clocks import find_holders, replace_saved
 from pytest_flux.simtime.patching.time_patches import replace_clocks, restore_clocks
@@ -185,6 +186,7 @@ def invite_processes(driver: Driver, directory: str, timeout: float) -> Iterator
         # A former member still has its patches.
         if not joining.has_joined():
             replacements = Replacements(*joining.SHARING_PLACES)
+            stack.callback(keep_lead_of_times)
             stack.callback(replacements.undo)
             replacements.apply()
             stack.enter_context(replacing_imported(replacements))

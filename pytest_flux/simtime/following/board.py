@@ -35,7 +35,8 @@ DEBUGGED = 10  # The member that is stopped in a debugger.
 STRETCH_LIMIT = 11  # The duration of ``stretch``; 0 for True and False.
 EVENT = 12  # The time of the last shared event (``stretch.py``).
 HAS_STRETCHED = 13  # Whether a member's wait has been lengthened. The driver resets it.
-_FIELDS = 14
+ELAPSED = 14  # ``os.times().elapsed`` minus ``time.monotonic()``, in units of ``monotonic.ELAPSED_UNIT``.
+_FIELDS = 15
 
 _HEADER = struct.Struct("9q")
 _MOST_THREADS = 500

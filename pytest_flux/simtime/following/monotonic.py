@@ -16,6 +16,9 @@ if TYPE_CHECKING:
 
 CLOCKS = ("monotonic", "perf_counter")
 
+ELAPSED_UNIT = 1 / 128
+"""The precision of the origin of ``os.times().elapsed``. A power of two keeps the length of a sleep exact."""
+
 _TICKS = 1 << 24
 """Ticks per second. Floats represent whole ticks exactly for 17 years."""
 
@@ -29,6 +32,9 @@ class ContinuedClocks:
     def __init__(self) -> None:
         self.leads = dict.fromkeys(CLOCKS, 0)
         """Nanoseconds by which each clock is ahead of the system's."""
+
+    elapsed_lead = 0.0
+    """The seconds by which ``os.times().elapsed`` is ahead. Only ``processes=True`` makes it virtual."""
 
     date_offset: int | None = None
     """In a task that has outlived the block: the nanoseconds from ``monotonic_ns()`` to the instance's date.

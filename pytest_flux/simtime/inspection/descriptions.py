@@ -29,6 +29,7 @@ _BUSY_PROCESS = (
     "makes jobs run at real speed, so sleep between the polls"
 )
 _JUMPED_OVER = "wait for it first, as wait_all() does for jobs, use a stand-in, or let it sleep between its polls"
+_SHARE = "a tool's own `flux start` shares the clock only inside `with clock.follow(processes=True)`"
 _JOIN = (
     "use `with clock.follow(processes=True)`, and start it and wait for it inside this block (CPython 3.10 or later, "
     "without -S, with the environment that it inherits)"
@@ -54,7 +55,7 @@ def describe(hold: Hold, *, is_obstacle: bool = False) -> Hold:
         # The user knows the task, not its shell.
         pid = next(iter(process_table.children_finder()(pid)), pid)
     reason = f"is waiting for {state_of(pid, hold.thread or pid)}"
-    remedy = hold.remedy or (USE_THE_CLOCK if hold.thread else _suggest_remedy(pid))
+    remedy = hold.remedy or (USE_THE_CLOCK if hold.thread else _suggest_remedy(pid, hold))
     return hold._replace(owner=name_process(pid), reason=reason, remedy=remedy)
 
 
@@ -66,7 +67,17 @@ def explain(holds: Iterable[Hold]) -> str:
     return "\n  and ".join([*(str(describe(each, is_obstacle=True)) for each in holds[:_MOST_HOLDS]), *more])
 
 
-def _suggest_remedy(pid: int) -> str:
+def _is_in_own_instance(pid: int, root: int) -> bool:
+    """Whether a process belongs to an instance that the watched program ``root`` has started."""
+    if root <= 0:
+        return False
+    lineage = {pid, *process_table.ancestors_of(pid)} - process_table.ancestors_of(root)
+    return any(process_table.name_of(each).startswith(("flux-start", "flux-broker")) for each in lineage)
+
+
+def _suggest_remedy(pid: int, hold: Hold) -> str:
+    if not hold.in_job and not open_block() and _is_in_own_instance(pid, hold.root):
+        return _SHARE
     if _arguments_of(pid)[1:2] == ["-IS"] and not _has_clock(pid):
         return "it cannot find the clock, so keep PYTEST_FLUX_CLOCK in its environment"
     if _runs_python(pid) and not is_own_program(pid):

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import math
 import sys
+from types import BuiltinFunctionType
 
-from pytest_flux.simtime.following.board import Table
+from pytest_flux.simtime.following.board import ELAPSED, Table
 from pytest_flux.simtime.following.current import Builtin, active_follower, before_effect, caller, current
-from pytest_flux.simtime.following.monotonic import continued
+from pytest_flux.simtime.following.monotonic import ELAPSED_UNIT, continued
 from pytest_flux.simtime.following.packages import is_real
 from pytest_flux.simtime.patching.io_patches import reject_overflow, wait_for_descriptors
+from pytest_flux.simtime.patching.time_patches import rebind
 from pytest_flux.system import optional_features
 from pytest_flux.system.unpatched import select
 
@@ -33,7 +36,15 @@ def _with_effect(original: Callable[..., Any]) -> Callable[..., Any]:
 def _os_places(os: Any) -> Iterator[Place]:  # noqa: ANN401
     for name in ("kill", "killpg", "_exit"):
         yield os, name, Builtin(getattr(os, name), _with_effect(getattr(os, name)))
-    yield os, "times", _replace_times(os.times)
+    if not isinstance(os.times, Builtin):
+        yield os, "times", _replace_times(os.times)
+
+
+def keep_lead_of_times() -> None:
+    """Called after a block. As with the monotonic clocks, a value that code has seen must not go back."""
+    original = sys.modules["os"].times
+    if continued.elapsed_lead and isinstance(original, BuiltinFunctionType):
+        rebind({id(original): _replace_times(original)})
 
 
 def _replace_times(original: Callable[[], Any]) -> Builtin:
@@ -41,10 +52,11 @@ def _replace_times(original: Callable[[], Any]) -> Builtin:
         result, followed = original(), current()
         if is_real(caller(2)):
             return result
-        now = continued.monotonic() if followed is None else followed[0].monotonic.seconds(followed[0].now)
-        if followed is not None:
-            followed[0].monotonic.remembered.add("monotonic")
-        # The elapsed time counts from an arbitrary moment.
+        now = result[4] + continued.elapsed_lead
+        if followed is not None and (board := followed[0].board) is not None:
+            now = followed[0].monotonic.seconds(followed[0].now) + board.fields[ELAPSED] * ELAPSED_UNIT
+            lead = math.ceil((now - result[4]) / ELAPSED_UNIT) * ELAPSED_UNIT
+            continued.elapsed_lead = max(continued.elapsed_lead, lead)
         return type(result)((*result[:4], now))
 
     return Builtin(original, times)

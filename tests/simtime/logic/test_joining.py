@@ -173,7 +173,7 @@ def test_a_block_restores_everything(instance, monkeypatch, tmp_path):
         monkeypatch.setattr(patches, name, getattr(calls, name))
     monkeypatch.setattr(joining, "leave_clock", calls.leave_clock)
     monkeypatch.setattr(patches, "_late", {instance.uri})
-    calls.Members.return_value.board = SimpleNamespace(fields=[0] * 14, directory=str(tmp_path))
+    calls.Members.return_value.board = SimpleNamespace(fields=[0] * 15, directory=str(tmp_path))
     originals = time.sleep, threading.Thread.start, os.stat
     with patches.follow(instance, 5 * S, 9):
         driver = active_follower()

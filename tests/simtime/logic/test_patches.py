@@ -165,7 +165,7 @@ def test_the_timeout_of_a_program(followed, monkeypatch, has_descriptor):
 
 def test_clocks(followed, leads):
     def read():
-        clocks = time.monotonic(), time.clock_gettime(time.CLOCK_MONOTONIC), os.times().elapsed
+        clocks = time.monotonic(), time.clock_gettime(time.CLOCK_MONOTONIC)
         return [*clocks, time.monotonic_ns() / 1e9, time.clock_gettime_ns(time.CLOCK_MONOTONIC) / 1e9]
 
     before = read()
@@ -175,8 +175,8 @@ def test_clocks(followed, leads):
     assert read() == pytest.approx([each + 3600 for each in before], abs=1e-3)
     assert (followed.monotonic.remembered, time.clock_gettime(time.CLOCK_REALTIME) > 1.5e9) == ({"monotonic"}, True)
     assert len({time.monotonic() for _ in range(300)}) == 2
-    for name in ("time.monotonic()", "os.times().elapsed", "time.clock_gettime(time.CLOCK_MONOTONIC)"):
-        assert eval(name, {"__name__": "pluggy", "time": time, "os": os}) != pytest.approx(before[0] + 3600, abs=600)
+    for name in ("time.monotonic()", "time.clock_gettime(time.CLOCK_MONOTONIC)"):
+        assert eval(name, {"__name__": "pluggy", "time": time}) != pytest.approx(before[0] + 3600, abs=600)
     with waiting.real_time:
         assert current() is None
         leads["perf_counter"] = 10**15

@@ -16,6 +16,9 @@ instance = flux_instance(broker="embedded", clock="manual", attrs={"clock.start"
     ("arguments", "expected"),
     [
         ("+%s.%N", "946728000.250000000"),
+        ("-d now +%s.%N", "946728000.250000000"),
+        ("-d '1 hour ago' +%s.%N", "946724400.250000000"),
+        ("-d 10:30 +%N", "000000000"),
         ("'+%F %T'", "2000-01-01 14:00:00"),
         ("-uIseconds", "2000-01-01T12:00:00+00:00"),
         ("-d '+1 hour' +%s", "946731600"),
