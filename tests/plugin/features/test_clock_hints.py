@@ -61,3 +61,24 @@ def test_a_stalled_subprocess_is_explained_while_it_hangs(pytester, option):
     result = pytester.runpytest_subprocess(option)
     result.assert_outcomes(passed=1)
     assert result.stderr.str().count("nothing is moving the manual clock") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.heavy
+def test_a_tool_whose_own_instance_is_off_the_clock(run):
+    source = """
+        import subprocess, pytest
+
+        @pytest.mark.flux(clock="manual", timeout=8)
+        def test_inside(flux_instance):
+            flux_instance.program("solver", takes="2h")
+            with flux_instance.environ(), flux_instance.clock.follow():
+                subprocess.run(["flux", "start", "flux", "run", "solver"], check=True)
+
+        def test_outside(flux_instance):
+            subprocess.run(["sleep", "60"], timeout=0.1)
+        """
+    result = run(source)
+    result.assert_outcomes(failed=2)
+    result.stdout.fnmatch_lines(["E *own `flux start` shares the clock only *processes=True*"])
+    result.stdout.fnmatch_lines(["* no job has reached this instance", "*_ test_outside _*", "* is not inside *"])

@@ -185,6 +185,8 @@ def _searches(scene: Scene, instance: FluxInstance, clock_state: dict[str, Any])
 
 def _of_idle(scene: Scene, instance: FluxInstance, *, has_clock: bool) -> Iterator[Finding]:
     has_environ = instance_uri(os.environ) == instance.uri or scene.is_in("pytest_flux.instance.flux_instance")
+    # The failure of a test has ended its blocks.
+    has_environ = has_environ or instance.lifecycle.environ_left_at >= scene.started
     commands = objects.commands(scene.frames)
     yield from idle.find(instance, scene.started, commands, has_environ=has_environ, has_clock=has_clock)
 
