@@ -643,22 +643,25 @@ def test_wait_all_times_out_beside_an_endless_poller(flux):
 @pytest.mark.parametrize(
     ("seconds", "expected"), [(3600, 3640), pytest.param(30 * 86400, 30 * 86400 + 30, marks=pytest.mark.heavy)]
 )
-def test_run_until_sees_what_a_monitor_thread_has_found(flux, seconds, expected):
-    begin, job, states, stop = time.time(), flux.submit_mock(seconds), set(), threading.Event()
+def test_run_until_sees_what_a_monitor_thread_has_found(flux_instance_factory, seconds, expected):
+    # The thread's connection lasts as long as the instance.
+    flux = flux_instance_factory(broker="embedded", clock="manual")
+    with flux.clock.follow(processes=True):
+        begin, job, states, stop = time.time(), flux.submit_mock(seconds), set(), threading.Event()
 
-    def monitor():
-        while not stop.wait(70):
-            if time.time() - begin > seconds - 3600:
-                states.add(job.state)
+        def monitor():
+            while not stop.wait(70):
+                if time.time() - begin > seconds - 3600:
+                    states.add(job.state)
 
-    thread = threading.Thread(target=monitor)
-    thread.start()
-    try:
-        flux.clock.run_until(lambda: "INACTIVE" in states, limit=2 * seconds)
-        assert time.time() - begin == pytest.approx(expected, abs=30)
-    finally:
-        stop.set()
-        thread.join()
+        thread = threading.Thread(target=monitor)
+        thread.start()
+        try:
+            flux.clock.run_until(lambda: "INACTIVE" in states, limit=2 * seconds)
+            assert time.time() - begin == pytest.approx(expected, abs=30)
+        finally:
+            stop.set()
+            thread.join()
 
 
 @pytest.mark.slow

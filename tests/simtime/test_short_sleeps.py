@@ -46,6 +46,16 @@ def test_a_handler_in_a_batch_job_may_sleep(flux, tmp_path):
     assert (tmp_path / "saved").exists()
 
 
+def test_a_job_that_starts_between_two_calls_sleeps_in_virtual_time(flux):
+    first = flux.submit_mock("1h", cores_per_task=4)
+    job = flux.submit(["sleep", "0.01"])
+    flux.clock.run_until(lambda: first.state == "RUN")
+    first.cancel()
+    time.sleep(0.3)
+    flux.wait_all()
+    assert job.runtime.total_seconds() == 0.01
+
+
 def test_a_slow_condition_shortens_no_sleep(gated):
     job = gated.submit("sleep 0.01; sleep 0.01")
     gated.clock.run_until(lambda: time.sleep(0.15) or job.state == "INACTIVE")

@@ -234,7 +234,7 @@ class Broker:
             job_events=subsystems.count_job_events,
             has_jobs=subsystems.has_active_jobs,
             live_jobs=subsystems.live_jobs,
-            executing_jobs=subsystems.executing_jobs,
+            newest_job=subsystems.newest_job,
             killed_jobs=subsystems.killed_jobs,
             initial_program=self._initial_program,
             waits_for_site=subsystems.waits_for_site,

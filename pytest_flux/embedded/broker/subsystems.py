@@ -519,11 +519,11 @@ class Subsystems:
         """Whether no job is being started or killed at the moment."""
         return self._executor is None or self._executor.is_settled
 
-    def executing_jobs(self) -> list[int]:
-        """The ids of the jobs that have processes, or are about to."""
-        if self._executor is None:
-            return []
-        return self._executor.executing_jobs()
+    def newest_job(self) -> int:
+        """The id of the job that was submitted last, or 0."""
+        if self._manager is None:
+            return 0
+        return self._manager.table.max_jobid
 
     def killed_jobs(self) -> list[int]:
         """The ids of the jobs that are being killed."""

@@ -35,15 +35,14 @@ class OverdueSleeps:
         self._sleepers = sleepers
         self._table = table
         self._driven_until = -math.inf
-        # The count of sleeps and the running jobs at the last step.
-        self._sleeps = 0
-        self._jobs: list[int] = []
+        # The count of sleeps and the newest job at the last step.
+        self._sleeps = self._newest_job = 0
         self._job_events = 0
 
     def note_step(self, seconds: float) -> None:
         """Record that a client moves time, and may take ``seconds`` to send its next request."""
         self._driven_until = self._reactor.monotonic() + seconds
-        self._sleeps, self._jobs = self._sleepers.count, self._workload.executing_jobs()
+        self._sleeps, self._newest_job = self._sleepers.count, self._workload.newest_job()
 
     def note_look(self, *, has_goal: bool) -> None:
         """Record a look of the stepper. Its first has no goal, and must not count each time that a test polls."""
@@ -53,15 +52,19 @@ class OverdueSleeps:
 
     def must_end(self, path: str, number: int, *, is_driven: bool) -> bool:
         """Whether the sleep ``number`` ends now. ``path`` is its ``Turn.job``."""
-        jobs = set(path.lstrip("/").split("/"))
-        if not is_driven and not self._is_between_steps(jobs, number):
+        jobs = path.lstrip("/").split("/")
+        if not is_driven and not self._is_between_steps(jobs[0], number):
             return True
-        return bool(jobs & (self._keeper.killed_jobs() | self._keeper.changing_jobs())) or self.is_clock_blocked()
+        awaited = self._keeper.killed_jobs() | self._keeper.changing_jobs()
+        return not awaited.isdisjoint(jobs) or self.is_clock_blocked()
 
-    def _is_between_steps(self, jobs: set[str], number: int) -> bool:
+    def _is_between_steps(self, job: str, number: int) -> bool:
         if self._reactor.monotonic() >= self._driven_until:
             return False
-        return number <= self._sleeps or not jobs.isdisjoint(map(f58plain, self._jobs))
+        # Job ids grow, and the digits of F58 are in the order of ASCII.
+        newest = f58plain(self._newest_job)
+        is_of_earlier_job = bool(job) and (len(job), job) <= (len(newest), newest)
+        return number <= self._sleeps or is_of_earlier_job
 
     def is_clock_blocked(self) -> bool:
         """Whether a job takes so long to exit or start that it may be waiting for a sleep outside it."""

@@ -91,8 +91,8 @@ class Workload(NamedTuple):
     """Whether any job is pending or running."""
     live_jobs: Callable[[], list[int]]
     """The ids of the jobs that have yet to reach the state CLEANUP."""
-    executing_jobs: Callable[[], list[int]]
-    """The ids of the jobs that have processes, or are about to."""
+    newest_job: Callable[[], int]
+    """The id of the job that was submitted last, or 0."""
     killed_jobs: Callable[[], list[int]]
     """The ids of the jobs that are being killed."""
     initial_program: Callable[[], int]

@@ -426,12 +426,8 @@ class JobExec:
         """Whether no job is being started or killed."""
         return not self._beginning and all(execution.is_settled for execution in self._real.values())
 
-    def executing_jobs(self) -> list[int]:
-        """The ids of the jobs that have processes, or are about to."""
-        return list(self._real)
-
     def killed_jobs(self) -> list[int]:
-        """The ids of those that are being killed."""
+        """The ids of the jobs that are being killed."""
         return [job_id for job_id, execution in self._real.items() if execution.is_being_killed]
 
     def _ended(self, job_id: int) -> None:

@@ -63,7 +63,7 @@ class Broker:
         self.attributes = Attributes({"clock.mode": "manual", "rundir": rundir})
         self.work = SimpleNamespace(busy=False, unsettled=False, helpers=set(), job_events=0, has_jobs=False)
         vars(self.work).update(roots=[], spares=[], clients=[], live_jobs=[], initial_program=0, waits_for_site=False)
-        vars(self.work).update(executing_jobs=[], killed_jobs=[])
+        vars(self.work).update(newest_job=0, killed_jobs=[])
         workload = Workload(*(lambda name=name: getattr(self.work, name) for name in Workload._fields))
         self.keeper = kind(self.clock, self, self.router, self.overlay, self.attributes, workload)
         self.holds = []
@@ -397,7 +397,7 @@ def test_a_nested_instance_ends_only_its_own_sleeps(broker, killed, changing, en
 
 @pytest.mark.parametrize(("look", "seconds"), [(None, thresholds.BETWEEN_CALLS), (Look(), thresholds.BETWEEN_STEPS)])
 def test_only_new_work_sleeps_in_real_time_between_two_steps(broker, look, seconds):
-    broker.change(executing_jobs=[1])
+    broker.change(newest_job=1)
     sleeps = [broker.sleep(0.5, or_real=True)]
     broker.advance(0.1, look=look)
     sleeps += [broker.connect(sleep=0.5, pid=7, or_real=True, job=job) for job in ("/f2", "/f3", "")]
