@@ -718,9 +718,11 @@ class FluxInstance(Hinting):
         """Every submission that was rejected since the test started, in order, including those inside batch jobs."""
         rejections = self.lifecycle.history.rejections()
         if rejections is None:
+            remedy = "assert on the stderr of the submitting command"
+            if self.settings.broker != "embedded" and self.lifecycle.engine() != "embedded":
+                remedy = f"set broker='embedded', or {remedy}"
             error = RuntimeError(
-                "rejections are recorded only by a running embedded instance that was started for tests; "
-                "set broker='embedded', or assert on the stderr of the submitting command"
+                f"rejections are recorded only by a running embedded instance that was started for tests; {remedy}"
             )
             raise needs_embedded("flux_instance.rejections", error)
         return rejections
