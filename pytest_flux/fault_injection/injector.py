@@ -17,7 +17,7 @@ from pytest_flux import findings
 from pytest_flux.client.control_connection import connect
 from pytest_flux.fault_injection.base import Fault, IdOfJob, ImpossibleFault
 from pytest_flux.fault_injection.journal import Journal
-from pytest_flux.fault_injection.plan import Broken, History, Plan
+from pytest_flux.fault_injection.plan import Broken, Entry, History, Plan
 from pytest_flux.fault_injection.target import Condition, Instance, has_clock, time_of
 from pytest_flux.fault_injection.watcher import Watcher
 from pytest_flux.feature_support import waiting
@@ -36,6 +36,13 @@ _CLOCK_TIMEOUT = 0.5
 def tell(history: History) -> str:
     """Format a history, with one line for each entry."""
     return "\n".join(f"{time:%Y-%m-%d %H:%M:%S} {what}" for time, what in history)
+
+
+def _report_missed_entries(entries: list[Entry]) -> None:
+    for entry in entries:
+        was_reported, entry.is_reported = entry.is_reported, True
+        if entry.is_expected and not was_reported and (text := entry.why_missed()):
+            _report_missed(text)
 
 
 def _report_missed(text: str) -> None:
@@ -229,14 +236,26 @@ class Faults:
         self._is_retired = True
 
     def _undo(self, *, releases_jobs: bool) -> None:
-        """Internal: :meth:`close`, end the lasting faults, and start an empty plan for the next test."""
-        self.close()
+        """Internal: end the current test's faults. Unless fixtures have others, start a new plan for the next."""
+        plan = self._plan
+        if not plan.claims:
+            self.close()
         with waiting.real_time, self._lock:
-            for fault, error in self._plan.undo(releases_jobs=releases_jobs):
+            _report_missed_entries(plan.unclaimed(plan.entries))
+            for fault, error in plan.undo(releases_jobs=releases_jobs):
                 fact = f"{fault!r} may still be in effect in the instance at {self._flux.uri}: {error}"
                 findings.report(findings.Finding("fault-not-undone", fact, "undo it by hand", is_urgent=True))
+        if not plan.claims:
             self._plan, self._pause = Plan(self._flux), None
             self.history = self._plan.history
+        elif self._watcher is not None:
+            self._watcher.update()
+
+    def _check_again(self) -> None:
+        """Internal: put back the last broken condition, whose error has not failed a test after all."""
+        condition, self._plan.last_broken = self._plan.last_broken, None
+        if condition is not None and self._is_reachable():
+            self.always(condition)
 
     def close(self) -> None:
         """Cause no more faults, and report those that never happened."""
@@ -244,17 +263,15 @@ class Faults:
             self._successor.close()
         self._stop_watcher()
         self._close_journal()
-        for entry in self._plan.entries:
-            was_reported, entry.is_reported = entry.is_reported, True
-            if entry.is_expected and not was_reported and (text := entry.why_missed()):
-                _report_missed(text)
+        _report_missed_entries(self._plan.entries)
         self._report_pending_error()
 
-    def _report_pending_error(self) -> None:
-        """Internal: report the error that :meth:`check` has had no chance to raise."""
+    def _report_pending_error(self) -> bool:
+        """Internal: report the error that :meth:`check` has had no chance to raise. Return whether there was one."""
         error, self._error = self._error, None
         if error is not None:
             _report_missed(f"a fault or condition raised {error!r}")
+        return error is not None
 
     @contextmanager
     def _editing_plan(self) -> Iterator[None]:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import heapq
 import itertools
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timezone
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from pytest_flux.fault_injection.base import Fault, Lasting, OfJob, TooLate
 from pytest_flux.fault_injection.target import Condition, Instance, has_clock, time_of
@@ -26,6 +26,7 @@ History = list[tuple[datetime, str]]
 """What has happened: times, each with a fault and "begins" or "ends"."""
 
 
+_T = TypeVar("_T")
 _EXPIRED = "the instance had expired"
 
 
@@ -89,10 +90,11 @@ class Plan:
         self._flux = flux
         # The time from which ``at=`` counts; None until the test uses the faults, and again after a restart.
         self._start: float | None = None
-        # The number of entries that earlier tests and wide fixtures have added.
-        self._inherited = 0
-        # A heap of timed actions. The counter keeps those of the same time in order.
-        self._timed: list[tuple[float, int, Callable[[], None]]] = []
+        # The entries and conditions that are not the current test's, by their owner, such as a wide fixture.
+        self.claims: dict[object, list[object]] = {}
+        self.last_broken: Condition | None = None
+        # A heap of timed actions, each bound to its entry. The counter keeps those of the same time in order.
+        self._timed: list[tuple[float, int, partial[None]]] = []
         self._counter = itertools.count()
         self._waiting: list[Entry] = []
         self._lasting: list[Entry] = []
@@ -164,6 +166,7 @@ class Plan:
                     raise Broken(f"{name} is false at {self._instance_time():%Y-%m-%d %H:%M:%S}")
             except BaseException:
                 self.conditions.remove(condition)
+                self.last_broken = condition
                 raise
 
     def end_all(self) -> None:
@@ -172,12 +175,18 @@ class Plan:
             self._end_fault(entry)
 
     def undo(self, *, releases_jobs: bool) -> Iterator[tuple[Fault, Exception]]:
-        """End the faults that are in effect, and yield those that could not be ended, each with the error.
+        """Remove the faults and conditions of the current test. Yield each fault that cannot end, with the error.
 
-        Without ``releases_jobs``, skip the kinds that keep jobs from starting.
+        Without ``releases_jobs``, the kinds that keep jobs from starting stay in effect.
         """
+        for condition in self.unclaimed(self.conditions):
+            self.conditions.remove(condition)
+        for entry in self.unclaimed(self.entries):
+            self.entries.remove(entry)
+            self._stop_waiting(entry)
+        self._timed = sorted(each for each in self._timed if each[2].args[0] in self.entries)
         # Repair the instance itself before waiting jobs start.
-        for entry in sorted(self._lasting, key=_holds_jobs):
+        for entry in sorted(self.unclaimed(self._lasting), key=_holds_jobs):
             if _holds_jobs(entry) and not releases_jobs:
                 continue
             try:
@@ -185,13 +194,19 @@ class Plan:
             except (OSError, PytestFluxError) as error:
                 yield entry.fault, error
 
-    def hand_on(self) -> None:
-        """Note that the faults so far are not those of the next test."""
-        self._inherited = len(self.entries)
+    def claim(self, owner: object) -> None:
+        """Give the faults and conditions that have no owner yet to one that outlives the current test."""
+        if new := self.unclaimed([*self.entries, *self.conditions]):
+            self.claims.setdefault(owner, []).extend(new)
+
+    def unclaimed(self, among: list[_T]) -> list[_T]:
+        """The entries or conditions that belong to the current test."""
+        claimed = {id(each) for claim in self.claims.values() for each in claim}
+        return [each for each in among if id(each) not in claimed]
 
     def excuse(self) -> None:
         """Never report the current test's faults as missed, because the test has skipped itself."""
-        for entry in self.entries[self._inherited :]:
+        for entry in self.unclaimed(self.entries):
             entry.is_reported = True
 
     def note_jobs(self) -> None:
@@ -232,7 +247,7 @@ class Plan:
         for planned in (self._timed, self._waiting, self._lasting, self.conditions):
             planned.clear()
 
-    def _schedule_action(self, time: float, action: Callable[[], None]) -> None:
+    def _schedule_action(self, time: float, action: partial[None]) -> None:
         heapq.heappush(self._timed, (time, next(self._counter), action))
 
     def _begin_if_possible(self, entry: Entry) -> None:

@@ -145,10 +145,15 @@ class AttachedLifecycle(Lifecycle):
         """Close our copy of the log."""
         self._end()
 
-    def end_faults(self) -> None:
-        """Also undo the faults, because the instance keeps running. After a stop, connect again for that."""
+    def end_faults(self, *, of_fixtures: bool = True) -> None:
+        """Also undo the faults, because the instance keeps running. After a stop, connect again for that.
+
+        Without ``of_fixtures``, spare those that a wide fixture has added.
+        """
         if self.use.faults is None:
             return
+        if of_fixtures:
+            self.use.faults._plan.claims.clear()
         was_connected = self.is_running
         try:
             # A restoration first cancels the jobs that a fault has held back, so leave those faults to it.

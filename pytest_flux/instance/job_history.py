@@ -42,6 +42,8 @@ class Judged(NamedTuple):
     rejections: int = 0
     leader_restarts: int = 0
     has_exited: bool = False
+    unseen: frozenset[str] = frozenset()
+    """The codes of failures in this part that no filter has seen, and from which no marker has exempted a test."""
 
 
 class History(JobSource):

@@ -271,7 +271,7 @@ class Lifecycle:
         use, self.use = self.use, Use()
         use.end()
 
-    def end_faults(self) -> None:
+    def end_faults(self, *, of_fixtures: bool = True) -> None:
         """End the faults and conditions of an instance that will not be restored. Their effects end with it."""
         self.use.retire_faults()
 

@@ -128,5 +128,5 @@ def test_a_retry_after_many_jobs_is_recognized(monkeypatch, tmp_path):
     with pytest_flux.start(broker="embedded") as flux:
         for command in (flaky, "true", "true", flaky):
             flux.submit(command).wait()
-        found = jobs.find(flux, has_clock=False, is_complete=True)
+        found = find_all(Scene({flux: "flux"}, 0.0, has_passed=True))
         assert [each.is_guess for each in found if each.code == "job-failed"] == [True]

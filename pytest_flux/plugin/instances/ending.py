@@ -6,37 +6,34 @@ whatever they have not done by the end of a test is done here:
 * After the call, conditions are checked, and the finished jobs and rejections are noted as this test's.
 * After the teardown, the test's faults end, and the errors of stand-ins are raised.
 
-The faults of an instance from ``start()``, or with ``restore=False``, last until its stop.
+The faults of an instance from ``start()``, or with ``restore=False``, last until its stop. Those that a wide fixture
+adds to an attached or shared instance last until the fixture's teardown.
 """
 
 from __future__ import annotations
 
 import inspect
-from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.feature_support import waiting
-from pytest_flux.instance.all_jobs import active_states
-from pytest_flux.instance.errors import InstanceError
-from pytest_flux.instance.job_history import History, Judged
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import judged_jobs, users
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.tracebacks import is_plain
-from pytest_flux.plugin.verdict import filters
-from pytest_flux.protocol.job_state import CLEANUP, INACTIVE
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Generator, Iterator
 
+    from pytest_flux.fault_injection.injector import Faults
+    from pytest_flux.fault_injection.plan import Plan
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.instance.programs.program import Program
     from pytest_flux.plugin.verdict.phase import Phase
 
 __tracebackhide__ = is_plain
-_TIMEOUT = 10.0
 
 
 @dataclass
@@ -48,14 +45,50 @@ class _Uses:
     failed_stand_ins: list[Program] = field(default_factory=list)
     """The stand-ins that had an error when their instance was killed."""
     has_raised: bool = False
+    has_failed: bool = False
 
 
 _USES = pytest.StashKey[_Uses]()
-_JUDGED = pytest.StashKey[dict[History, Judged]]()
+_BROKEN: pytest.StashKey[Faults] = pytest.StashKey()
 
 
 def _uses_of(item: pytest.Item) -> _Uses:
     return item.stash.setdefault(_USES, _Uses())
+
+
+# -- wide fixtures
+
+
+def _plans(config: pytest.Config) -> Iterator[tuple[Lifecycle, Plan]]:
+    """The plans of the instances that are not restored. A restoration ends all faults, whoever has added them."""
+    for lifecycle in (instance.lifecycle for instance in users.running(config)):
+        if lifecycle.use.plan is not None and (_keeps_faults(lifecycle) or not lifecycle.can_be_restored):
+            yield lifecycle, lifecycle.use.plan
+
+
+def _keeps_faults(lifecycle: Lifecycle) -> bool:
+    return not (lifecycle.is_of_fixture and lifecycle.settings.restore)
+
+
+def pytest_flux_before_wide_fixture(request: pytest.FixtureRequest) -> None:
+    """Set the earlier faults aside, because the fixture may be set up in the middle of a test."""
+    for _, plan in _plans(request.config):
+        plan.claim(("before", request))
+    request.addfinalizer(partial(_end_fixture, request))
+
+
+def pytest_flux_wide_fixture_ran(request: pytest.FixtureRequest) -> None:
+    """The faults of the fixture do not end with the test, and are not excused if the test skips itself."""
+    for _, plan in _plans(request.config):
+        plan.claim(request)
+        plan.claims.pop(("before", request), None)
+
+
+def _end_fixture(request: pytest.FixtureRequest) -> None:
+    for lifecycle, plan in _plans(request.config):
+        if not _keeps_faults(lifecycle) and request in plan.claims:
+            del plan.claims[request]
+            lifecycle.end_faults(of_fixtures=False)
 
 
 # -- the call
@@ -68,7 +101,19 @@ def pytest_flux_after_call(item: pytest.Item) -> None:
             # A decorator may have caught the error too. unwrap() shows each wrapper to ``stop``.
             wrappers: list[object] = []
             test = inspect.unwrap(getattr(item, "function", object), stop=wrappers.append)
-            faults.check(caught_in=tuple(each.__code__ for each in (*wrappers, test) if hasattr(each, "__code__")))
+            codes = tuple(each.__code__ for each in (*wrappers, test) if hasattr(each, "__code__"))
+            try:
+                faults.check(caught_in=codes)
+            except BaseException:
+                if not instance.lifecycle.is_of_fixture:
+                    item.stash[_BROKEN] = faults
+                raise
+
+
+def pytest_flux_before_call(item: pytest.Item) -> None:
+    """A broken condition is not called again, but the retry of a test must not pass for that reason."""
+    if _BROKEN in item.stash:
+        item.stash[_BROKEN]._check_again()
 
 
 def pytest_flux_before_kill(item: pytest.Item, instance: FluxInstance) -> None:
@@ -86,14 +131,6 @@ def pytest_flux_before_orderly_stop(instance: FluxInstance, error: BaseException
         lifecycle.use.plan.excuse()
 
 
-def pytest_flux_after_wide_fixture(request: pytest.FixtureRequest) -> None:
-    """If faults outlive a test, those of a wide fixture are not excused when that test skips itself."""
-    for instance in users.running(request.config):
-        lifecycle = instance.lifecycle
-        if lifecycle.use.plan is not None and not (lifecycle.is_of_fixture and instance.settings.restore):
-            lifecycle.use.plan.hand_on()
-
-
 @pytest.hookimpl(tryfirst=True)
 def pytest_flux_add_facts(phase: Phase) -> None:
     """Note the test's instances when its own code has finished. This precedes the search for findings."""
@@ -105,33 +142,12 @@ def pytest_flux_add_facts(phase: Phase) -> None:
     uses = _uses_of(item)
     uses.instances = {instance: instance not in renewed for instance in instances}
     uses.has_raised = phase.is_test_call and phase.error is not None
+    uses.has_failed = phase.failed
     for instance, continues in uses.instances.items():
         if isinstance(phase.error, pytest.skip.Exception) and (plan := instance.lifecycle.use.plan) is not None:
             plan.excuse()
         if continues and phase.is_test_call:
-            _note_judged(item, instance)
-
-
-def _note_judged(item: pytest.Item, instance: FluxInstance) -> None:
-    """A job that finishes after this moment counts for the next test, so that no failure is lost between two."""
-    lifecycle = instance.lifecycle
-    history = lifecycle.history
-    errors = filters.errors_of_any_test(item.session)
-    is_needed = filters.has_a_cause(errors) or "stand-in-bypassed" in errors or lifecycle.use.programs
-    if not is_needed or not lifecycle.is_running or lifecycle.is_suspended:
-        return
-    judged, restarts = item.stash.setdefault(_JUDGED, {}), lifecycle.run.leader_restarts
-    if lifecycle.pid is not None and not lifecycle.is_leader_alive():
-        judged[history] = Judged(leader_restarts=restarts, has_exited=True)
-        return
-    # `flux run` returns while its job is in CLEANUP, but filters see a failure only afterwards.
-    finished = INACTIVE if "job-failed" in filters.errors_of(item) else CLEANUP
-    # After an error, the next test examines these jobs as well, or says that it cannot.
-    with waiting.real_time, suppress(OSError, InstanceError), history.answering_within(_TIMEOUT):
-        jobs = instance.jobs
-        states = active_states(history.connect(), jobs)
-        ids = frozenset(job.id for job in jobs if states.get(job.id, INACTIVE) >= finished)
-        judged[history] = Judged(ids, len(history.rejections() or ()), restarts)
+            judged_jobs.note(item, instance)
 
 
 def pytest_flux_add_evidence(phase: Phase) -> None:
@@ -165,17 +181,16 @@ def _end_uses(item: pytest.Item) -> list[BaseException]:
         use = instance.lifecycle.use
         stand_ins += use.programs
         if not continues:
-            instance.lifecycle.end_faults()
-        elif use.faults is not None:
-            use.faults._plan.hand_on()
-            if uses.has_raised:
-                use.faults._report_pending_error()
+            instance.lifecycle.end_faults(of_fixtures=False)
+        if use.faults is not None:
+            # The error is not the next test's. But after a skip or an expected failure, its condition still applies.
+            if uses.has_raised and use.faults._report_pending_error() and not uses.has_failed:
+                use.faults._check_again()
+            if continues:
+                use.faults._plan.claim("earlier tests")
     return [error for program in stand_ins for error in program._take_errors()]
 
 
 def pytest_flux_after_protocol(item: pytest.Item) -> None:
-    """Only now leave the test's jobs out of later searches. A retry of the same test must still see them."""
-    judged = item.stash.get(_JUDGED, {})
-    while judged:
-        history, history_judged = judged.popitem()
-        history.judged = history_judged
+    """pytest will not run the test again."""
+    judged_jobs.apply(item)

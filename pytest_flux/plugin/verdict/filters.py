@@ -65,12 +65,17 @@ def has_a_cause(codes: Iterable[str]) -> bool:
     return any(CODES[code].kind == CAUSE for code in codes)
 
 
+def has_marker(item: pytest.Item) -> bool:
+    """Whether a marker gives a test filters of its own."""
+    return any("findings" in marker.kwargs for marker in item.iter_markers("flux"))
+
+
 def errors_of_any_test(session: pytest.Session) -> frozenset[str]:
     """The codes that fail at least one test of the run. Without them, no evidence is needed for later tests."""
     if _OF_ANY_TEST not in session.stash:
         codes = {code for code, kind in kinds_of(session.config).items() if kind == ERROR}
         for item in session.items:
-            if any("findings" in marker.kwargs for marker in item.iter_markers("flux")):
+            if has_marker(item):
                 codes |= errors_of(item)
         session.stash[_OF_ANY_TEST] = frozenset(codes)
     return session.stash[_OF_ANY_TEST]

@@ -77,6 +77,33 @@ def test_faults_end_with_their_test(run, engine, scope):
     result.stdout.no_fnmatch_line("*fault-not-undone*")
 
 
+def test_the_faults_of_a_wide_fixture_last_as_long_as_the_fixture(run):
+    source = """
+        import pytest
+        from pytest_flux.faults import drain, refuse
+
+        @pytest.fixture(scope="class", params=[0, 1])
+        def drained(flux_instance, request):
+            flux_instance.faults.add(drain(rank=request.param))
+            return str(request.param)
+
+        class TestDrained:
+            @pytest.mark.parametrize("turn", range(2))
+            def test_it(self, flux_instance, drained, request, turn):
+                assert list(flux_instance.resources["drain"]) == [drained]
+                flux_instance.submit(["true"]).check()
+                flux_instance.faults.add(refuse())
+                request.getfixturevalue("tmp_path")
+
+        def test_later(flux_instance):
+            flux_instance.submit(["true"], nodes=2).check()
+    """
+    with pytest_flux.start(broker="embedded", size=2) as flux:
+        result = run(source, f"--flux-uri={flux.uri}", "--flux-scope=session")
+    result.assert_outcomes(passed=5)
+    result.stdout.no_fnmatch_line("*fixture-faults-ended*")
+
+
 @produces("fault-not-undone")
 def test_a_fault_that_cannot_end_is_reported_and_the_others_end(run):
     source = """

@@ -27,7 +27,7 @@ EVIDENCE = {
 LATE, SILENT = "the last test of the fixture gets the report", "no test gets a report"
 EXCEPTIONS = [
     ("fault-steps-.*|fault-wide_start-(teardown|shutdown)", LATE, "the fault may still happen in a later test"),
-    ("crash-(steps|wide_start)-teardown", LATE, "a later test may restart the broker, so only the stop judges it"),
+    ("crash-(steps|wide_start)-(teardown|shutdown)", LATE, "a broker may be restarted, so only the stop judges it"),
     ("crash-.*-kill", SILENT, "kill() promises to report no error"),
 ]
 """Patterns for cells, each with its result and the reason."""

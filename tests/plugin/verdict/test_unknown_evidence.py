@@ -131,6 +131,50 @@ def test_steps_answer_for_their_own_jobs_and_faults(run):
     result.stdout.no_fnmatch_line('*job="skipped"*')
 
 
+def test_nothing_is_lost_between_the_tests_of_a_started_instance(run):
+    pytest.importorskip("pytest_rerunfailures")
+    source = """
+        import threading
+        import pytest, pytest_flux
+
+        @pytest.fixture(scope="module")
+        def flux():
+            with pytest_flux.start(broker="embedded") as flux:
+                yield flux
+
+        def test_unfiltered(flux):
+            flux.submit(["false"]).wait()
+
+        @pytest.mark.flux(findings="error:job-failed")
+        @pytest.mark.parametrize("turn", [1, 2])
+        def test_filtered(flux, turn):
+            pass
+
+        def test_skip(flux):
+            called = threading.Event()
+            flux.faults.always(lambda _: called.set())
+            called.wait()
+            pytest.skip("optional")
+
+        @pytest.mark.flaky(reruns=1)
+        def test_still_broken(flux):
+            pass
+
+        def test_last(flux):
+            pass
+    """
+    result = run(source, "-p", "rerunfailures")
+    assert result.parseoutcomes() == {"passed": 4, "failed": 1, "skipped": 1, "rerun": 1}
+    assert [len(notices_of(result, f"test_filtered[{turn}]")) for turn in (1, 2)] == [1, 0]
+
+
+def test_bad_days_say_that_they_skip_the_filters(run):
+    source = "def test_it(flux_instance): flux_instance.submit_mock('1h').wait()"
+    result = run(source, "--flux-bad-days=1", "--flux-findings=error:job-failed")
+    result.assert_outcomes(passed=1)
+    result.stdout.fnmatch_lines(["*::test_it: error:job-failed could not be checked: --flux-bad-days *"])
+
+
 @produces("fixture-job-failed")
 @avoids("fixture-job-failed")
 def test_failed_jobs_of_a_wide_fixture_are_named_once(run):

@@ -33,6 +33,7 @@ from pytest_flux.plugin.features.planned_faults import read_marker
 from pytest_flux.plugin.session.rerun import Recording, Rerunner
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import given_settings, options
+from pytest_flux.plugin.verdict import filters
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.simtime.driving.patches import find_time_machine, leave
@@ -199,6 +200,15 @@ class BadDays:
             call.stop = time.time()
             call.start = call.stop - call.duration
             return (yield)
+
+    def pytest_flux_add_facts(self, phase: Phase) -> None:
+        """Faults make jobs fail on purpose, so the search does not apply filters for causes."""
+        is_shown = self._attempt is not None and self._attempt.has_instance and not self._attempt.is_hidden
+        if is_shown and phase.is_test_call and phase.outcome == "passed":
+            from pytest_flux.plugin.features.causes.unknown import OF_JOBS, Unknown, resolve
+
+            skipped = Unknown(OF_JOBS, "--flux-bad-days does not examine the jobs of a day with faults")
+            phase.findings += resolve([skipped], filters.errors_of(phase.item))
 
     def pytest_flux_add_evidence(self, phase: Phase, evidence: Evidence) -> None:
         """Add the day to the report of a failure."""

@@ -131,6 +131,7 @@ def find(instance: FluxInstance, *, has_clock: bool, is_complete: bool) -> Itera
     history = instance.lifecycle.history
     jobs = unjudged_jobs(instance) if is_complete else some_jobs(instance)
     read_details(jobs)
+    yield Unknown(history.judged.unseen, "a failure in this instance belongs to an earlier test without the filter")
     recorded = history.rejections()
     if recorded is None:
         reason = "only embedded instances that were started for tests record rejections"
