@@ -35,10 +35,6 @@ if TYPE_CHECKING:
 _NAME = r"[\w.+@-]+"
 _HEADING = re.compile(r" *#[0-9.]+ ")
 _SCRIPT = "{{tmpdir}}/script"
-# The names that tempfile, mktemp, Flux, uuid and process ids can produce.
-_MAY_BE_RANDOM = re.compile(r"[a-z0-9_]{8}|^tmp\.|flux-|\d\d")
-# The start of a substitution, or of the quoted pattern of a command.
-_OPEN_PATTERN = re.compile(r"""(?:\bs([|;])[^|;\n]*\1|\b(?:sed|e?grep|awk)(?: +-\S+)* +['"]+[^'"\s][^'"\n]*)$""")
 
 
 class Summary(str):
@@ -269,7 +265,7 @@ def _mask_paths(text: str, base: str | None, *, is_numbered: bool = False) -> st
     numbers: dict[str, int] = {}
 
     def replace(replacement: str, match: re.Match[str]) -> str:
-        if _ends_longer_path(match) or (replacement == "<tmp>" and _is_fixed_in_pattern(match)):
+        if _ends_longer_path(match):
             return match[0]
         if is_numbered and replacement == "<tmp>" and (number := numbers.setdefault(match[0], len(numbers) + 1)) > 1:
             return f"<tmp{number}>"
@@ -289,15 +285,6 @@ def _ends_longer_path(match: re.Match[str]) -> bool:
     # A shell's operators end a word too, but the brackets of our placeholders are no operators.
     word = re.split(r"[\s=:,'\"<>;|&(]", re.sub(r"<(tmp\d*|cwd|job)>", "_", before))[-1]
     return "/" in word.removeprefix("//")
-
-
-def _is_fixed_in_pattern(match: re.Match[str]) -> bool:
-    """Whether a path that cannot vary continues a pattern, as in ``s|/a|/tmp/b|``, where ``|`` is no operator."""
-    directory, name = os.path.split(match[0])
-    if directory != "/tmp" or _MAY_BE_RANDOM.search(name):
-        return False
-    before = match.string[max(match.start() - 200, 0) : match.start()]
-    return "/" in re.split(r"[\s=:,'\"]", before)[-1] and _OPEN_PATTERN.search(before) is not None
 
 
 def _current_directory() -> str | None:

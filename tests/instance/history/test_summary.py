@@ -66,15 +66,6 @@ def test_paths(text, masked, monkeypatch):
     assert _mask_paths(text.replace("TMP", directory), "/base") == masked.replace("TMP", directory)
 
 
-@pytest.mark.parametrize("form", ["sed 's|/a|{}|'", "sed -e x -e 's;/a;{}/b;g'", "grep -E '/a|{}'"])
-def test_only_paths_that_can_vary_are_masked_in_patterns(form, monkeypatch):
-    monkeypatch.setattr("pytest_flux.instance.history.summary.tempfile.gettempdir", lambda: "/tmp")
-    fixed = form.format("/tmp/run")
-    assert _mask_paths(f"{fixed} a/b>/tmp/run", "/base") == f"{fixed} a/b><tmp>"
-    for path in ("/base/test_a0", "/tmp/tmpa1b2c3d4", "/tmp/flux-aBcDeF"):
-        assert _mask_paths(form.format(path), "/base") == form.format("<tmp>")
-
-
 def test_only_common_indentation_is_ignored():
     assert Summary("a\n  b\n") == "\n    a\n      b\n    "
     assert Summary("a\n  b\n") != "a\nb\n"
