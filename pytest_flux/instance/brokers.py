@@ -161,8 +161,16 @@ class BrokerHandle(Hinting):
 
         A real broker can rejoin its instance only with ``personality="system"``; otherwise the error is ENOTSUP.
         """
-        # A suspended broker does not handle its signals.
-        if self.rank in self._lifecycle.run.ends.exiting and not self.is_suspended:
+        ends = self._lifecycle.run.ends
+        if self.rank in ends.killed:
+            # Avoid polling: without rank 0, the other brokers exit, and soon nothing is left to restart it.
+            try:
+                self.wait()
+            except FluxError:
+                # Another thread is waiting already.
+                self._await_exit()
+        elif self.rank in ends.exiting and not self.is_suspended:
+            # A suspended broker would not handle its signal.
             self._await_exit()
         if not self._can_rejoin() and not self.is_running:
             text = 'a real broker that was bootstrapped over PMI cannot rejoin its instance: use personality="system"'

@@ -221,7 +221,7 @@ class Baseline:
             return
         active = list(before.jobs.values())
         has_purged = Restoration(self._instance, before, facts, verdict.leaks).run()
-        if verdict.leaks:
+        if verdict.leaks or facts.plugins != before.plugins:
             # Check the facts before restoring the keys. The keys need no check afterwards: the commit succeeds, or
             # raises an error.
             facts = self._inquiry.ask()
@@ -259,6 +259,9 @@ def _load(path: str) -> State:
     """Read a file that Baseline.save has written. Raises OSError, ValueError."""
     with open(path, encoding="utf-8") as file:
         values = json.load(file)
+    if "plugins" not in values["facts"]:
+        # Restoring this state would remove the built-in plugins.
+        raise ValueError(f"{path}: an earlier release has written this file")
     facts = Facts()
     vars(facts).update(values["facts"])
     facts.modules, facts.namespaces = frozenset(facts.modules), frozenset(facts.namespaces)

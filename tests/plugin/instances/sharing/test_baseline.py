@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from unittest import mock
 
 import pytest
@@ -109,13 +110,25 @@ def test_keys_beside_those_of_services_are_restored(flux):
 def test_jobtap_plugins_are_restored(flux):
     baseline = Baseline(flux)
     flux.rpc("job-manager.jobtap", {"load": "perilog.so"})
-    assert restore(baseline) == ["jobtap plugin perilog.so"]
+    assert restore(baseline) == []
+    assert "perilog.so" not in flux.run("flux jobtap list", check=True).stdout
 
     flux.rpc("job-manager.jobtap", {"load": "perilog.so"})
     baseline.adopt(mock.sentinel.request)
     assert restore(baseline) == []
     flux.rpc("job-manager.jobtap", {"remove": "perilog.so"})
-    assert "jobtap plugin perilog.so removed" in baseline.check().broken
+    verdict = baseline.check()
+    assert (verdict.broken.startswith("plugins could not be restored"), verdict.leaks) == (True, [])
+
+
+def test_a_saved_baseline_without_plugins_is_not_restored(flux, tmp_path):
+    path = tmp_path / "baseline"
+    Baseline(flux).save(str(path))
+    saved = json.loads(path.read_text())
+    del saved["facts"]["plugins"]
+    path.write_text(json.dumps(saved))
+    with pytest.raises(ValueError, match="an earlier release"):
+        Baseline(flux, str(path))
 
 
 def submit_waitable(flux, *options):
