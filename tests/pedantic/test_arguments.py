@@ -28,6 +28,9 @@ FORMATS = {
     "resource list -s free -no '{{{{{state}}}}}'": "{free}\n",
     "resource status -no '{{{{{state}}}}}'": None,
     "resource status -no '{{{{{{{{{state}}}}}}}}}'": "{avail}\n",
+    "resource status -no '{{0.nnodes}}'": "1\n",
+    "resource drain -no '{{0.ranks}}'": "",
+    "resource status -o '{{0.nnodes}}'": None,
 }
 """The output, or None for an error."""
 

@@ -172,6 +172,7 @@ class Format:
         self.parts = _parse(text, headings)
         has_braces = any("{" in part.text or "}" in part.text for part in self.parts)
         self._loses_braces = has_braces and not pedantic.tolerate("formats may have doubled braces", form=text)
+        self._lacks_heading = False
 
     @property
     def fields(self) -> list[str]:
@@ -206,17 +207,26 @@ class Format:
 
     def _copy(self, parts: list[Field]) -> Format:
         copy = Format("", self.headings)
-        copy.parts, copy.sort_keys = self._rebuilt(parts), self.sort_keys
+        parts = self._rebuilt(parts, is_copy=True)
+        copy.parts = [part._replace(name=part.name.removeprefix("0.")) for part in parts]
+        copy.sort_keys = self.sort_keys
+        copy._lacks_heading = self._lacks_heading or copy.parts != parts
         copy._loses_braces = self._loses_braces
         return copy
 
-    def _rebuilt(self, parts: list[Field], prefix: str = "") -> list[Field]:
-        """The parts that flux-core gets when it parses them again, with ``prefix`` before each field's name."""
+    def _rebuilt(self, parts: list[Field], prefix: str = "", *, is_copy: bool = False) -> list[Field]:
+        """The parts that flux-core gets when it parses them again, with ``prefix`` before each field's name.
+
+        In a copy, a name may also start with ``0.``.
+        """
         if not self._loses_braces:
             return parts
         text = "".join(str(part._replace(name=part.name and prefix + part.name)) for part in parts)
+        names = {prefix + name for name in self.headings}
+        if is_copy:
+            names.update(f"0.{name}" for name in self.headings)
         try:
-            parts = _parse(text, {prefix + name for name in self.headings})
+            parts = _parse(text, names)
         except ValueError as error:
             raise ValueError(f"{error}; flux-core does not keep doubled braces in a format (pedantic mode)") from None
         return [part._replace(name=part.name.removeprefix(prefix)) for part in parts]
@@ -242,6 +252,8 @@ class Format:
 
     def header(self, width: int = -1) -> str:
         """Return the line with the headings; for ``width``, see :meth:`print`."""
+        if self._lacks_heading:
+            raise ValueError("flux-core has no heading for a field like {{0.name}}; use {name} (pedantic mode)")
         line = ""
         for part in self._rebuilt(self.parts):
             line += part.text
