@@ -6,6 +6,7 @@ import subprocess
 import pytest
 
 import pytest_flux
+from tests.parity.differences import differs
 
 
 @pytest.mark.slow
@@ -16,6 +17,7 @@ def test_batch_job_of_a_utf8_instance(engine, tmp_path, short_path, monkeypatch,
         pytest.skip("cannot build a Latin-1 locale")
     monkeypatch.setenv("LC_ALL", "C.UTF-8")
     script = "#!/bin/bash\nflux run solver\nflux alloc -n1 flux run true\nflux job id $FLUX_ENCLOSING_ID >id\n"
+    script += "flux job id $(flux getattr jobid)\nflux getattr jobid >attribute\n"
     with pytest_flux.start(broker=engine, rundir=short_path / "run" if has_rundir else None) as flux:
         solver = flux.program("solver")
         command = f"LOCPATH={tmp_path} LC_ALL=en_US.ISO-8859-1 flux batch -n1"
@@ -23,3 +25,5 @@ def test_batch_job_of_a_utf8_instance(engine, tmp_path, short_path, monkeypatch,
         [job] = flux.wait_all()
         job.check(strict=True)
         assert (len(job.jobs), len(solver.calls), int((tmp_path / "id").read_text())) == (2, 1, job.id)
+    is_plain = (tmp_path / "attribute").read_bytes().startswith(b"f")
+    assert is_plain == differs(engine, "a nested instance's id fits its locale")

@@ -613,6 +613,12 @@ DIFFERENCES = {
     "-- may end a batch command": Difference(
         UNDETECTED, "`flux batch --` reads the script from standard input.", "It fails."
     ),
+    "a nested instance's id fits its locale": Difference(
+        UNDETECTED,
+        "In a batch job whose locale is not UTF-8, the job's id starts with `f` in the attributes `jobid` and "
+        "`jobid-path` and in the environment.",
+        "The id keeps the `ƒ` of a UTF-8 parent, so `flux --parent jobs $(flux getattr jobid)` fails under Latin-1.",
+    ),
     "events may contain NaN": Difference(
         UNDETECTED, "`flux kvs eventlog append` accepts NaN in the context and as the timestamp.", "It fails."
     ),
