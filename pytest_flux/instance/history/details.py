@@ -35,7 +35,7 @@ _PIPELINE = 100
 class Dependency(str, Generic[_J]):
     """A dependency of a job, such as ``"afterok:ƒ2oLkTLb"``. It also compares equal to the Job that it names.
 
-    In a comparison with a string, the job's id may have any encoding.
+    In a comparison with a string, the job's id may have any encoding. Sets and dicts match only the text as shown.
     ``scheme`` is the part before the colon. ``job`` is the other job, or None for ``begin-time`` and the like.
     """
 
