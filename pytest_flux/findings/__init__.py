@@ -28,7 +28,7 @@ class Finding(NamedTuple):
     present. A finding ``is_guess`` if its fact is also common in correct tests, and ``is_blamed`` if the test's
     exception or wait points to it. The plugin fills in ``test``, and the name of the ``instance`` if the test has
     several. A finding ``is_urgent`` if it warns of harm that is about to happen, so the plugin also prints it
-    immediately. It ``has_option`` if the option that its code suggests is already in effect.
+    immediately.
     """
 
     code: str
@@ -41,7 +41,6 @@ class Finding(NamedTuple):
     instance: str = ""
     is_urgent: bool = False
     is_blamed: bool = False
-    has_option: bool = False
 
     def __str__(self) -> str:
         return f"{self.fact}; {self.remedy}" if self.remedy else self.fact

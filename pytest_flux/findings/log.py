@@ -119,9 +119,7 @@ class FindingLog:
 
     def add(self, finding: Finding) -> None:
         """Report a finding about this instance, or keep it in ``unreported``."""
-        remedy = finding.remedy
-        if not finding.has_option:
-            remedy = self.remedies.get(finding.code, remedy)
+        remedy = self.remedies.get(finding.code, finding.remedy)
         if finding.code in self.withheld or not report(finding._replace(remedy=remedy)):
             self.unreported.append(finding)
 

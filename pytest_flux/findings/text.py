@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 
 from pytest_flux.findings import Finding
 from pytest_flux.findings.codes import CODES, ERROR, NOTICE, OBSERVED
@@ -85,14 +85,16 @@ def lines(findings: list[Finding], *, is_verbose: bool = True) -> list[str]:
     return shown + [f"[{code}] and {count} more (-v lists them)" for code, count in omitted.items()]
 
 
-def report_sections(findings: list[Finding], *, is_verbose: bool) -> Iterator[tuple[str, list[str]]]:
-    """The titles and lines of the sections about a failed or stuck test."""
+def report_sections(
+    findings: list[Finding], *, is_verbose: bool, to_try: Container[str] = ()
+) -> Iterator[tuple[str, list[str]]]:
+    """The titles and lines of the sections about a failed or stuck test. Titles suggest the options ``to_try``."""
     for title, group in _group(findings, lambda each: CODES[each.code].title).items():
-        yield _with_option(title, group), lines(group, is_verbose=is_verbose)
+        yield _with_option(title, group, to_try), lines(group, is_verbose=is_verbose)
 
 
 def summary_sections(
-    findings: list[Finding], *, is_verbose: bool, has_reports: bool
+    findings: list[Finding], *, is_verbose: bool, has_reports: bool, to_try: Container[str] = ()
 ) -> Iterator[tuple[str, list[str]]]:
     """The titles and lines of the terminal summary. If the output ``has_reports``, those have shown the causes."""
     by_code = _group(findings, lambda each: each.code)
@@ -107,17 +109,17 @@ def summary_sections(
         elif is_notice(group[0]):
             text = "\n".join(_by_text(group, None if is_verbose else _MOST_TESTS))
             text = shorten(text, _MOST_LINES_OF_A_NOTICE, is_verbose=is_verbose)
-            yield _with_option(CODES[group[0].code].title, findings), [text, _codes(group)]
+            yield _with_option(CODES[group[0].code].title, findings, to_try), [text, _codes(group)]
         else:
             texts = [f"{each.test}: {line(each)}" for each in group] if is_verbose else [_count(group, has_reports)]
             yield f"{OBSERVED} in failed or stuck tests", texts
 
 
-def _with_option(title: str, findings: list[Finding]) -> str:
+def _with_option(title: str, findings: list[Finding], to_try: Container[str]) -> str:
     """Add an option to a title, if it is worth trying for one of the findings under that title."""
     for each in findings:
         code = CODES[each.code]
-        if code.title == title and code.option and not each.has_option:
+        if code.title == title and code.option in to_try:
             return f"{title} (try {code.option})"
     return title
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import atexit
 from typing import TYPE_CHECKING
 
-from pytest_flux import _host
+from pytest_flux import _host, pedantic
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.preparation import with_capable_broker
@@ -19,23 +19,18 @@ if TYPE_CHECKING:
 
     from pytest_flux.instance.settings import SettingsKeywords
 
-_REMEDIES = {
-    **dict.fromkeys(
-        (
-            "not-portable",
-            "beyond-personality",
-            "module-left-loaded",
-            "step-too-long",
-            "job-not-portable",
-            "config-not-portable",
-            "arguments-not-portable",
-            "output-file-shared",
-            "input-not-buffered",
-        ),
-        "pytest_flux.start() ignores pytest's options, so pass it pedantic=True",
-    ),
-    "needs-owner": "pytest_flux.start() ignores pytest's options, so pass it role='guest'",
-}
+_LENIENCIES = (
+    "not-portable",
+    "beyond-personality",
+    "module-left-loaded",
+    "step-too-long",
+    "job-not-portable",
+    "config-not-portable",
+    "arguments-not-portable",
+    "output-file-shared",
+    "input-not-buffered",
+)
+_PASS = "pytest_flux.start() ignores pytest's options, so pass it"
 
 
 class StandaloneLifecycle(Lifecycle):
@@ -43,7 +38,10 @@ class StandaloneLifecycle(Lifecycle):
 
     def begin(self) -> None:
         """Start the instance without waiting for it. Raises InstanceError."""
-        self.findings.remedies = _REMEDIES
+        remedies = {"needs-owner": f"{_PASS} role='guest'"}
+        if not (self.settings.pedantic or pedantic.is_enabled()):
+            remedies |= dict.fromkeys(_LENIENCIES, f"{_PASS} pedantic=True")
+        self.findings.remedies = remedies
         _running.add(self)
         super().begin()
 

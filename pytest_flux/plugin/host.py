@@ -43,9 +43,23 @@ class SessionHost(_host.Host):
         self._is_configured = self.takes_findings = True
 
     def report(self, finding: Finding) -> None:
+        from pytest_flux.findings.codes import CODES, PEDANTIC_OPTION
         from pytest_flux.plugin.verdict import collection
 
+        if CODES[finding.code].option == PEDANTIC_OPTION and self._is_pedantic():
+            state_of(self._config).pedantic_facts.add(finding.fact)
         collection.receive(self._config, finding)
+
+    def _is_pedantic(self) -> bool:
+        """Whether all instances that may have reported a finding are pedantic, including one that is stopping."""
+        from pytest_flux import pedantic
+        from pytest_flux.instance import standalone
+        from pytest_flux.plugin.instances import users
+
+        modes = {lifecycle.settings.pedantic for lifecycle in standalone.list_running()}
+        if (item := state_of(self._config).item) is not None:
+            modes.update(held.instance.lifecycle.settings.pedantic for held in users.held_by(item))
+        return modes == {True} or pedantic.is_enabled()
 
     def adjust_settings(self, settings: Settings) -> Settings:
         from pytest_flux.plugin.instances import broker_choice

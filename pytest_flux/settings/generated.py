@@ -111,7 +111,7 @@ class SettingsKeywords(TypedDict, total=False):
     hosts: str | None
     start_mode: Literal["all", "leader"]
     exit_timeout: Timeout
-    wrap: str | Sequence[Path]
+    wrap: Path | Sequence[Path]
     timeout: Timeout
     clock: Literal["manual", "auto"] | None
     cluster: Path | tuple[Path, ...] | None
@@ -143,7 +143,7 @@ class MarkerKeywords(TypedDict, total=False):
     hosts: str | None | Sequence[str | None]
     start_mode: Literal["all", "leader"] | list[Literal["all", "leader"]]
     exit_timeout: Timeout | list[Timeout]
-    wrap: str | Sequence[Path] | Sequence[str | Sequence[Path]]
+    wrap: Path | Sequence[Path] | Sequence[Path | Sequence[Path]]
     timeout: Timeout | list[Timeout]
     clock: Literal["manual", "auto"] | None | Sequence[Literal["manual", "auto"] | None]
     cluster: Path | tuple[Path, ...] | None | Sequence[Path | tuple[Path, ...] | None]
@@ -178,7 +178,7 @@ class FixtureKeywords(TypedDict, total=False):
     hosts: str | None | Sequence[str | None] | Callable[[Any], str | None]
     start_mode: Literal["all", "leader"] | list[Literal["all", "leader"]] | Callable[[Any], Literal["all", "leader"]]
     exit_timeout: Timeout | list[Timeout] | Callable[[Any], Timeout]
-    wrap: str | Sequence[Path] | Sequence[str | Sequence[Path]] | Callable[[Any], str | Sequence[Path]]
+    wrap: Path | Sequence[Path] | Sequence[Path | Sequence[Path]] | Callable[[Any], Path | Sequence[Path]]
     timeout: Timeout | list[Timeout] | Callable[[Any], Timeout]
     clock: Literal["manual", "auto"] | None | Sequence[Literal["manual", "auto"] | None] | Callable[[Any], Literal["manual", "auto"] | None]
     cluster: Path | tuple[Path, ...] | None | Sequence[Path | tuple[Path, ...] | None] | Callable[[Any], Path | tuple[Path, ...] | None]

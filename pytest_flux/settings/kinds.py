@@ -200,9 +200,9 @@ def split_words(value: str | Sequence[str]) -> tuple[str, ...]:
 
 
 class Words(Kind):
-    """A command line, as a sequence or a comma-separated string."""
+    """A command line, as a sequence or a comma-separated string. A path object is one word."""
 
-    annotation = "str | Sequence[Path]"
+    annotation = "Path | Sequence[Path]"
     checked_annotation = "str | Sequence[str]"
 
     def parse_array(self, words: list[str]) -> tuple[str, ...]:
@@ -211,6 +211,8 @@ class Words(Kind):
     def check(self, value: Any) -> Any:
         from pytest_flux.system.unpatched import os
 
+        if hasattr(value, "__fspath__"):
+            return (os.fsdecode(value),)
         # An iterator can be read only once. Settings makes a list of it, and checks that.
         if isinstance(value, Iterator) or (isinstance(value, Sequence) and _are_strings(value)):
             return value

@@ -93,8 +93,26 @@ def test_an_explicit_default_changes_nothing(read):
 def test_a_tilde_is_the_home_directory(read, monkeypatch):
     monkeypatch.setenv("HOME", "/p/home")
     for name, setting in OPTIONS.items():
-        if isinstance(setting.kind, path_kinds.Path):
+        if isinstance(setting.kind, path_kinds.Path) or name == "broker":
             assert read(name, "~/a") in ("/p/home/a", ("/p/home/a",)), name
+
+
+@pytest.mark.parametrize("home", ["/p/home", "/", None])
+def test_a_tilde_ignores_the_home_of_a_test(pytester, monkeypatch, home):
+    monkeypatch.delenv("HOME")
+    if home:
+        monkeypatch.setenv("HOME", home)
+    expected = os.path.abspath(os.path.expanduser("~/d"))
+    config = pytester.parseconfigure("--flux-dump-dir=~/d")
+    monkeypatch.setenv("HOME", "/p/patched")
+    assert options.value_of(config, "dump_dir") == expected
+
+
+def test_a_path_object_is_one_word(tmp_path):
+    wrapper = calls.write(tmp_path / "a,b c", '#!/bin/sh\n: >"$0.ran"\nexec "$@"\n')
+    wrapper.chmod(0o755)
+    pytest_flux.start(broker="embedded", wrap=wrapper).stop()
+    assert (tmp_path / "a,b c.ran").exists()
 
 
 def test_commas_separate_paths(read, monkeypatch):

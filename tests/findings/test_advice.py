@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 import pytest_flux
+from pytest_flux.findings import Finding
 from tests.findings.support import recorded
 
 pytestmark = pytest.mark.slow
@@ -47,6 +48,25 @@ def test_pedantic_option(pytester, run_pytest, marker, preset, count):
     """)
     output = run_pytest(f"--flux-preset={preset}").stdout.str()
     assert (output.count("may not pass on a real Flux"), output.count("(try --flux-pedantic)")) == (2, count)
+
+
+def test_pedantic_option_with_start(pytester, run_pytest):
+    pytester.makepyfile(f"""
+        import pytest, pytest_flux
+
+        @pytest.mark.parametrize("pedantic", [True, False])
+        def test_it(pedantic):
+            with pytest_flux.start(broker="embedded", conf={OLD_SITE}, pedantic=pedantic) as flux:
+                flux.run("{AMBIGUOUS}")
+            assert False
+    """)
+    titles = [line for line in run_pytest().outlines if "may not pass on a real Flux" in line]
+    assert ["--flux-pedantic" in title for title in titles] == [False, True, True]
+
+
+def test_advice_adds_no_field_to_a_finding():
+    """Programs unpack findings, and earlier releases read them from the log by position."""
+    assert Finding._fields[9:] == ("is_blamed",)
 
 
 @pytest.mark.parametrize("pedantic", [False, True])

@@ -41,7 +41,9 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
     findings = [Finding(**fields) for _, fields in attached(config, "flux_findings")]
     has_reports = config.option.tbstyle not in ("no", "line") and config.option.showcapture == "all"
     sections: dict[str, list[str]] = {}
-    for title, lines in summary_sections(findings, is_verbose=is_verbose(config), has_reports=has_reports):
+    verbose = is_verbose(config)
+    to_try = {option for _, option in attached(config, "flux_options_to_try")}
+    for title, lines in summary_sections(findings, is_verbose=verbose, has_reports=has_reports, to_try=to_try):
         sections.setdefault(f"flux: {title}", []).extend(lines)
     for _, (title, text) in attached(config, "flux_summary"):
         sections.setdefault(title, []).append(text)

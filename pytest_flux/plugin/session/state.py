@@ -40,6 +40,7 @@ class State:
     def __init__(self) -> None:
         # Tests patch os, not posix. Using unpatched.os would make every run build the copies.
         self.process = posix.getpid()
+        self.home = posix.environ.get(b"HOME")
         # See users_flux.py. The second variable is set on a guest's simulated login node.
         self.inherited_uri, self.inherited_system_uri = (
             posix.environ.get(name, b"").decode(errors="surrogateescape")
@@ -49,6 +50,8 @@ class State:
         self.requests: list[pytest.FixtureRequest] = []
         self.definitions: WeakKeyDictionary[pytest.FixtureRequest, pytest.FixtureDef[object]] = WeakKeyDictionary()
         self.findings: dict[tuple[str, str], Finding] = {}
+        # The facts that the current test has reported while all its instances were pedantic.
+        self.pedantic_facts: set[str] = set()
 
     def keep_terminal(self, config: pytest.Config) -> None:
         """Copy stderr before tests capture it, as pytest's faulthandler plugin does."""

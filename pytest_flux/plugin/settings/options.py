@@ -21,7 +21,7 @@ def value_of(config: pytest.Config, name: str) -> Any:
     setting = OPTIONS[name]
     value, source = origin(config, setting)
     base = config.inipath.parent if source == "ini" and config.inipath else config.invocation_params.dir
-    return paths.of_option(setting, value, base)
+    return paths.of_option(setting, value, base, config)
 
 
 def path_of(config: pytest.Config, name: str) -> str | None:

@@ -18,10 +18,12 @@ _FLAGS = {"true": True, "false": False, "no": False, "off": False, "0": False}
 """Only one word is true, so that a missing directory such as ``1`` cannot stand for the system instance's state."""
 
 
-def of_option(setting: Setting, value: Any, base: Any) -> Any:
+def of_option(setting: Setting, value: Any, base: Any, config: pytest.Config) -> Any:
     """Resolve the value of an option or ini key. ``base`` is the ``pathlib.Path`` of its source's directory."""
     if isinstance(setting.kind, Path):
-        value = _interpret(setting, value, base)
+        value = _interpret(setting, value, base, config)
+    elif setting.name == "broker" and isinstance(value, str):
+        value = _expand_home(value, config)
     if setting.relative_to != "source":
         return _find(setting, value, [base])
     if isinstance(value, tuple):
@@ -29,19 +31,34 @@ def of_option(setting: Setting, value: Any, base: Any) -> Any:
     return str(base / value) if value else setting.default
 
 
-def _interpret(setting: Setting, value: Any, base: Any) -> Any:
+def _expand_home(path: str, config: pytest.Config) -> str:
+    """Use the home directory of the session's start, because tests patch HOME."""
+    if path.partition("/")[0] != "~":
+        return os.path.expanduser(path)
+    home: bytes | str | None = state_of(config).home
+    if home is None:
+        import pwd
+
+        try:
+            home = pwd.getpwuid(os.getuid()).pw_dir
+        except KeyError:
+            return path
+    return os.fsdecode(home).rstrip("/") + path[1:] or "/"
+
+
+def _interpret(setting: Setting, value: Any, base: Any, config: pytest.Config) -> Any:
     """Expand ``~``, as no shell does after ``--option=``. An existing path is never read as a list or flag."""
     if isinstance(value, tuple):
-        return tuple(map(os.path.expanduser, value))
+        return tuple(_expand_home(path, config) for path in value)
     if not isinstance(value, str):
         return value
-    path = os.path.expanduser(value)
+    path = _expand_home(value, config)
     if os.path.exists(base / path):
         return path
     if isinstance(setting.kind, PathOrFlag) and not os.path.exists(path):
         return _FLAGS.get(value.lower(), path)
     if isinstance(setting.kind, Paths) and (words := split_paths(value)) != [value]:
-        return _interpret(setting, tuple(words), base)
+        return _interpret(setting, tuple(words), base, config)
     return path
 
 

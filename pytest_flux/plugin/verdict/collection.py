@@ -74,13 +74,16 @@ class Register:
         shown = self.show(found) if found else []
         if phase.failed:
             new = [each for each in shown if not any(_repeats(each, listed) for listed in phase.listed)]
-            for title, lines in text.report_sections(new, is_verbose=is_verbose(self.item.config)):
+            to_try = options_to_try(self.item.config, new)
+            for title, lines in text.report_sections(new, is_verbose=is_verbose(self.item.config), to_try=to_try):
                 evidence.add_section(Position.FINDINGS, f"flux: {title}", "\n".join(lines))
         if phase.when == "teardown":
             unique = {(each.code, each.fact): each._replace(test=self.item.nodeid) for each in self.shown}
             if unique:
                 evidence.attach("flux_findings", *(each._asdict() for each in unique.values()))
+                evidence.attach("flux_options_to_try", *options_to_try(self.item.config, self.shown))
             state_of(self.item.config).findings.clear()
+            state_of(self.item.config).pedantic_facts.clear()
             del self.item.stash[_REGISTER]
 
 
@@ -95,11 +98,15 @@ def register_of(item: pytest.Item) -> Register:
 def receive(config: pytest.Config, finding: Finding) -> None:
     """Keep a finding for the reports of the current test. Print an urgent one immediately."""
     state = state_of(config)
-    if _is_given(config, CODES[finding.code].option):
-        finding = finding._replace(has_option=True)
     state.findings.setdefault((finding.code, finding.fact), finding)
     if finding.is_urgent and filters.kinds_of(config, state.item)[finding.code] != filters.IGNORE:
         state.print_now(f"pytest-flux: {text.line(finding)}")
+
+
+def options_to_try(config: pytest.Config, findings: Iterable[Finding]) -> list[str]:
+    """The options that findings of the current test suggest, except for those that are in effect."""
+    suggested = {CODES[each.code].option for each in findings if each.fact not in state_of(config).pedantic_facts}
+    return sorted(option for option in suggested if option and not _is_given(config, option))
 
 
 def _is_given(config: pytest.Config, option: str) -> bool:

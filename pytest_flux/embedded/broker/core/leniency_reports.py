@@ -62,7 +62,7 @@ class Reporter:
             self._seen.add(text)
             if ask(self._outer_uri, text, is_forwarded=True, code=code):
                 return
-        record(self._attributes, Finding(code, text, has_option=pedantic.is_enabled()))
+        record(self._attributes, Finding(code, text))
         try:
             os.write(2, f"{pedantic.PREFIX}{text}\n".encode(errors="backslashreplace"))
         except OSError:

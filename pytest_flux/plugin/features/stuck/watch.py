@@ -32,7 +32,7 @@ from pytest_flux.plugin.features.stuck.programs import Programs
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.ticker import ticker
-from pytest_flux.plugin.verdict.collection import is_verbose, register_of
+from pytest_flux.plugin.verdict.collection import is_verbose, options_to_try, register_of
 from pytest_flux.simtime.errors import was_moving_clock
 from pytest_flux.simtime.following import interruption
 from pytest_flux.simtime.patching.debuggers import is_in_debugger
@@ -273,9 +273,10 @@ class Watch:
         verbose = is_verbose(self._item.config)
         try:
             self.findings = self._register.show_for_stall(find_causes(scene, self._register.reported()))
+            to_try = options_to_try(self._item.config, self.findings)
             sections = [
                 ("load", overload),
-                *report_sections(self.findings, is_verbose=verbose),
+                *report_sections(self.findings, is_verbose=verbose, to_try=to_try),
                 ("waiting at", location.describe(self._item, calls)),
                 ("other threads", location.describe_other_threads(self._item, self._thread)),
                 ("submitted", [line for each in instances for line in list_submitted(each, is_verbose=verbose)]),
