@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import errno
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.timeouts import time_for_response
@@ -14,6 +13,9 @@ from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
+    from pytest_flux.client.connection import Rpc
+
+_GONE = ("lost", "offline")
 
 
 def wait_status(uri: str, status: str, rank: int, seconds: float) -> None:
@@ -24,7 +26,7 @@ def wait_status(uri: str, status: str, rank: int, seconds: float) -> None:
         with connect(uri, time_for_response(seconds)) as client:
             watch = _Watch(client, began, seconds)
             # A broker that is gone cannot say so itself.
-            follow = watch.ask_parent if status in ("lost", "offline") else watch.ask
+            follow = watch.ask_parent if status in _GONE else watch.ask
             statuses = follow(rank)
             while seen != status:
                 seen = next(statuses)
@@ -42,29 +44,47 @@ class _Watch:
 
     def ask(self, rank: int) -> Iterator[str]:
         """Yield the statuses that a rank reports for itself."""
-        for health in self._health(rank):
-            yield health["status"]
+        stream = self._open(rank)
+        yield stream.get(_time_until(self._first_deadline))["status"]
+        while True:
+            yield stream.get(_time_until(self._deadline))["status"]
 
     def ask_parent(self, rank: int) -> Iterator[str]:
-        """Yield the statuses that the parent reports. A rank that is cut off has the status of its parent."""
+        """Return the statuses that the parent reports. A rank that is cut off has the status of its ancestor."""
         topology = self._client.rpc("overlay.topology", {"rank": 0}, nodeid=0)
-        parents = parents_in(topology.get(_time_until(self._first_deadline)))
-        while rank in parents:
-            try:
-                for health in self._health(parents[rank]):
-                    yield from (child["status"] for child in health["children"] if child["rank"] == rank)
-            except FluxError as error:
-                if error.errnum != errno.EHOSTUNREACH:
-                    raise
-            rank = parents[rank]
-        # This is rank 0, or an unknown rank, for which Flux has the error.
-        yield from self.ask(rank)
+        parents, path = parents_in(topology.get(_time_until(self._first_deadline))), [rank]
+        if rank not in parents:
+            # This is rank 0, or an unknown rank, for which Flux has the error.
+            return self.ask(rank)
+        while path[0] in parents:
+            path.insert(0, parents[path[0]])
+        return self._ask_along(path)
 
-    def _health(self, rank: int) -> Iterator[dict[str, Any]]:
-        rpc = self._client.rpc("overlay.health", nodeid=rank, streaming=True)
-        yield rpc.get(_time_until(self._first_deadline))
+    def _ask_along(self, path: list[int]) -> Iterator[str]:
+        # Watch every ancestor, because flux-core may never answer a request to one that has just died.
+        streams, deadline = [self._open(0)], self._first_deadline
         while True:
-            yield rpc.get(_time_until(self._deadline))
+            self._client.wait_for(lambda: any(each.responses for each in streams), _time_until(deadline), "no status")
+            depth = next(depth for depth, stream in enumerate(streams) if stream.responses)
+            try:
+                children = streams[depth].get()["children"]
+            except FluxError:
+                if depth == 0:
+                    raise
+                # This ancestor is leaving, which its own parent will report.
+                del streams[depth:]
+                continue
+            child = path[depth + 1]
+            status = next(each["status"] for each in children if each["rank"] == child)
+            if status in _GONE or child == path[-1]:
+                del streams[depth + 1 :]
+                deadline = self._deadline
+                yield status
+            elif len(streams) == depth + 1:
+                streams.append(self._open(child))
+
+    def _open(self, rank: int) -> Rpc:
+        return self._client.rpc("overlay.health", nodeid=rank, streaming=True)
 
 
 def _time_until(deadline: float) -> float:

@@ -130,6 +130,8 @@ def test_wait_status_of_ranks_that_are_gone(engine, flux_instance_factory):
     with pytest.raises(TimeoutError, match="it is offline"):
         flux.wait_status("lost", rank=4, timeout=0)
     flux.kill(rank=2)
+    # On flux-core, the next request to rank 2 then gets no response.
+    flux.brokers[2].wait()
     flux.wait_status("lost", rank=5)
     flux.wait_status("lost", rank=2, timeout=0)
     flux.kill()
