@@ -5,7 +5,7 @@ Unlike job-list, the journal never lags behind the job manager, and we still kno
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -50,7 +50,15 @@ class Selection(NamedTuple):
 
     before_run: float
     before_test: float
-    of_fixtures: Collection[range] = ()
+    of_fixtures: Iterable[range] = ()
+
+    def frozen(self) -> Selection:
+        """A copy whose numbers do not change when a fixture ends."""
+        return self._replace(of_fixtures=tuple(self.of_fixtures))
+
+    def has_number(self, jobid: int) -> bool:
+        """Whether numbers count a job."""
+        return jobid > self.before_test or any(jobid in ids for ids in self.of_fixtures)
 
 
 class Journal:
@@ -62,11 +70,10 @@ class Journal:
 
     def __init__(self, client: Flux, selection: Selection | None = None, *, count_purged: bool) -> None:
         require_journal(client)
-        self._selection = Selection(-1, -1)
+        self._before_run = -1.0
         self._userids: set[int] | None = None
         if selection is not None:
-            # Copy the ranges, so that numbers do not change when a fixture ends.
-            self._selection = selection._replace(of_fixtures=tuple(selection.of_fixtures))
+            self._before_run = selection.before_run
             # Over ssh, we are the owner under another id.
             self._userids = {os.getuid(), int(client.getattr("security.owner"))}
         self.has_events = self.has_real_events = False
@@ -142,12 +149,7 @@ class Journal:
 
     def _own_jobs(self) -> list[KnownJob]:
         """The jobs that can be named. Those of other users, and those from before the run, are only found by id."""
-        before_run = self._selection.before_run
-        return [job for job in self._jobs.values() if not job.is_of_other_user and job.id > before_run]
-
-    def _numbered_jobs(self) -> list[KnownJob]:
-        _, before_test, of_fixtures = self._selection
-        return [job for job in self._own_jobs() if job.id > before_test or any(job.id in ids for ids in of_fixtures)]
+        return [job for job in self._jobs.values() if not job.is_of_other_user and job.id > self._before_run]
 
     def validate(self, wanted: int | str) -> None:
         """Raise ValueError if :meth:`find` can never return a job for ``wanted``."""
@@ -160,11 +162,11 @@ class Journal:
         if FIRST_ID <= wanted < max(self._jobs, default=0) and wanted not in self._jobs:
             raise ValueError(f"the instance has no job with the id {wanted}")
 
-    def has_started(self, wanted: int | str) -> bool:
+    def has_started(self, wanted: int | str, selection: Selection | None = None) -> bool:
         """Whether the job with this number or id, or any job of this name, has started. It may have finished."""
         if any(job.name == wanted and job.has_started for job in self._own_jobs()):
             return True
-        job = self.find(wanted)
+        job = self.find(wanted, selection)
         return job is not None and job.has_started
 
     def id_named_by(self, wanted: int | str) -> int | None:
@@ -174,7 +176,7 @@ class Journal:
         job = self.find(wanted)
         return None if job is None or job.name == wanted else job.id
 
-    def find(self, wanted: int | str) -> KnownJob | None:
+    def find(self, wanted: int | str, selection: Selection | None = None) -> KnownJob | None:
         """Return the job with this number, id or name, or None if it has not been submitted yet.
 
         A name selects the oldest job of that name that is not already ending.
@@ -189,7 +191,8 @@ class Journal:
             return None
         if wanted >= FIRST_ID:
             return self._jobs.get(wanted)
-        index, jobs = wanted - self._purged - 1, self._numbered_jobs()
+        jobs = [job for job in self._own_jobs() if selection is None or selection.has_number(job.id)]
+        index = wanted - self._purged - 1
         return jobs[index] if index < len(jobs) else None
 
 

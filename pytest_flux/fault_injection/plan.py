@@ -20,7 +20,7 @@ from pytest_flux.simtime.clock import seconds_of
 from pytest_flux.simtime.driving.patches import is_followed
 
 if TYPE_CHECKING:
-    from pytest_flux.fault_injection.journal import Journal, KnownJob
+    from pytest_flux.fault_injection.journal import Journal, KnownJob, Selection
 
 History = list[tuple[datetime, str]]
 """What has happened: times, each with a fault and "begins" or "ends"."""
@@ -62,6 +62,8 @@ class Entry:
     job_ids: tuple[int, ...] = ()
     has_lost_job: bool = False
     is_reported: bool = False
+    # The jobs that numbers counted when the fault was planned; None for all.
+    selection: Selection | None = None
 
     def why_missed(self) -> str:
         """Why the test has run without this fault; empty if it has not."""
@@ -128,6 +130,8 @@ class Plan:
     def add(self, fault: Fault, now: float, *, is_expected: bool, counts_from_now: bool = False) -> None:
         """Plan a fault, and cause it immediately if it is due."""
         entry = Entry(fault, fault, is_expected)
+        if fault.jobs and (selection := self._flux.lifecycle.selection) is not None:
+            entry.selection = selection.frozen()
         self.entries.append(entry)
         start = now if counts_from_now else self.note_use()
         due = now if fault.at is None else start + seconds_of(fault.at)
@@ -179,6 +183,7 @@ class Plan:
 
         Without ``releases_jobs``, the kinds that keep jobs from starting stay in effect.
         """
+        self._start = None
         for condition in self.unclaimed(self.conditions):
             self.conditions.remove(condition)
         for entry in self.unclaimed(self.entries):
@@ -275,12 +280,12 @@ class Plan:
         fault = entry.fault
         if entry.has_lost_job:
             raise TooLate("the instance was restarted without its job")
-        if fault.after_job is not None and not self._jobs.has_started(_as_selector(fault.after_job)):
+        if fault.after_job is not None and not self._jobs.has_started(_as_selector(fault.after_job), entry.selection):
             return f"job {fault.after_job!r} never started"
         if fault.when is not None and not is_true(fault.when(self._flux), f"{type(fault).__name__}(when=)"):
             return "its condition was never true"
         if (wanted := getattr(fault, "job", None)) is not None:
-            job = self._jobs.find(_as_selector(wanted))
+            job = self._jobs.find(_as_selector(wanted), entry.selection)
             if job is None:
                 return f"there was no job {wanted!r} to hit"
             if not fault.can_hit(job):

@@ -19,6 +19,7 @@ class Instance:
 
     def __init__(self):
         self.rpc = mock.Mock()
+        self.lifecycle = mock.Mock(selection=None)
 
     @property
     def clock(self):

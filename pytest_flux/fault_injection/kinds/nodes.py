@@ -173,6 +173,15 @@ def _switch_fake_nodes(flux: Instance, ranks: set[int], *, on: bool) -> None:
 class drain(OfNodes):  # noqa: N801
     """Nodes are drained: their jobs continue, but no new jobs start on them. Select them as for :class:`lose`."""
 
+    def aim(self, flux: Instance, job_id: int | None, others: Sequence[Self]) -> Self:
+        """Also leave out the nodes that a fault of another fixture or process has drained, and will undrain."""
+        aimed = super().aim(flux, job_id, others)
+        if flux.lifecycle.can_be_restored:
+            return aimed
+        drains = nodes.read_status(flux.client).drains
+        taken = {rank for rank in aimed._ranks_without(others) if rank in drains and drains[rank].reason == REASON}
+        return replace(aimed, rank=encode_idset(aimed._ranks - taken) or "[]")
+
     def begin(self, flux: Instance) -> None:
         """Drain the nodes. Those that are drained already keep their reason."""
         if ranks := self._ranks - nodes.read_status(flux.client).drains.keys():

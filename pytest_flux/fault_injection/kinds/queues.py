@@ -7,7 +7,7 @@ has stopped or disabled, before the fault or during it, stays that way.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from pytest_flux.fault_injection.base import REASON, Lasting
@@ -26,10 +26,21 @@ class OfQueues(Lasting):
 
     switch: ClassVar[str]
     reason_key: ClassVar[str]
+    # After aim(): the queues that a fault of another fixture or process has closed, and will open.
+    _taken: ClassVar[Sequence[dict[str, Any]]] = ()
 
     def validate(self, flux: Instance) -> None:
         """Raise FluxError if the instance has no job manager."""
         _read_queues(flux)
+
+    def aim(self, flux: Instance, job_id: int | None, others: Sequence[Self]) -> Self:
+        """Note the queues that this fault must not open."""
+        if flux.lifecycle.can_be_restored:
+            return self
+        aimed = replace(self)
+        closed = [which for which, status in _read_queues(flux) if status.get(self.reason_key) == REASON]
+        object.__setattr__(aimed, "_taken", others[0]._taken if others else closed)
+        return aimed
 
     def begin(self, flux: Instance) -> None:
         """Close the queues that are open."""
@@ -48,7 +59,7 @@ class OfQueues(Lasting):
         if others:
             return
         for which, status in _read_queues(flux):
-            if status.get(self.reason_key) in (REASON, _NO_SCHEDULER):
+            if status.get(self.reason_key) in (REASON, _NO_SCHEDULER) and which not in self._taken:
                 self._set_switch(flux, {**which, self.switch: True})
 
     def _set_switch(self, flux: Instance, request: dict[str, Any]) -> None:

@@ -7,6 +7,7 @@ connection is our own, because fixtures can submit through an inherited ``FLUX_U
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -16,7 +17,7 @@ import pytest
 from pytest_flux.fault_injection.journal import Selection
 from pytest_flux.feature_support import waiting
 from pytest_flux.instance.connections import Connections
-from pytest_flux.plugin.session import definitions, users_flux
+from pytest_flux.plugin.session import current, definitions, pytest_private, users_flux
 from pytest_flux.plugin.settings import options
 
 if TYPE_CHECKING:
@@ -45,6 +46,21 @@ def pytest_flux_before_conftests(config: pytest.Config) -> None:
 pytest_flux_sessionstart = pytest_flux_first_request = pytest_flux_before_conftests
 
 
+class _OfRequestedFixtures:
+    """A view of the ranges that have numbers in the current test, which may still request further fixtures."""
+
+    def __init__(self, config: pytest.Config, ranges: dict[pytest.FixtureRequest | None, range]) -> None:
+        self._config = config
+        self._ranges = ranges
+
+    def __iter__(self) -> Iterator[range]:
+        item = current.current_item(self._config)
+        requested = () if item is None else pytest_private.requested_fixtures(item)
+        return (
+            ids for request, ids in self._ranges.copy().items() if request is None or request.fixturename in requested
+        )
+
+
 class JobSelection:
     """The ranges of job ids in the instance at ``uri``. An id is None if we do not know it."""
 
@@ -58,6 +74,7 @@ class JobSelection:
         self._before_fixture: dict[pytest.FixtureRequest, int] = {}
         # The key None stands for the jobs that conftests have submitted before the first test.
         self._of_fixtures: dict[pytest.FixtureRequest | None, range] = {}
+        self._of_requested = _OfRequestedFixtures(config, self._of_fixtures)
 
     def _ask(self) -> int | None:
         """The highest id so far. After an error, do not make further tests wait, unless they attach."""
@@ -124,7 +141,7 @@ class JobSelection:
         if self._before_run is None:
             self._before_run = self._before_test
         if lifecycle.uri == self.uri and self._before_run is not None and self._before_test is not None:
-            lifecycle.selection = Selection(self._before_run, self._before_test, self._of_fixtures.values())
+            lifecycle.selection = Selection(self._before_run, self._before_test, self._of_requested)
         else:
             # For example, a fixture has changed FLUX_URI. Only the jobs from now on are certainly ours.
             highest = lifecycle.run.highest_jobid()

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.plugin.instances import judged_jobs, users
+from pytest_flux.plugin.instances import judged_jobs, run, users
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.tracebacks import is_plain
 
@@ -61,7 +61,10 @@ def _uses_of(item: pytest.Item) -> _Uses:
 
 def _plans(config: pytest.Config) -> Iterator[tuple[Lifecycle, Plan]]:
     """The plans of the instances that are not restored. A restoration ends all faults, whoever has added them."""
-    for lifecycle in (instance.lifecycle for instance in users.running(config)):
+    pool = run.pool_if_any(config)
+    # stop() only disconnects from an attached instance, so its faults are still in effect.
+    of_pool = [] if pool is None else [held.instance for held in pool.everything()]
+    for lifecycle in {instance.lifecycle for instance in (*users.running(config), *of_pool)}:
         if lifecycle.use.plan is not None and (_keeps_faults(lifecycle) or not lifecycle.can_be_restored):
             yield lifecycle, lifecycle.use.plan
 
@@ -85,9 +88,12 @@ def pytest_flux_wide_fixture_ran(request: pytest.FixtureRequest) -> None:
 
 
 def _end_fixture(request: pytest.FixtureRequest) -> None:
+    item = current.current_item(request.config)
+    # The teardown may have added faults too, after a test that has nothing to end.
+    is_unused = current.is_teardown(request.config) and item is not None and _USES not in item.stash
     for lifecycle, plan in _plans(request.config):
-        if not _keeps_faults(lifecycle) and request in plan.claims:
-            del plan.claims[request]
+        if not _keeps_faults(lifecycle) and (request in plan.claims or is_unused):
+            plan.claims.pop(request, None)
             lifecycle.end_faults(of_fixtures=False)
 
 

@@ -32,6 +32,10 @@ def paused_timeout(config: pytest.Config) -> Iterator[None]:
         finally:
             signal.setitimer(signal.ITIMER_REAL, *remaining)
         return
+    if _is_threading_mocked():
+        # pytest-timeout would make its new timer from the test's mocks.
+        yield
+        return
     left = deadline - elapsed()
     with waiting.real_time:
         config.hook.pytest_timeout_cancel_timer(item=item)
@@ -42,3 +46,11 @@ def paused_timeout(config: pytest.Config) -> Iterator[None]:
         if left > 0:
             with waiting.real_time:
                 config.hook.pytest_timeout_set_timer(item=item, settings=settings._replace(timeout=left))
+
+
+def _is_threading_mocked() -> bool:
+    used = [threading.Thread, threading.Timer, threading.Event, threading.Condition]
+    used += [getattr(threading.Timer, name, object) for name in ("start", "cancel", "join")]
+    # follow() has replacements of its own.
+    origins = {str(getattr(each, "__module__", "")).partition(".")[0] for each in used}
+    return any(hasattr(each, "mock_calls") for each in used) or not origins <= {"threading", "pytest_flux"}

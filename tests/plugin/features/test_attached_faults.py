@@ -104,6 +104,53 @@ def test_the_faults_of_a_wide_fixture_last_as_long_as_the_fixture(run):
     result.stdout.no_fnmatch_line("*fixture-faults-ended*")
 
 
+def test_fixtures_and_tests_keep_their_faults_apart(run, pytester):
+    pytester.makeconftest("""
+        from pytest_flux.faults import drain
+
+        def pytest_flux_instance_started(instance, nodeid):
+            if "test_hook" in nodeid:
+                instance.faults.add(drain(rank=0))
+                raise RuntimeError
+    """)
+    source = """
+        import pytest, pytest_flux
+        from pytest_flux.faults import drain, kill, refuse
+        wide = pytest_flux.flux_instance(scope="module")
+
+        @pytest.fixture(scope="class")
+        def watched(wide):
+            wide.faults.always(bool)
+
+        @pytest.fixture(scope="class")
+        def closed(wide):
+            wide.faults.add(drain(rank=1), refuse())
+
+        @pytest.mark.parametrize("turn", range(2))
+        class TestNumbers:
+            @pytest.mark.flux_faults(kill(job=1))
+            def test_it(self, wide, watched, turn):
+                assert wide.submit(["sleep", "600"]).wait().returncode == 137
+
+        class TestOverlap:
+            def test_first(self, closed, flux_instance):
+                flux_instance.faults.add(drain(rank=1), refuse())
+
+            def test_second(self, closed, wide):
+                assert list(wide.resources["drain"]) == ["1"] and wide.run("flux submit true").returncode
+                wide.stop()
+
+        def test_later(flux_instance):
+            flux_instance.submit(["true"], nodes=2).check()
+
+        def test_hook(flux_instance):
+            pass
+    """
+    with pytest_flux.start(broker="embedded", size=2) as flux:
+        run(source, f"--flux-uri={flux.uri}").assert_outcomes(passed=5, errors=1)
+        assert flux.resources["drain"] == {}
+
+
 @produces("fault-not-undone")
 def test_a_fault_that_cannot_end_is_reported_and_the_others_end(run):
     source = """

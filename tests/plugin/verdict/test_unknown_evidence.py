@@ -255,5 +255,9 @@ def test_the_time_limit_pauses_during_the_examination(run, method):
             thread.start()
             thread.join()
             assert seen == [False, True]
+
+        def test_mocked_threads(flux_instance, monkeypatch):
+            flux_instance.program("solver")
+            monkeypatch.setattr(threading, "Timer", None)
     """
-    run(source, "-p", "timeout", "--timeout=300", f"--timeout-method={method}").assert_outcomes(passed=1)
+    run(source, "-p", "timeout", "--timeout=300", f"--timeout-method={method}").assert_outcomes(passed=2)

@@ -282,6 +282,7 @@ class Pool:
                 self._call_stopped_quietly(instance)
                 return False
             # Kill the instance: after this error, no fixture will hold it.
+            instance.lifecycle.end_faults()
             instance.kill()
             self._call_stopped_quietly(instance)
             raise
