@@ -381,7 +381,8 @@ CODES = {
     "missing-program": _cause("A job has failed because it lacks a program or stand-in."),
     "step-failed": _cause("A job inside a batch job or allocation did not complete."),
     "worker-without-instance": _cause(
-        "Inside ``environ()``, a task went to a process pool whose workers were started outside any instance."
+        "Inside ``environ()``, a task went to a process pool whose workers were started outside any instance, or "
+        "before its restart."
     ),
     "timeout-expired": _cause(
         "A ``timeout`` command has expired in virtual time. To guard against hangs, use ``/usr/bin/timeout``."

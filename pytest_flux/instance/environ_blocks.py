@@ -24,7 +24,7 @@ from pytest_flux import _host, bindings
 from pytest_flux.environment import dead_uri, environ_changes
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.environment.site_environ import HOSTS_FILE
-from pytest_flux.instance.process_pools import watching_pools
+from pytest_flux.instance.process_pools import note_restart, watching_pools
 from pytest_flux.pedantic import host_names
 from pytest_flux.system.unpatched import _thread, os, time
 
@@ -121,6 +121,7 @@ class _Blocks:
             # This also tells the `flux` command of guests about the new run.
             old, new = (instance_uri(each).removeprefix("local://") for each in (block.inside, block.make_environ()))
             if old != new:
+                note_restart(instance_uri(block.inside))
                 # The name of the owner's socket can change too.
                 paths |= {old: new, os.path.dirname(old): os.path.dirname(new)}
         if not paths:

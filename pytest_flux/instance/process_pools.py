@@ -91,6 +91,8 @@ class _Pools:
         self._outer_server: int | None = None
         # The processes that were started inside a block.
         self._started: WeakKeyDictionary[object, _Setup] = WeakKeyDictionary()
+        # The addresses that open blocks have had before a restart.
+        self._earlier_uris: set[str] = set()
         self._replacements = Replacements(
             {
                 _LAUNCHER: lambda module: [(module, "spawn", _SpawnWithEnviron())],
@@ -120,7 +122,12 @@ class _Pools:
                 if not self._blocks:
                     self._restore()
 
+    def note_restart(self, earlier_uri: str) -> None:
+        """Note that an open block has followed its instance to a new address."""
+        self._earlier_uris.add(earlier_uri)
+
     def _restore(self) -> None:
+        self._earlier_uris.clear()
         self._replacements.undo()
         if _fork_server() not in (None, self._outer_server):
             # This server has the environment of a block for the rest of its life.
@@ -159,7 +166,12 @@ class _Pools:
         # The workers of a ThreadPool are not processes.
         for theirs in {self._started.get(worker, self._outer) for worker in workers if hasattr(worker, "_popen")}:
             # The sockets of an instance, for its ranks and for its owner, are in one directory.
-            if os.path.dirname(theirs.uri) != os.path.dirname(ours.uri):
+            is_elsewhere = os.path.dirname(theirs.uri) != os.path.dirname(ours.uri)
+            if is_elsewhere and theirs.uri in self._earlier_uris:
+                # This is no notice, because the pool was created in the right place, and may only compute.
+                fact = f"a task was sent to a {pool} whose workers are older than the restart of the instance"
+                report(Finding("worker-without-instance", fact, f"after start(), {remedy}", is_guess=True))
+            elif is_elsewhere:
                 report(_describe(theirs.uri, pool, remedy))
             elif ours.stand_ins - theirs.stand_ins:
                 fact = f"a task was sent to a {pool} whose workers are older than a stand-in, so they would miss it"
@@ -195,4 +207,5 @@ def _fork_server() -> int | None:
     return getattr(server, "_forkserver_pid", None)
 
 
-watching_pools = _Pools().watching
+_pools = _Pools()
+watching_pools, note_restart = _pools.watching, _pools.note_restart

@@ -9,6 +9,7 @@ import pytest
 import pytest_flux
 from pytest_flux.faults import outage
 from pytest_flux.instance import environ_blocks
+from tests.findings.support import recorded
 
 pytestmark = pytest.mark.slow
 
@@ -123,3 +124,12 @@ def test_an_abandoned_block_keeps_its_dead_address(flux_instance_factory):
         abandon()
         restart(flux)
         assert os.environ["FLUX_URI"] == uri
+
+
+@pytest.mark.forks
+def test_a_pool_that_only_computes_gets_no_notice_after_a_restart():
+    context = multiprocessing.get_context("fork")
+    with pytest_flux.start(broker="embedded") as flux, flux.environ(), context.Pool(1) as pool, recorded() as found:
+        restart(flux)
+        assert pool.apply(abs, [-1]) == 1
+    assert [each.code for each in found] == ["worker-without-instance"]
