@@ -49,7 +49,10 @@ def wait_all(source: JobSource, list_jobs: ListJobs, timeout: float) -> None:
     deadline = time.monotonic() + timeout
     try:
         with source.answering_within(timeout):
-            _wait_until_idle(source.connect(), list_jobs, deadline)
+            flux = source.connect()
+            clock = InstanceClock(lambda: flux, max(time_left(deadline), GRACE))
+            with clock._stepping():
+                _wait_until_idle(flux, clock, list_jobs, deadline)
             _wait_for_event_logs(source.connect())
     except OutlivedError:
         raise
@@ -64,8 +67,7 @@ def wait_all(source: JobSource, list_jobs: ListJobs, timeout: float) -> None:
         raise JobTimeout(_describe(left, why)) from None
 
 
-def _wait_until_idle(flux: Flux, list_jobs: ListJobs, deadline: float) -> None:
-    clock = InstanceClock(lambda: flux, max(time_left(deadline), GRACE))
+def _wait_until_idle(flux: Flux, clock: InstanceClock, list_jobs: ListJobs, deadline: float) -> None:
     is_manual = "clock.mode" in flux.lsattr() and clock.mode == "manual"
     while True:
         is_last_look, before = not time_left(deadline), list_jobs()

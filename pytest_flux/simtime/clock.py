@@ -121,7 +121,20 @@ class InstanceClock:
         Raises ClockError if ``predicate()`` is still false when nothing more is due, when ``limit`` has passed, or
         when such processes have kept time from jumping for the instance's timeout.
         """
-        return self._run_until(predicate, limit, only_reads=False)
+        with self._stepping():
+            return self._run_until(predicate, limit, only_reads=False)
+
+    @contextmanager
+    def _stepping(self) -> Iterator[None]:
+        """Afterwards, tell the instance that no step follows, so that short sleeps end in real time again."""
+        before = self._stepper
+        try:
+            yield
+        finally:
+            # Do not wait for an answer: the instance may have hung or exited.
+            with suppress(OSError, RuntimeError):
+                if self._stepper is not before and self._driver() is None:
+                    self._connect().post("clock.rest", {}, nodeid=0)
 
     def _run_until(self, predicate: Callable[[], object], limit: Delay | None, *, only_reads: bool) -> datetime:
         """A predicate that ``only_reads`` cannot have changed the next event, which saves a look in each step."""
@@ -178,7 +191,7 @@ class InstanceClock:
         return None if current() is None else movers[0]
 
     def _look(self, payload: dict[str, Any]) -> dict[str, Any]:
-        state = self._ask("look", payload)
+        state = self._ask("look", {**payload, "step": True})
         self._see(state)
         return state
 

@@ -103,14 +103,14 @@ INSTANT_TASK_DELAY = 5.0
 OVERDUE_POLL = 0.1
 """How often a ``sleep`` or script that is overdue in real time checks whether the clock has stopped."""
 
-BETWEEN_STEPS = 2.0
-"""The clock counts as driven this long after a step of ``run_until()`` or ``wait_all()``, for a slow condition."""
+BETWEEN_STEPS = 1.0
+"""The clock counts as driven this long between two steps of ``run_until()`` or ``wait_all()``, for the condition."""
 
-BETWEEN_CALLS = 1.0
-"""The same after any other request that has moved time, as in a series of calls of ``advance()``."""
+BETWEEN_CALLS = 0.2
+"""The same after a call that has moved time. It is short, because the test may now be waiting for a sleep."""
 
 SLEEP_BESIDE_KILL = 2.0
-"""Due and overdue sleeps wait this long for another job that is being killed: less than Flux's delay of SIGKILL."""
+"""Due and overdue sleeps wait at most this long for another job that is being killed, whatever its kill timeout."""
 
 SLEEP_BESIDE_START = 20.0
 """The same for jobs that are starting, which may take seconds on a busy machine."""

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import shutil
+import subprocess
 import sys
 import time
 from contextlib import suppress
@@ -46,13 +49,17 @@ def test_a_handler_in_a_batch_job_may_sleep(flux, tmp_path):
     assert (tmp_path / "saved").exists()
 
 
-def test_a_job_that_starts_between_two_calls_sleeps_in_virtual_time(flux):
+def test_a_job_that_starts_between_two_steps_sleeps_in_virtual_time(flux):
     first = flux.submit_mock("1h", cores_per_task=4)
     job = flux.submit(["sleep", "0.01"])
-    flux.clock.run_until(lambda: first.state == "RUN")
-    first.cancel()
-    time.sleep(0.3)
-    flux.wait_all()
+
+    def is_over():
+        if first.state != "INACTIVE":
+            first.cancel()
+            time.sleep(0.3)
+        return job.state == "INACTIVE"
+
+    flux.clock.run_until(is_over)
     assert job.runtime.total_seconds() == 0.01
 
 
@@ -68,8 +75,10 @@ def test_a_slow_condition_shortens_no_sleep(gated):
         lambda clock: clock.advance(0),
         lambda clock: clock.run_until(lambda: True),
         lambda clock: clock.run_until(lambda: False, limit=0),
+        lambda clock: clock.run_until(lambda: False, limit=0.01),
+        lambda clock: clock.advance(1e-6),
     ],
-    ids=["advance", "met", "limit"],
+    ids=["advance", "met", "limit", "small limit", "tiny advance"],
 )
 def test_a_sleep_ends_while_the_test_polls_a_stopped_clock(flux, ask):
     job, deadline = flux.submit(["sleep", "0.2"]), time.monotonic() + 60
@@ -78,3 +87,48 @@ def test_a_sleep_ends_while_the_test_polls_a_stopped_clock(flux, ask):
         with suppress(ClockError):
             ask(flux.clock)
         time.sleep(0.03)
+
+
+@pytest.mark.parametrize(
+    "script", ["timeout 0.3 sh -c 'while :; do :; done'", "(sleep 0.3; : >up) & until [ -e up ]; do :; done"]
+)
+def test_a_busy_job_ends_while_the_test_polls_wait_all(flux, tmp_path, script):
+    job, deadline = flux.submit(script, cwd=tmp_path), time.monotonic() + 30
+    while job.state != "INACTIVE":
+        assert time.monotonic() < deadline
+        with suppress(TimeoutError):
+            flux.wait_all(timeout=0.2)
+
+
+@pytest.mark.parametrize("command", [BUSY, ["sh", "-c", "until flux kvs get nokey; do :; done"], ["/bin/sleep", "1"]])
+def test_a_timeout_around_real_work_expires_in_real_time(flux, command):
+    flux.submit([sys.executable, "-c", "import time\nwhile time.process_time() < 1: pass"])
+    job = flux.submit(["timeout", "0.1", *command])
+    flux.wait_all()
+    assert (job.returncode, job.runtime.total_seconds()) == (124, 0)
+
+
+def test_a_sleep_ends_after_run_until(flux):
+    job, start = flux.submit("sleep 3600; sleep 0.1"), flux.clock.now()
+    flux.clock.run_until(lambda: flux.clock.now() > start)
+    job.wait(timeout=1.9)
+
+
+def test_a_handler_may_wait_for_the_sleep_of_another_job(flux_instance_factory, tmp_path):
+    pytest.importorskip("time_machine")
+    flux = flux_instance_factory(broker="embedded", clock="manual", cores=2, conf={"exec": {"kill-timeout": "1.9s"}})
+    for name in ("question", "answer"):
+        os.mkfifo(tmp_path / name)
+    flux.submit("read x <>question; sleep 0.05; echo 1<>answer", cwd=tmp_path)
+    job = flux.submit("trap 'echo >question; read x <answer; : >saved; exit' TERM; sleep inf & wait", cwd=tmp_path)
+    with flux.clock.follow():
+        time.sleep(1)
+        job.cancel()
+        flux.wait_all()
+    assert (tmp_path / "saved").exists()
+
+
+def test_find_does_not_execute_a_link_to_itself(flux, tmp_path):
+    (tmp_path / "find").symlink_to(shutil.which("find", path=flux.env["PATH"]))
+    env = {**flux.env, "PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    subprocess.run(["find", ".", "-maxdepth", "0", "-exec", "true", ";"], env=env, timeout=30, check=True)

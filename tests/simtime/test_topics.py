@@ -18,7 +18,7 @@ CHANGING = {
     "attr": "rm set",
     "broker": "setenv",
     "clock-follow": "changed set settle",
-    "clock": "advance at borrow cancel dismiss drive hold look mode off-clock stretch",
+    "clock": "advance at borrow cancel dismiss drive hold look mode off-clock rest stretch",
     "config": "load reload",
     "content-backing": "checkpoint-put fill mark store sweep",
     "content": "checkpoint-put dropcache flush mmap-add mmap-remove register-backing store unregister-backing",

@@ -235,6 +235,7 @@ class Broker:
             has_jobs=subsystems.has_active_jobs,
             live_jobs=subsystems.live_jobs,
             newest_job=subsystems.newest_job,
+            has_slow_kill=subsystems.has_slow_kill,
             killed_jobs=subsystems.killed_jobs,
             initial_program=self._initial_program,
             waits_for_site=subsystems.waits_for_site,

@@ -525,6 +525,10 @@ class Subsystems:
             return 0
         return self._manager.table.max_jobid
 
+    def has_slow_kill(self) -> bool:
+        """Whether a job that is being killed is slow to exit."""
+        return self._executor is not None and self._executor.has_slow_kill()
+
     def killed_jobs(self) -> list[int]:
         """The ids of the jobs that are being killed."""
         if self._executor is None:

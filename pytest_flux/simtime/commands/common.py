@@ -91,8 +91,12 @@ def find_real_command(name: str) -> str | None:
     directories = os.get_exec_path()
     ours = os.path.realpath(SLEEP_DIRECTORY)
     start = max((index + 1 for index, each in enumerate(directories) if os.path.realpath(each) == ours), default=0)
-    paths = (os.path.join(directory, name) for directory in directories[start:])
-    return next((path for path in paths if os.access(path, os.X_OK) and os.path.isfile(path)), None)
+    for directory in directories[start:]:
+        path = os.path.join(directory, name)
+        # Through a link to our command, we would execute ourselves forever.
+        if os.access(path, os.X_OK) and os.path.isfile(path) and os.path.dirname(os.path.realpath(path)) != ours:
+            return path
+    return None
 
 
 def run_real_command(name: str, arguments: Sequence[str]) -> NoReturn:

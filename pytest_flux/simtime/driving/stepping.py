@@ -177,11 +177,7 @@ class Stepper:
         elif due == math.inf or due > self._last:
             goal, reason = now, NOTHING_DUE if due == math.inf else TOO_LATE
         self._passive = find_passive(self._passive, holds, sees_input=False)
-        request: dict[str, Any] = {"passive": self._passive}
-        # A goal marks the clock as driven. While a test polls with limit=0, sleeps must still end in real time.
-        if self._last > self._first:
-            request["to"] = goal / MICROSECONDS
-        self._state = self._look(request)
+        self._state = self._look({"to": goal / MICROSECONDS, "passive": self._passive})
         # The holds that allow a jump, such as a long sleep in real time, may still be there.
         lasting = state["holds"] if how == JUMP else []
         self._is_at_rest = all(hold in lasting for hold in self._state["holds"])

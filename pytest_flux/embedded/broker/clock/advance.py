@@ -33,4 +33,3 @@ class Advance:
         self.by = by
         self.look = look
         self.graced = 0.0
-        self.has_moved = False

@@ -41,6 +41,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from pytest_flux.embedded.broker.clock.turns import Turn
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request
@@ -85,7 +86,7 @@ class LeadingTimekeeper(RootTimekeeper):
         self.polling = Polling(clock, self.count_job_events)
         self._sleepers = Sleepers(reactor, self.polling, self._is_stuck, self._note_waking)
         self._table = HoldTable(reactor, self._sleepers, self._look_again)
-        self._overdue = OverdueSleeps(self, reactor, workload, self._sleepers, self._table)
+        self.overdue = OverdueSleeps(self, reactor, workload, self._sleepers, self._table)
         processes = self._sleepers, self._table, self.outliving
         self.socket = SocketService(self, router, *processes, lambda: bool(self._drivers))
         self.auto = AutoHolds(self, workload, *processes)
@@ -189,10 +190,10 @@ class LeadingTimekeeper(RootTimekeeper):
     def _take_advance(self) -> Request:
         advance = self._advances.popleft()
         self._asked_at = self._reactor.monotonic()
-        if advance.look is not None and not self._drivers:
-            self._overdue.note_look(has_goal=advance.goal is not None)
-        elif advance.has_moved:
-            self._overdue.note_step(thresholds.BETWEEN_CALLS)
+        if advance.look is None:
+            self.overdue.note_return()
+        elif advance.look.is_step and not self._drivers:
+            self.overdue.note_step()
         advance.answered(advance.request)
         self._reactor.stir()
         return advance.request
@@ -265,7 +266,7 @@ class LeadingTimekeeper(RootTimekeeper):
     # -- moving time
 
     def _at_rest(self) -> None:
-        if self._sleepers.due and (self.clock.is_running or self._overdue.is_clock_blocked()):
+        if self._sleepers.due and (self.clock.is_running or self.overdue.is_clock_blocked()):
             self._sleepers.due.wake_all()
         must_wake = bool(self._sleepers.due) and not self._driver_gives_turns()
         is_asked = bool(self._advances or self.inspections)
@@ -349,7 +350,6 @@ class LeadingTimekeeper(RootTimekeeper):
         if advance.look is not None and self.stops.has_misled(advance.goal) and not advance.look.is_first:
             advance.goal = None
         goal = now if advance.goal is None else advance.goal
-        advance.has_moved |= now < goal
         if now < goal and (holds := self.outliving.holds()):
             self._take_advance().error(errno.EDEADLK, f"the clock cannot move because {explain(holds)}")
         elif due is not None and due <= max(goal, now):
@@ -423,8 +423,12 @@ class LeadingTimekeeper(RootTimekeeper):
             fact = f"virtual time ended a `timeout` command after {limit:g} s"
             reports.report(Finding("timeout-expired", fact, remedy))
 
-    def _is_stuck(self, job: str, sleep: int) -> bool:
-        return not self._is_on or self._overdue.must_end(job, sleep, is_driven=self._is_driven)
+    def _is_stuck(self, turn: Turn, sleep: int) -> bool:
+        if not self._is_on:
+            return True
+        steps = [each.look is not None and each.look.is_step for each in self._advances]
+        is_driven = bool(self._drivers) or self._is_auto or not all(steps)
+        return self.overdue.must_end(turn, sleep, is_driven=is_driven, is_in_step=any(steps))
 
     def _expire_if_unattended(self, timer: Timer, delay: float) -> None:
         def check() -> None:

@@ -5,8 +5,9 @@ then on it is one more child in the surveys of ``timekeeper.py``. It receives ``
 answers with ``{report}`` if ``survey`` is true, and sends ``{changed}`` when its last report is outdated. The clock
 of a nested instance starts when the instance does, so times are converted on the nested side.
 
-No survey takes place while the test is busy. So the instance sends ``{killed, changing}`` as soon as these change:
-the jobs that it is killing and, while it starts or stops, its own job. Their sleeps are real (``overdue.py``).
+No survey takes place while the test is busy. So the instance sends ``{killed, slow, changing}`` as soon as these
+change: the jobs that it is killing, whether one is slow to exit and, while it starts or stops, its own job.
+``overdue.py`` needs these.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ class NestedInstance:
         self.has_timer = False
         self.job_events = 0
         self.killed: list[int] = []
+        self.has_slow_kill = False
         self.changing: str | None = None
         self._channel = channel
         self._on_change = on_change
@@ -56,6 +58,7 @@ class NestedInstance:
                 self._surveys.popleft()(report)
         elif "killed" in message:
             self.killed, self.changing = message["killed"], message["changing"]
+            self.has_slow_kill = bool(message.get("slow"))
         else:
             self.has_timer = True
             self._on_change()
@@ -71,7 +74,7 @@ class NestedTimekeeper(Timekeeper):
 
     _channel: Channel | None = None
     _is_released = False
-    _announced: tuple[list[int], str | None] = ([], None)
+    _announced: tuple[list[int], bool, str | None] = ([], False, None)
 
     def join(self) -> None:
         """Follow the clock of the outermost instance. If that instance is gone, let time pass in real time."""
@@ -127,9 +130,10 @@ class NestedTimekeeper(Timekeeper):
         killed, changing = self._workload.killed_jobs(), None
         if not self._is_on:
             changing = (self._attributes.get("jobid-path") or "").rpartition("/")[2].replace("ƒ", "f")
-        if (killed, changing) != self._announced:
-            self._announced = killed, changing
-            self._channel.send({"killed": killed, "changing": changing})
+        is_slow = self._workload.has_slow_kill()
+        if (killed, is_slow, changing) != self._announced:
+            self._announced = killed, is_slow, changing
+            self._channel.send({"killed": killed, "slow": is_slow, "changing": changing})
 
     def _release(self) -> None:
         self._is_released = True

@@ -3,16 +3,23 @@
 That is right only if virtual time is not going to move: nobody moves it, or it waits for the sleeping process itself.
 In any other case, the speed of the machine would decide the run time of a job.
 
-Outside ``follow()``, a test moves time with one request after another. The clock therefore counts as driven for a
-while after each step, but only for the sleeps and jobs that existed then: the test may be waiting for a newer one.
+Outside ``follow()``, a test moves time with one request after another. The clock therefore counts as driven between
+the steps of a call, and for a moment after a call that has moved time. That applies only to the sleeps and jobs that
+existed then: the test may be waiting for a newer one. Nor does it apply to a ``timeout`` around real work, which
+takes no virtual time, so that a command that is too slow would succeed.
 """
 
 from __future__ import annotations
 
 import math
+import os
 
+from pytest_flux.feature_support.clock_socket import SLEEP_DIRECTORY
+from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.protocol.fluid import f58plain
 from pytest_flux.simtime import thresholds
+from pytest_flux.simtime.holds import CHANGED
+from pytest_flux.system.process_table import command_of, descendants, is_runnable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,6 +27,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.clock.sleepers import Sleepers
     from pytest_flux.embedded.broker.clock.table import HoldTable
     from pytest_flux.embedded.broker.clock.timekeeper import Workload
+    from pytest_flux.embedded.broker.clock.turns import Turn
     from pytest_flux.reactor.reactor import Reactor
 
 
@@ -34,32 +42,52 @@ class OverdueSleeps:
         self._workload = workload
         self._sleepers = sleepers
         self._table = table
-        self._driven_until = -math.inf
-        # The count of sleeps and the newest job at the last step.
+        # The real times up to which we expect another step, and another call.
+        self._next_step = self._next_call = -math.inf
+        # The virtual time at the end of the last call.
+        self._returned_at = keeper.clock.monotonic()
+        # The count of sleeps and the newest job at the last request.
         self._sleeps = self._newest_job = 0
-        self._job_events = 0
 
-    def note_step(self, seconds: float) -> None:
-        """Record that a client moves time, and may take ``seconds`` to send its next request."""
-        self._driven_until = self._reactor.monotonic() + seconds
+    def note_step(self) -> None:
+        """Record a step of ``run_until()`` or ``wait_all()``."""
+        self._next_step = self._reactor.monotonic() + thresholds.BETWEEN_STEPS
+        self._note_existing()
+
+    def note_last_step(self) -> None:
+        """Record that such a call has ended."""
+        self._next_step = -math.inf
+        self.note_return()
+        # A test that repeats the call may leave no gap for the periodic check.
+        self._sleepers.check_overdue()
+
+    def note_return(self) -> None:
+        """Record the end of any call. So that polls cannot stall a sleep, it counts for at most the time moved."""
+        before, self._returned_at = self._returned_at, self._keeper.clock.monotonic()
+        if self._returned_at > before:
+            self._next_call = self._reactor.monotonic() + min(self._returned_at - before, thresholds.BETWEEN_CALLS)
+            self._note_existing()
+
+    def _note_existing(self) -> None:
         self._sleeps, self._newest_job = self._sleepers.count, self._workload.newest_job()
 
-    def note_look(self, *, has_goal: bool) -> None:
-        """Record a look of the stepper. Its first has no goal, and must not count each time that a test polls."""
-        before, self._job_events = self._job_events, self._workload.job_events()
-        if has_goal or before != self._job_events:
-            self.note_step(thresholds.BETWEEN_STEPS)
-
-    def must_end(self, path: str, number: int, *, is_driven: bool) -> bool:
-        """Whether the sleep ``number`` ends now. ``path`` is its ``Turn.job``."""
-        jobs = path.lstrip("/").split("/")
-        if not is_driven and not self._is_between_steps(jobs[0], number):
-            return True
+    def must_end(self, turn: Turn, number: int, *, is_driven: bool, is_in_step: bool) -> bool:
+        """Whether the sleep ``number`` ends now. ``is_driven`` says that something other than steps moves time."""
+        jobs = turn.job.lstrip("/").split("/")
+        if not is_driven:
+            is_stepped = is_in_step or self._is_between_steps(jobs[0], number)
+            if not is_stepped or (turn.is_limit and self._has_real_work(turn.pid)):
+                return True
         awaited = self._keeper.killed_jobs() | self._keeper.changing_jobs()
         return not awaited.isdisjoint(jobs) or self.is_clock_blocked()
 
+    def _has_real_work(self, parent: int) -> bool:
+        """Whether a descendant computes, or waits for something other than the clock."""
+        holding = {hold.pid for hold in self._table.watch.holds if hold.kind != CHANGED}
+        return any((pid in holding or is_runnable(pid)) and _is_real_program(pid) for pid in descendants(parent))
+
     def _is_between_steps(self, job: str, number: int) -> bool:
-        if self._reactor.monotonic() >= self._driven_until:
+        if self._reactor.monotonic() >= max(self._next_step, self._next_call):
             return False
         # Job ids grow, and the digits of F58 are in the order of ASCII.
         newest = f58plain(self._newest_job)
@@ -68,8 +96,19 @@ class OverdueSleeps:
 
     def is_clock_blocked(self) -> bool:
         """Whether a job takes so long to exit or start that it may be waiting for a sleep outside it."""
+        if self._keeper.has_slow_kill():
+            return True
         if killed := self._keeper.killed_jobs():
             return self._table.has_lapsed("blocked", killed, thresholds.SLEEP_BESIDE_KILL)
         if self._workload.unsettled():
             return self._table.has_lapsed("blocked", [self._workload.job_events()], thresholds.SLEEP_BESIDE_START)
         return False
+
+
+def _is_real_program(pid: int) -> bool:
+    """Whether a process is neither a stand-in nor a command such as our ``sleep``, whose start-up takes no time."""
+    command = os.fsdecode(command_of(pid))
+    script = next((word for word in command.split("\0")[1:] if not word.startswith("-")), "")
+    # Python gets a stand-in's code as a file or with -c: see instance/programs/executable.py.
+    is_stand_in = os.path.islink(script + LINK_SUFFIX) or "\nfrom stand_in import " in script
+    return bool(command) and not is_stand_in and os.path.dirname(script) != SLEEP_DIRECTORY

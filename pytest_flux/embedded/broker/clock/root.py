@@ -69,6 +69,10 @@ class RootTimekeeper(Timekeeper):
         nested = self._events_of_exited + sum(each.job_events for each in self._nested.values())
         return self._workload.job_events() + nested
 
+    def has_slow_kill(self) -> bool:
+        """Whether a job that is being killed is slow to exit."""
+        return self._workload.has_slow_kill() or any(each.has_slow_kill for each in self._nested.values())
+
     def killed_jobs(self) -> set[str]:
         """The ids in F58 of the jobs that are being killed, in nested instances too."""
         nested = [job for each in self._nested.values() for job in each.killed]

@@ -128,7 +128,7 @@ class ClockService(Service):
         If it has just seen the process ``blocked`` with the CPU seconds ``cpu``, that saves a second look.
         With ``quiet``, only the clock moves, and the answer does not describe the processes.
         The answer's ``delaying`` says that pedantic mode is holding something back. A look ends these delays, unless
-        it has ``keep_delays``.
+        it has ``keep_delays``. With ``step``, the client goes on moving time until it sends ``clock.rest``.
         ``event`` and the answer's ``polling`` exchange the time of the last event for ``polling.py``.
         """
         if (event := request.field("event", float, None)) is not None:
@@ -145,8 +145,17 @@ class ClockService(Service):
         members = _process_ids(request, "members")
         is_quiet, wakes = request.field("quiet", bool, False), request.field("wake", bool, False)
         keeps_delays = request.field("keep_delays", bool, False)
-        look = Look(programs, passive, members, driver, holds, is_first, blocked, is_quiet, wakes, keeps_delays)
+        is_step = request.field("step", bool, False)
+        look = Look(
+            programs, passive, members, driver, holds, is_first, blocked, is_quiet, wakes, keeps_delays, is_step
+        )
         return self._add(request, goal, look=look)
+
+    @method("rest")
+    def rest(self, request: Request) -> Answer:
+        """The client has taken its last step: see ``overdue.py``."""
+        self._keeper.overdue.note_last_step()
+        return {}
 
     @method("drive", waits=True)
     def drive(self, request: Request) -> Later:

@@ -50,7 +50,7 @@ class _Work:
 class Sleepers:
     """The sleeping processes and their timers.
 
-    ``is_stuck`` gets the job and the number of a sleep, and tells whether the clock will not reach its end.
+    ``is_stuck`` gets the turn and the number of a sleep, and tells whether the clock will not reach its end.
     ``on_waking`` gets the id of a process that is about to wake, and its limit if it is the command ``timeout``.
     """
 
@@ -58,7 +58,7 @@ class Sleepers:
         self,
         reactor: Reactor,
         polling: Polling,
-        is_stuck: Callable[[str, int], bool],
+        is_stuck: Callable[[Turn, int], bool],
         on_waking: Callable[[int, float | None], None],
     ) -> None:
         self._on_waking = on_waking
@@ -69,6 +69,7 @@ class Sleepers:
         # For each process that is watched: its id, and those of its ancestors.
         self._watched: dict[Channel, tuple[int, set[int]]] = {}
         self._work: dict[Channel, _Work] = {}
+        self._overdue: dict[Channel, Callable[[], None]] = {}
         self._alarms: dict[int, Timer] = {}
         self.due = Turns()
         """The processes whose time has passed."""
@@ -133,6 +134,11 @@ class Sleepers:
         for channel, work in self._work.items():
             work.set_paused(is_paused=is_suspended(self._sleeps[channel].pid))
 
+    def check_overdue(self) -> None:
+        """Check now whether the sleeps whose length has passed in real time must end."""
+        for check in list(self._overdue.values()):
+            check()
+
     def add(self, channel: Channel, turn: Turn, seconds: float | None, *, or_real: bool) -> None:
         """Answer on ``channel`` after ``seconds``; never if that is None.
 
@@ -152,6 +158,7 @@ class Sleepers:
         def forget() -> None:
             self._sleeps.pop(channel, None)
             self._work.pop(channel, None)
+            self._overdue.pop(channel, None)
             self.due.discard(take_turn)
             for timer in timers.values():
                 timer.cancel()
@@ -173,13 +180,16 @@ class Sleepers:
             if pause is None:
                 self._polling.note_event()
             if or_real:
+                self._overdue.pop(channel, None)
                 timers.pop("real").cancel()
             self.due.add(take_turn, turn)
 
         def overdue() -> None:
-            if self._is_stuck(turn.job, number):
+            if self._is_stuck(turn, number):
                 wake()
             else:
+                self._overdue[channel] = overdue
+                timers["real"].cancel()
                 timers["real"] = self._reactor.call_later(thresholds.OVERDUE_POLL, overdue)
 
         if seconds is not None:

@@ -52,6 +52,7 @@ class Look(NamedTuple):
     skips_processes: bool = False
     wakes: bool = False
     keeps_delays: bool = False
+    is_step: bool = False
 
 
 class HoldTable:

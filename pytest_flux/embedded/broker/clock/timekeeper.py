@@ -93,6 +93,8 @@ class Workload(NamedTuple):
     """The ids of the jobs that have yet to reach the state CLEANUP."""
     newest_job: Callable[[], int]
     """The id of the job that was submitted last, or 0."""
+    has_slow_kill: Callable[[], bool]
+    """Whether a job that is being killed is slow to exit."""
     killed_jobs: Callable[[], list[int]]
     """The ids of the jobs that are being killed."""
     initial_program: Callable[[], int]

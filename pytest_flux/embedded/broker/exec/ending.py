@@ -18,6 +18,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+_SLOW_AFTER = 0.25
+"""After this share of the kill timeout, a virtual clock assumes that the job is waiting for another job's sleep."""
+
 _SHELL_AFTER = 5
 """The shell itself is killed after this many kill timeouts (flux-core's job-exec)."""
 
@@ -119,16 +122,21 @@ class KillLadder:
         self.timeout = config.timeout
         self.count = 0
         self.shell_count = 0
+        self.is_slow = False
 
     def start(self, signum: int) -> None:
         """Send a signal to the tasks. The first call also schedules the escalating signals."""
         if not self._timers:
             config = self._config
+            self._later("slow", config.timeout * _SLOW_AFTER, self._note_slow)
             self._later("tasks", config.timeout, self._kill_again)
             self._later("shells", config.timeout * _SHELL_AFTER, self._kill_shells_again)
             if config.max_timeout > 0:
                 self._later("end", config.max_timeout, lambda: self._give_up("max-kill-timeout"))
         self._kill(signum)
+
+    def _note_slow(self) -> None:
+        self.is_slow = True
 
     def _later(self, step: str, delay: float, function: Callable[[], None]) -> None:
         self._timers[step] = self._reactor.call_later(delay, function)

@@ -191,6 +191,11 @@ class Execution:
         return self._state is State.ENDING
 
     @property
+    def is_slow_to_exit(self) -> bool:
+        """Whether the job is being killed, and has used a good part of its kill timeout."""
+        return self.is_being_killed and self._ladder.is_slow
+
+    @property
     def is_recoverable(self) -> bool:
         """Whether the job goes on if the module job-exec is loaded again (RFC 50)."""
         return self._method == "bgexec" and not self._not_running

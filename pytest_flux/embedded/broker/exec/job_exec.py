@@ -426,6 +426,10 @@ class JobExec:
         """Whether no job is being started or killed."""
         return not self._beginning and all(execution.is_settled for execution in self._real.values())
 
+    def has_slow_kill(self) -> bool:
+        """Whether a job that is being killed is slow to exit."""
+        return any(execution.is_slow_to_exit for execution in self._real.values())
+
     def killed_jobs(self) -> list[int]:
         """The ids of the jobs that are being killed."""
         return [job_id for job_id, execution in self._real.items() if execution.is_being_killed]

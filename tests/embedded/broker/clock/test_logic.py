@@ -63,7 +63,7 @@ class Broker:
         self.attributes = Attributes({"clock.mode": "manual", "rundir": rundir})
         self.work = SimpleNamespace(busy=False, unsettled=False, helpers=set(), job_events=0, has_jobs=False)
         vars(self.work).update(roots=[], spares=[], clients=[], live_jobs=[], initial_program=0, waits_for_site=False)
-        vars(self.work).update(newest_job=0, killed_jobs=[])
+        vars(self.work).update(newest_job=0, killed_jobs=[], has_slow_kill=False)
         workload = Workload(*(lambda name=name: getattr(self.work, name) for name in Workload._fields))
         self.keeper = kind(self.clock, self, self.router, self.overlay, self.attributes, workload)
         self.holds = []
@@ -395,16 +395,39 @@ def test_a_nested_instance_ends_only_its_own_sleeps(broker, killed, changing, en
     assert [job for job, channel in sleeps.items() if channel.send.called] == ended
 
 
-@pytest.mark.parametrize(("look", "seconds"), [(None, thresholds.BETWEEN_CALLS), (Look(), thresholds.BETWEEN_STEPS)])
+@pytest.mark.parametrize(
+    ("look", "seconds"), [(None, thresholds.BETWEEN_CALLS), (Look(is_step=True), thresholds.BETWEEN_STEPS)]
+)
 def test_only_new_work_sleeps_in_real_time_between_two_steps(broker, look, seconds):
     broker.change(newest_job=1)
-    sleeps = [broker.sleep(0.5, or_real=True)]
-    broker.advance(0.1, look=look)
-    sleeps += [broker.connect(sleep=0.5, pid=7, or_real=True, job=job) for job in ("/f2", "/f3", "")]
-    broker.run(seconds - 0.2)
+    sleeps = [broker.sleep(5, or_real=True)]
+    broker.run(4.95)
+    broker.advance(1, look=look)
+    sleeps += [broker.connect(sleep=0.05, pid=7, or_real=True, job=job) for job in ("/f2", "/f3", "")]
+    broker.run(seconds - 0.1)
     assert [each.send.called for each in sleeps] == [False, False, True, True]
     broker.run(0.2)
     assert all(each.send.called for each in sleeps)
+
+
+@pytest.mark.parametrize(("moved", "delay"), [(0, 0), (0.01, 0.1), (4, thresholds.BETWEEN_CALLS)])
+def test_a_sleep_ends_soon_after_the_last_step(broker, moved, delay):
+    channel = broker.sleep(5, or_real=True)
+    broker.run(4.9)
+    broker.advance(moved, look=Look(is_step=True))
+    broker.run(0.1)
+    assert not channel.send.called
+    broker.keeper.overdue.note_last_step()
+    broker.run(delay * 1.01)
+    assert channel.send.called
+
+
+def test_a_slow_kill_in_a_nested_instance_ends_other_sleeps(broker):
+    broker.keeper.drive(request())
+    broker.connect(join=True).on_message({"killed": [2], "slow": True, "changing": None})
+    channel = broker.sleep(1, or_real=True)
+    broker.run(1)
+    assert channel.send.called
 
 
 def test_alarms(broker, monkeypatch):
