@@ -1,5 +1,6 @@
 """An open block of ``environ()`` follows a restart of its instance."""
 
+import multiprocessing
 import os
 import shutil
 import subprocess
