@@ -39,7 +39,8 @@ def open_page(path: Path, profile: Path, fragment: str = "", screenshot: Path | 
     if shots and screenshot is not None:
         _run([*argv, f"--screenshot={shots}/{screenshot}", f"{path.as_uri()}{fragment}"])
     done = _run([*argv, "--dump-dom", f"{path.as_uri()}{fragment}"])
-    return Shown(done.stdout, _CONSOLE.findall(done.stderr))
+    # The browser's own pages write to the same log, for example if the machine has no network.
+    return Shown(done.stdout, [line for line in _CONSOLE.findall(done.stderr) if ", source: chrome://" not in line])
 
 
 def _run(argv: list[str]) -> subprocess.CompletedProcess[str]:
