@@ -13,6 +13,7 @@ from pytest_flux.client.timeouts import suggest_duration, to_seconds
 from pytest_flux.environment import following
 from pytest_flux.feature_support import waiting
 from pytest_flux.feature_support.conditions import is_true
+from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.driving.lost_time import LostTime
@@ -132,7 +133,7 @@ class InstanceClock:
             yield
         finally:
             # Do not wait for an answer: the instance may have hung or exited.
-            with suppress(OSError, RuntimeError):
+            with suppress(OSError, RuntimeError, PytestFluxError):
                 if self._stepper is not before and self._driver() is None:
                     self._connect().post("clock.rest", {}, nodeid=0)
 

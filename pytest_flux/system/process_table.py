@@ -246,11 +246,12 @@ def is_suspended(pid: int) -> bool:
 
 def has_only_zombies(group: int) -> bool:
     """Whether a process group has only zombies: processes that have ended, but were not reaped by their parents."""
-    members = [pid for pid in process_ids() if _group_of(pid) == group]
+    members = [pid for pid in process_ids() if group_of(pid) == group]
     return bool(members) and all(map(has_exited, members))
 
 
-def _group_of(pid: int) -> int:
+def group_of(pid: int) -> int:
+    """The process group of a process; 0 if the process has ended."""
     try:
         return os.getpgid(pid)
     except OSError:

@@ -108,6 +108,28 @@ def test_a_timeout_around_real_work_expires_in_real_time(flux, command):
     assert (job.returncode, job.runtime.total_seconds()) == (124, 0)
 
 
+@pytest.mark.parametrize("command", ["submit", "batch"])
+def test_a_watchdog_beside_real_work_fires_in_real_time(flux, tmp_path, command):
+    (tmp_path / "work.py").write_text("import time\nwhile time.process_time() < 1.5: pass")
+    (tmp_path / "job.sh").write_text('#!/bin/sh\n"$1" work.py & pid=$!\n(sleep 0.1; kill $pid) &\nwait $pid\n')
+    script = ["sh", "job.sh"] if command == "submit" else ["job.sh"]
+    flux.run(["flux", command, "-n1", *script, sys.executable], cwd=tmp_path, check=True)
+    assert [job.returncode for job in flux.wait_all()] == [143]
+
+
+def test_the_error_of_a_condition_survives_the_end_of_the_instance(flux):
+    clock, start = flux.clock, flux.clock.now()
+    flux.submit_mock("1h")
+
+    def condition():
+        if clock.now() > start:
+            flux.kill()
+            raise KeyError
+
+    with pytest.raises(KeyError):
+        clock.run_until(condition)
+
+
 def test_a_sleep_ends_after_run_until(flux):
     job, start = flux.submit("sleep 3600; sleep 0.1"), flux.clock.now()
     flux.clock.run_until(lambda: flux.clock.now() > start)

@@ -5,8 +5,8 @@ In any other case, the speed of the machine would decide the run time of a job.
 
 Outside ``follow()``, a test moves time with one request after another. The clock therefore counts as driven between
 the steps of a call, and for a moment after a call that has moved time. That applies only to the sleeps and jobs that
-existed then: the test may be waiting for a newer one. Nor does it apply to a ``timeout`` around real work, which
-takes no virtual time, so that a command that is too slow would succeed.
+existed then: the test may be waiting for a newer one. Nor does it apply to a ``timeout`` around real work, or to a
+``sleep`` beside it in one script. Such work takes no virtual time, so a command that is too slow would succeed.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.protocol.fluid import f58plain
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.holds import CHANGED
-from pytest_flux.system.process_table import command_of, descendants, is_runnable
+from pytest_flux.system.process_table import ancestors_of, command_of, descendants, group_of, is_runnable
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -76,15 +76,15 @@ class OverdueSleeps:
         jobs = turn.job.lstrip("/").split("/")
         if not is_driven:
             is_stepped = is_in_step or self._is_between_steps(jobs[0], number)
-            if not is_stepped or (turn.is_limit and self._has_real_work(turn.pid)):
+            if not is_stepped or self._has_real_work(_watched_by(turn)):
                 return True
         awaited = self._keeper.killed_jobs() | self._keeper.changing_jobs()
         return not awaited.isdisjoint(jobs) or self.is_clock_blocked()
 
-    def _has_real_work(self, parent: int) -> bool:
-        """Whether a descendant computes, or waits for something other than the clock."""
+    def _has_real_work(self, pids: list[int]) -> bool:
+        """Whether one of these processes computes, or waits for something other than the clock."""
         holding = {hold.pid for hold in self._table.watch.holds if hold.kind != CHANGED}
-        return any((pid in holding or is_runnable(pid)) and _is_real_program(pid) for pid in descendants(parent))
+        return any((pid in holding or is_runnable(pid)) and _is_real_program(pid) for pid in pids)
 
     def _is_between_steps(self, job: str, number: int) -> bool:
         if self._reactor.monotonic() >= max(self._next_step, self._next_call):
@@ -103,6 +103,20 @@ class OverdueSleeps:
         if self._workload.unsettled():
             return self._table.has_lapsed("blocked", [self._workload.job_events()], thresholds.SLEEP_BESIDE_START)
         return False
+
+
+def _watched_by(turn: Turn) -> list[int]:
+    """The processes whose time a ``timeout`` limits, or a sleep may limit, as in ``(sleep 1; kill $pid) &``."""
+    if turn.is_limit:
+        return descendants(turn.pid)
+    if not turn.job:
+        return []
+    # Each task and each batch script has a process group of its own.
+    group = group_of(turn.pid)
+    shells = {pid for pid in ancestors_of(turn.pid) if group_of(pid) == group}
+    if group not in shells:
+        return []
+    return [pid for pid in descendants(group) if pid != turn.pid and pid not in shells]
 
 
 def _is_real_program(pid: int) -> bool:
