@@ -47,6 +47,7 @@ EXCEPTIONS = {
     "path": {
         _DECLARATIONS: "the plugin resolves these paths later, from the file of the test",
         "*.submit.command": "a string is a command line for a shell",
+        of(_SETTINGS, "wrap"): "a string is split at commas, and a path is one word; see test_settings.py",
     },
     "relative": {
         "FluxInstance.run.argv FluxInstance.run.executable": "a name is searched for in PATH",

@@ -103,6 +103,8 @@ def test_a_tilde_ignores_the_home_of_a_test(pytester, monkeypatch, home):
     if home:
         monkeypatch.setenv("HOME", home)
     expected = os.path.abspath(os.path.expanduser("~/d"))
+    # The end of this session must not stop the fork server of our own.
+    monkeypatch.setattr("pytest_flux.launcher.forkserver.close", lambda: None)
     config = pytester.parseconfigure("--flux-dump-dir=~/d")
     monkeypatch.setenv("HOME", "/p/patched")
     assert options.value_of(config, "dump_dir") == expected
