@@ -108,11 +108,20 @@ def test_a_timeout_around_real_work_expires_in_real_time(flux, command):
     assert (job.returncode, job.runtime.total_seconds()) == (124, 0)
 
 
-@pytest.mark.parametrize("command", ["submit", "batch"])
-def test_a_watchdog_beside_real_work_fires_in_real_time(flux, tmp_path, command):
+@pytest.mark.parametrize(
+    ("command", "line"),
+    [
+        ("batch", '"$1" work.py & pid=$!; (sleep 0.1; kill $pid) & wait $pid'),
+        ("submit", 'set -m; "$1" work.py & pid=$!; (sleep 0.1; kill $pid) & wait $pid'),
+        ("submit", '"$1" work.py & pid=$!; ( (sleep 0.1; kill $pid) & ); wait $pid'),
+        ("submit", '(sleep 0.1; kill $$) & exec "$1" work.py'),
+    ],
+    ids=["plain", "job control", "detached", "exec"],
+)
+def test_a_watchdog_beside_real_work_fires_in_real_time(flux, tmp_path, command, line):
     (tmp_path / "work.py").write_text("import time\nwhile time.process_time() < 1.5: pass")
-    (tmp_path / "job.sh").write_text('#!/bin/sh\n"$1" work.py & pid=$!\n(sleep 0.1; kill $pid) &\nwait $pid\n')
-    script = ["sh", "job.sh"] if command == "submit" else ["job.sh"]
+    (tmp_path / "job.sh").write_text(f"#!/bin/sh\n{line}\n")
+    script = ["bash", "job.sh"] if command == "submit" else ["job.sh"]
     flux.run(["flux", command, "-n1", *script, sys.executable], cwd=tmp_path, check=True)
     assert [job.returncode for job in flux.wait_all()] == [143]
 

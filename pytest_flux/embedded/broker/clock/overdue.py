@@ -19,7 +19,7 @@ from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.protocol.fluid import f58plain
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.holds import CHANGED
-from pytest_flux.system.process_table import ancestors_of, command_of, descendants, group_of, is_runnable
+from pytest_flux.system.process_table import command_of, descendants, group_of, is_runnable, parent_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -109,14 +109,13 @@ def _watched_by(turn: Turn) -> list[int]:
     """The processes whose time a ``timeout`` limits, or a sleep may limit, as in ``(sleep 1; kill $pid) &``."""
     if turn.is_limit:
         return descendants(turn.pid)
-    if not turn.job:
+    # Each task and each batch script leads a process group. After `set -m`, so does each of its commands.
+    leader = group_of(turn.pid)
+    if not (turn.job and leader):
         return []
-    # Each task and each batch script has a process group of its own.
-    group = group_of(turn.pid)
-    shells = {pid for pid in ancestors_of(turn.pid) if group_of(pid) == group}
-    if group not in shells:
-        return []
-    return [pid for pid in descendants(group) if pid != turn.pid and pid not in shells]
+    while command_of(parent := parent_of(leader)).partition(b"\0")[0].endswith(b"sh") and parent != 1:
+        leader = parent
+    return [pid for pid in (leader, *descendants(leader)) if pid != turn.pid]
 
 
 def _is_real_program(pid: int) -> bool:
