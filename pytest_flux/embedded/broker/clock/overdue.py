@@ -19,7 +19,18 @@ from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.protocol.fluid import f58plain
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.holds import CHANGED
-from pytest_flux.system.process_table import command_of, descendants, group_of, is_runnable, parent_of
+from pytest_flux.simtime.inspection.thread_states import TIMED, state_of
+from pytest_flux.system.process_table import (
+    ancestors_of,
+    command_of,
+    descendants,
+    group_of,
+    has_exited,
+    is_runnable,
+    name_of,
+    parent_of,
+    read_status,
+)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -29,6 +40,9 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.clock.timekeeper import Workload
     from pytest_flux.embedded.broker.clock.turns import Turn
     from pytest_flux.reactor.reactor import Reactor
+
+_LEAST_TICKS = 3
+"""Rounding alone can add one clock tick each to the user time and the system time of a process."""
 
 
 class OverdueSleeps:
@@ -48,6 +62,8 @@ class OverdueSleeps:
         self._returned_at = keeper.clock.monotonic()
         # The count of sleeps and the newest job at the last request.
         self._sleeps = self._newest_job = 0
+        # For an overdue sleep and one of its ancestors, the ancestor's CPU time when we first found it busy.
+        self._ticks: dict[tuple[int, int], int] = {}
 
     def note_step(self) -> None:
         """Record a step of ``run_until()`` or ``wait_all()``."""
@@ -76,15 +92,26 @@ class OverdueSleeps:
         jobs = turn.job.lstrip("/").split("/")
         if not is_driven:
             is_stepped = is_in_step or self._is_between_steps(jobs[0], number)
-            if not is_stepped or self._has_real_work(_watched_by(turn)):
+            if not is_stepped or self._watches_real_work(turn):
                 return True
         awaited = self._keeper.killed_jobs() | self._keeper.changing_jobs()
         return not awaited.isdisjoint(jobs) or self.is_clock_blocked()
 
-    def _has_real_work(self, pids: list[int]) -> bool:
-        """Whether one of these processes computes, or waits for something other than the clock."""
+    def _watches_real_work(self, turn: Turn) -> bool:
+        """Whether a process that the sleep may limit computes, or waits for something other than the clock."""
         holding = {hold.pid for hold in self._table.watch.holds if hold.kind != CHANGED}
-        return any((pid in holding or is_runnable(pid)) and _is_real_program(pid) for pid in pids)
+        # The last look may be old, because it is not repeated while any job computes.
+        busy = [pid for pid in _watched_by(turn) if pid in holding or is_runnable(pid) or state_of(pid, pid) == TIMED]
+        working = filter(_is_real_program, busy)
+        # The script has just worked to start the sleep, and may still look busy.
+        return any(pid not in ancestors_of(turn.pid) or self._keeps_computing(pid, turn) for pid in working)
+
+    def _keeps_computing(self, pid: int, turn: Turn) -> bool:
+        """Whether a process has used the CPU since the sleep of ``turn`` became overdue."""
+        self._ticks = {key: ticks for key, ticks in self._ticks.items() if not has_exited(key[0])}
+        # These fields are utime and stime.
+        ticks = sum(map(int, read_status(pid)[11:13]))
+        return ticks - self._ticks.setdefault((turn.pid, pid), ticks) >= _LEAST_TICKS
 
     def _is_between_steps(self, job: str, number: int) -> bool:
         if self._reactor.monotonic() >= max(self._next_step, self._next_call):
@@ -109,7 +136,7 @@ def _watched_by(turn: Turn) -> list[int]:
     """The processes whose time a ``timeout`` limits, or a sleep may limit, as in ``(sleep 1; kill $pid) &``."""
     if turn.is_limit:
         return descendants(turn.pid)
-    # Each task and each batch script leads a process group. After `set -m`, so does each of its commands.
+    # Each task leads a process group, as the broker of a batch script does. After `set -m`, so does each command.
     leader = group_of(turn.pid)
     if not (turn.job and leader):
         return []
@@ -120,6 +147,9 @@ def _watched_by(turn: Turn) -> list[int]:
 
 def _is_real_program(pid: int) -> bool:
     """Whether a process is neither a stand-in nor a command such as our ``sleep``, whose start-up takes no time."""
+    if name_of(pid).startswith(("flux-broker", "flux-shell")):
+        # A nested instance works whenever the clock moves.
+        return False
     command = os.fsdecode(command_of(pid))
     script = next((word for word in command.split("\0")[1:] if not word.startswith("-")), "")
     # Python gets a stand-in's code as a file or with -c: see instance/programs/executable.py.
