@@ -17,7 +17,7 @@ from pytest_flux import findings
 from pytest_flux.client.control_connection import connect
 from pytest_flux.fault_injection.base import Fault, IdOfJob, ImpossibleFault
 from pytest_flux.fault_injection.journal import Journal
-from pytest_flux.fault_injection.plan import Broken, Entry, History, Plan
+from pytest_flux.fault_injection.plan import Broken, Entry, History, Invariant, Plan
 from pytest_flux.fault_injection.target import Condition, Instance, has_clock, time_of
 from pytest_flux.fault_injection.watcher import Watcher
 from pytest_flux.feature_support import waiting
@@ -131,10 +131,13 @@ class Faults:
         for condition in conditions:
             if not callable(condition):
                 raise TypeError(f"faults.always(): expected a function that takes the instance, got {condition!r}")
+        self._add_invariants(*map(Invariant, conditions))
+
+    def _add_invariants(self, *invariants: Invariant) -> None:
         with self._editing_plan():
             self._follow_jobs_if_any()
             self._plan.note_use()
-            self._plan.conditions += conditions
+            self._plan.conditions += invariants
 
     @property
     def missed(self) -> list[str]:
@@ -253,9 +256,9 @@ class Faults:
 
     def _check_again(self) -> None:
         """Internal: put back the last broken condition, whose error has not failed a test after all."""
-        condition, self._plan.last_broken = self._plan.last_broken, None
-        if condition is not None and self._is_reachable():
-            self.always(condition)
+        invariant, self._plan.last_broken = self._plan.last_broken, None
+        if invariant is not None and self._is_reachable():
+            self._follow_restart()._add_invariants(invariant)
 
     def close(self) -> None:
         """Cause no more faults, and report those that never happened."""

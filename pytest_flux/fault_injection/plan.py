@@ -76,6 +76,13 @@ class Entry:
         return ""
 
 
+@dataclass(eq=False)
+class Invariant:
+    """One use of a condition. Several fixtures and tests may add the same function, and each removes only its own."""
+
+    condition: Condition
+
+
 def _holds_jobs(entry: Entry) -> bool:
     return isinstance(entry.fault, Lasting) and entry.fault.needs_jobs
 
@@ -86,7 +93,7 @@ class Plan:
     def __init__(self, flux: Instance) -> None:
         self.history: History = []
         self.entries: list[Entry] = []
-        self.conditions: list[Condition] = []
+        self.conditions: list[Invariant] = []
         self.journal: Journal | None = None
         self.is_over = False
         self._flux = flux
@@ -94,7 +101,7 @@ class Plan:
         self._start: float | None = None
         # The entries and conditions that are not the current test's, by their owner, such as a wide fixture.
         self.claims: dict[object, list[object]] = {}
-        self.last_broken: Condition | None = None
+        self.last_broken: Invariant | None = None
         # A heap of timed actions, each bound to its entry. The counter keeps those of the same time in order.
         self._timed: list[tuple[float, int, partial[None]]] = []
         self._counter = itertools.count()
@@ -163,14 +170,15 @@ class Plan:
 
     def check_conditions(self) -> None:
         """Raise Broken if a condition is false. A condition that has failed is not called again."""
-        for condition in list(self.conditions):
+        for invariant in list(self.conditions):
+            condition = invariant.condition
             try:
                 if not is_true(condition(self._flux), "faults.always()"):
                     name = getattr(condition, "__name__", repr(condition))
                     raise Broken(f"{name} is false at {self._instance_time():%Y-%m-%d %H:%M:%S}")
             except BaseException:
-                self.conditions.remove(condition)
-                self.last_broken = condition
+                self.conditions.remove(invariant)
+                self.last_broken = invariant
                 raise
 
     def end_all(self) -> None:
@@ -184,8 +192,8 @@ class Plan:
         Without ``releases_jobs``, the kinds that keep jobs from starting stay in effect.
         """
         self._start = None
-        for condition in self.unclaimed(self.conditions):
-            self.conditions.remove(condition)
+        for invariant in self.unclaimed(self.conditions):
+            self.conditions.remove(invariant)
         for entry in self.unclaimed(self.entries):
             self.entries.remove(entry)
             self._stop_waiting(entry)

@@ -11,7 +11,7 @@ import pytest
 from pytest_flux import FluxError
 from pytest_flux.fault_injection import injector
 from pytest_flux.fault_injection.journal import KnownJob
-from pytest_flux.fault_injection.plan import Plan
+from pytest_flux.fault_injection.plan import Invariant, Plan
 from pytest_flux.faults import Broken, Faults, ImpossibleFault, expire, kill, preempt, slow
 from pytest_flux.protocol.job_state import RUN
 from tests.fault_injection.fakes import Harmless, Instance
@@ -51,7 +51,7 @@ def test_the_plan_reads_the_journal_before_it_acts(flux):
     plan = plan_of(flux)
     plan.act(0)
     assert (plan.journal.catch_up.call_count, plan.journal.has_events, plan.journal.has_real_events) == (0, 0, 0)
-    plan.conditions.append(bool)
+    plan.conditions.append(Invariant(bool))
     plan.act(0)
     assert plan.journal.catch_up.call_count == 1
 
@@ -66,7 +66,7 @@ def test_nothing_follows_an_expiry(flux):
     answers = []
     waits = {"when": lambda _: answers}
     plan = plan_of(flux, Harmless(), Harmless(at=10), expire(**waits), Harmless(**waits))
-    plan.conditions.append(bool)
+    plan.conditions.append(Invariant(bool))
     answers.append(True)
     plan.act(0)
     plan.add(Harmless(), 0, is_expected=True)

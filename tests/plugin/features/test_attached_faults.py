@@ -151,6 +151,34 @@ def test_fixtures_and_tests_keep_their_faults_apart(run, pytester):
         assert flux.resources["drain"] == {}
 
 
+def test_fixtures_that_add_the_same_condition_each_keep_theirs(run):
+    source = """
+        import pytest
+
+        def is_undrained(flux):
+            return not flux.resources["drain"]
+
+        @pytest.fixture(scope="class")
+        def short(flux_instance):
+            flux_instance.faults.always(is_undrained)
+
+        @pytest.fixture(scope="module")
+        def long(flux_instance):
+            flux_instance.faults.always(is_undrained)
+
+        class TestBoth:
+            def test_first(self, short): pass
+            def test_second(self, short, long): pass
+
+        def test_wrong(flux_instance, long):
+            flux_instance.drain(0)
+    """
+    with pytest_flux.start(broker="embedded") as flux:
+        result = run(source, f"--flux-uri={flux.uri}", "--flux-scope=session")
+    result.assert_outcomes(passed=2, failed=1)
+    result.stdout.fnmatch_lines(["*_ test_wrong _*", "E *is_undrained is false*"])
+
+
 @produces("fault-not-undone")
 def test_a_fault_that_cannot_end_is_reported_and_the_others_end(run):
     source = """
