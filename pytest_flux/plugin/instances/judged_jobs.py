@@ -42,12 +42,13 @@ def note(item: pytest.Item, instance: FluxInstance) -> None:
         states = active_states(history.connect(), jobs)
         ids = frozenset(job.id for job in jobs if states.get(job.id, INACTIVE) >= finished)
         rejections, unseen = len(history.rejections() or ()), set(history.judged.unseen)
-        if not filters.has_marker(item):
+        exempted = filters.set_by_markers(item)
+        if "job-failed" not in exempted:
             new = read_details([job for job in jobs if job.id in ids and job.id not in history.judged.jobs])
             if any(details.result is not None and details.result.status == "FAILED" for _, details in new):
                 unseen.add("job-failed")
-            if rejections > history.judged.rejections:
-                unseen.add("rejected-submission")
+        if "rejected-submission" not in exempted and rejections > history.judged.rejections:
+            unseen.add("rejected-submission")
         judged[history] = Judged(ids, rejections, restarts, unseen=frozenset(unseen) - filters.errors_of(item))
 
 

@@ -65,7 +65,13 @@ def has_a_cause(codes: Iterable[str]) -> bool:
     return any(CODES[code].kind == CAUSE for code in codes)
 
 
-def has_marker(item: pytest.Item) -> bool:
+def set_by_markers(item: pytest.Item) -> frozenset[str]:
+    """The codes to which a filter in one of the test's markers applies."""
+    of_run = _filters(item.config, None)
+    return frozenset(code for text in _filters(item.config, item)[len(of_run) :] for code in _covered_by(text))
+
+
+def _has_marker(item: pytest.Item) -> bool:
     """Whether a marker gives a test filters of its own."""
     return any("findings" in marker.kwargs for marker in item.iter_markers("flux"))
 
@@ -75,7 +81,7 @@ def errors_of_any_test(session: pytest.Session) -> frozenset[str]:
     if _OF_ANY_TEST not in session.stash:
         codes = {code for code, kind in kinds_of(session.config).items() if kind == ERROR}
         for item in session.items:
-            if has_marker(item):
+            if _has_marker(item):
                 codes |= errors_of(item)
         session.stash[_OF_ANY_TEST] = frozenset(codes)
     return session.stash[_OF_ANY_TEST]

@@ -131,6 +131,24 @@ def test_steps_answer_for_their_own_jobs_and_faults(run):
     result.stdout.no_fnmatch_line('*job="skipped"*')
 
 
+@pytest.mark.parametrize(("marker", "notices"), [("ignore:job-failed", 0), ("ignore:retried", 1), ("error", 1)])
+def test_a_marker_exempts_a_test_only_from_its_own_codes(run, marker, notices):
+    result = run(f"""
+        import pytest, pytest_flux
+        flux = pytest_flux.flux_instance(scope="module", restore=False)
+
+        @pytest.mark.flux(findings={marker!r})
+        def test_earlier(flux):
+            flux.submit(["false"]).wait()
+
+        @pytest.mark.flux(findings="error:job-failed")
+        def test_filtered(flux):
+            pass
+    """)
+    result.assert_outcomes(passed=2)
+    assert len(notices_of(result, "test_filtered")) == notices
+
+
 def test_nothing_is_lost_between_the_tests_of_a_started_instance(run):
     pytest.importorskip("pytest_rerunfailures")
     source = """
