@@ -112,3 +112,10 @@ def test_options_in_the_report_of_a_failure(pytester, run_pytest, tmp_path, are_
     output = run_pytest("-v", "--flux-bindings", f"--flux-rundir={tmp_path}", *options * are_given).stdout.str()
     assert [each in output for each in options] == [not are_given] * 2
     assert [each in output for each in ("[stale-handle]", "[no-bindings]", "pass --flux-bindings")] == [1, 1, 0]
+
+
+def test_broker_of_an_attached_instance(pytester, run_pytest):
+    pytester.makepyfile("def test_path(flux_instance): flux_instance.program('/opt/solver')")
+    with pytest_flux.start(broker="embedded") as flux:
+        result = run_pytest("--flux-broker=embedded", f"--flux-uri={flux.uri}")
+    result.stdout.fnmatch_lines(["*can intercept a path; use program('solver') *"])

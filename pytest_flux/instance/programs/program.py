@@ -121,11 +121,11 @@ class Program(Hinting):
         self._behaviour = Behaviour(self.name, function, keywords)
         self._lifecycle = lifecycle = instance.lifecycle
         if "/" in self.name and lifecycle.run.engine() != "embedded":
-            error = ValueError(
-                f"program({self.name!r}): only embedded brokers that were started for tests can intercept a path; "
-                f"set broker='embedded', or use program({os.path.basename(self.name)!r}) and pass its .path to the "
-                "code that needs a path"
-            )
+            remedy = f"use program({os.path.basename(self.name)!r}) and pass its .path to the code that needs a path"
+            if lifecycle.settings.broker != "embedded":
+                remedy = f"set broker='embedded', or {remedy}"
+            problem = "only embedded brokers that were started for tests can intercept a path"
+            error = ValueError(f"program({self.name!r}): {problem}; {remedy}")
             raise needs_embedded(f"program({self.name!r})", error)
         self._process = os.getpid()
         self._lock = _thread.allocate_lock()
