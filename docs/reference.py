@@ -49,8 +49,8 @@ as the keyword, with commas between several words or paths. ``--flux-attr=NAME=V
 ``--flux-conf=TABLE.NAME=VALUE`` can be repeated, and take one value per line in the ini file. ``pytest --help`` shows
 the form of each option.
 
-In an option or ini key, a path may start with ``~``. ``flux_recovery`` also takes ``true`` and ``false``. If the value
-of ``flux_recovery`` or ``flux_cluster`` names an existing path, it is not read as a flag or split at commas.
+In an option or ini key, a path may start with ``~``. ``flux_recovery`` also takes ``true`` and ``false``. If the
+value of ``flux_recovery`` or ``flux_cluster`` names an existing path, it is not read as a flag or split at commas.
 
 {tables}
 Paths and inheritance

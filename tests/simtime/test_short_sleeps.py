@@ -12,6 +12,7 @@ from contextlib import suppress
 import pytest
 
 from pytest_flux import ClockError, flux_instance
+from tests.simtime.test_members import sees_timeouts
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 
@@ -115,8 +116,10 @@ def test_a_timeout_around_real_work_expires_in_real_time(flux, command):
         ("submit", 'set -m; "$1" work.py & pid=$!; (sleep 0.1; kill $pid) & wait $pid'),
         ("submit", '"$1" work.py & pid=$!; ( (sleep 0.1; kill $pid) & ); wait $pid'),
         ("submit", '(sleep 0.1; kill $$) & exec "$1" work.py'),
+        ("submit", 'set -m; (sleep 0.1; kill $$) & exec "$1" work.py'),
+        ("submit", 'set -m; "$1" work.py & pid=$!; ( (sleep 0.1; kill $pid) & ); wait $pid'),
     ],
-    ids=["plain", "job control", "detached", "exec"],
+    ids=["plain", "job control", "detached", "exec", "job control and exec", "job control and detached"],
 )
 def test_a_watchdog_beside_real_work_fires_in_real_time(flux, tmp_path, command, line):
     (tmp_path / "work.py").write_text("import time\nwhile time.process_time() < 1.5: pass")
@@ -124,6 +127,25 @@ def test_a_watchdog_beside_real_work_fires_in_real_time(flux, tmp_path, command,
     script = ["bash", "job.sh"] if command == "submit" else ["job.sh"]
     flux.run(["flux", command, "-n1", *script, sys.executable], cwd=tmp_path, check=True)
     assert [job.returncode for job in flux.wait_all()] == [143]
+
+
+@pytest.mark.skipif(not sees_timeouts(), reason="needs /proc/PID/syscall")
+@pytest.mark.parametrize("wait", ["time.sleep(1.5)", "select.select([], [], [], 1.5)"])
+def test_a_watchdog_of_a_real_wait_does_not_wait_for_another_job(flux, tmp_path, wait):
+    other = "import os, time\nwhile not os.path.exists('fired'): assert time.process_time() < 5"
+    flux.submit([sys.executable, "-c", other], cwd=tmp_path)
+    # The start of Python must not count as work beside the sleep.
+    script = 'mkfifo ready; (read x <ready; sleep 0.1; : >fired; kill $$) & exec "$0" -c "$1"'
+    program = f"import select, time; open('ready', 'w').close(); {wait}"
+    flux.submit(["sh", "-c", script, sys.executable, program], cwd=tmp_path)
+    assert [job.returncode for job in flux.wait_all()] == [0, 143]
+
+
+def test_a_sleep_beside_a_waiting_step_stays_virtual(gated, tmp_path):
+    (tmp_path / "job.sh").write_text("#!/bin/sh\nflux run sleep 105 & sleep 100; sleep 0.2; sleep 10; wait\n")
+    gated.run("flux batch -n1 job.sh", cwd=tmp_path, check=True)
+    gated.submit(["sh", "-c", 'sleep 100.1; "$@"', "sh", *BUSY])
+    assert gated.wait_all()[1].runtime.total_seconds() == 110.2
 
 
 def test_the_error_of_a_condition_survives_the_end_of_the_instance(flux):

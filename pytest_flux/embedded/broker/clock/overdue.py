@@ -14,12 +14,14 @@ from __future__ import annotations
 import math
 import os
 
+from pytest_flux.embedded.broker.clock.outliving import job_path_of
 from pytest_flux.feature_support.clock_socket import SLEEP_DIRECTORY
 from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.protocol.fluid import f58plain
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.holds import CHANGED
-from pytest_flux.simtime.inspection.thread_states import TIMED, state_of
+from pytest_flux.simtime.inspection.real_sleep import has_timeout
+from pytest_flux.simtime.inspection.thread_states import NETWORK, POLLING, TIMED, state_of
 from pytest_flux.system.process_table import (
     ancestors_of,
     command_of,
@@ -99,12 +101,30 @@ class OverdueSleeps:
 
     def _watches_real_work(self, turn: Turn) -> bool:
         """Whether a process that the sleep may limit computes, or waits for something other than the clock."""
-        holding = {hold.pid for hold in self._table.watch.holds if hold.kind != CHANGED}
+        programs = list(filter(_is_real_program, self._watched_by(turn)))
         # The last look may be old, because it is not repeated while any job computes.
-        busy = [pid for pid in _watched_by(turn) if pid in holding or is_runnable(pid) or state_of(pid, pid) == TIMED]
-        working = filter(_is_real_program, busy)
+        if any(map(_waits_in_real_time, programs)):
+            return True
+        holding = {hold.pid for hold in self._table.watch.holds if hold.kind != CHANGED}
+        busy = [pid for pid in programs if pid in holding or is_runnable(pid)]
         # The script has just worked to start the sleep, and may still look busy.
-        return any(pid not in ancestors_of(turn.pid) or self._keeps_computing(pid, turn) for pid in working)
+        return any(pid not in ancestors_of(turn.pid) or self._keeps_computing(pid, turn) for pid in busy)
+
+    def _watched_by(self, turn: Turn) -> list[int]:
+        """The processes whose time a ``timeout`` limits, or a sleep may limit, as in ``(sleep 1; kill $pid) &``."""
+        if turn.is_limit:
+            return descendants(turn.pid)
+        # Each task leads a process group, as the broker of a batch script does. After `set -m`, so does each command.
+        leader, job = group_of(turn.pid), job_path_of(turn.pid)
+        if not (turn.job and leader):
+            return []
+        if job and has_exited(leader):
+            # Nothing leads from the sleep to its script any more, so take the whole job.
+            roots = [*self._workload.roots(), *(pid for each in self._keeper.child_reports for pid in each.roots)]
+            return [pid for root in roots for pid in descendants(root) if pid != turn.pid and job_path_of(pid) == job]
+        while job and job_path_of(parent := parent_of(leader)) == job:
+            leader = parent
+        return [pid for pid in (leader, *descendants(leader)) if pid != turn.pid]
 
     def _keeps_computing(self, pid: int, turn: Turn) -> bool:
         """Whether a process has used the CPU since the sleep of ``turn`` became overdue."""
@@ -132,17 +152,10 @@ class OverdueSleeps:
         return False
 
 
-def _watched_by(turn: Turn) -> list[int]:
-    """The processes whose time a ``timeout`` limits, or a sleep may limit, as in ``(sleep 1; kill $pid) &``."""
-    if turn.is_limit:
-        return descendants(turn.pid)
-    # Each task leads a process group, as the broker of a batch script does. After `set -m`, so does each command.
-    leader = group_of(turn.pid)
-    if not (turn.job and leader):
-        return []
-    while command_of(parent := parent_of(leader)).partition(b"\0")[0].endswith(b"sh") and parent != 1:
-        leader = parent
-    return [pid for pid in (leader, *descendants(leader)) if pid != turn.pid]
+def _waits_in_real_time(pid: int) -> bool:
+    """Whether a process sleeps, or waits for the network or a timeout. Our own clients do none of these."""
+    state = state_of(pid, pid)
+    return state in (TIMED, NETWORK) or (state == POLLING and bool(has_timeout(pid, pid)))
 
 
 def _is_real_program(pid: int) -> bool:
