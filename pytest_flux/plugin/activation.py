@@ -137,7 +137,8 @@ def register_by_options(config: pytest.Config) -> None:
 
 def _has(config: pytest.Config, name: str) -> bool:
     # pytest fills in config.option only after it has imported the conftests.
-    if any(vars(parsed).get(name) not in (None, False) for parsed in (config.option, config.known_args_namespace)):
+    early = getattr(config, "known_args_namespace", config.option)
+    if any(vars(parsed).get(name) not in (None, False) for parsed in (config.option, early)):
         return True
     # The option has no ini setting, or that has an invalid value, which is reported later.
     with suppress(TypeError, ValueError, pytest.UsageError):

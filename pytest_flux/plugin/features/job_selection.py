@@ -39,7 +39,7 @@ def pytest_flux_before_conftests(config: pytest.Config) -> None:
         if earlier.uri == uri:
             return
         config.pluginmanager.unregister(earlier)
-    if uri and not getattr(config.known_args_namespace, "help", False):
+    if uri and not getattr(pytest_private.early_options(config), "help", False):
         config.pluginmanager.register(JobSelection(config, uri), _NAME)
 
 

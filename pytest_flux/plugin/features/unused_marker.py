@@ -53,6 +53,6 @@ def _may_get_instance(item: pytest.Function) -> bool:
         return True
     # Fixtures such as tmp_path have a request too.
     return any(
-        "request" in each.argnames and not pytest_private.is_of_plugin(each)
+        "request" in pytest_private.arguments_of(each) and not pytest_private.is_of_plugin(each)
         for each in pytest_private.fixture_definitions(item)
     )

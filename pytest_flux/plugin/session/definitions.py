@@ -15,7 +15,7 @@ def in_effect(item: pytest.Item, name: str) -> Iterator[pytest.FixtureDef[object
     """The nearest definition, followed by those that it wraps by requesting its own name."""
     for definition in reversed(pytest_private.definitions_of(item, name)):
         yield definition
-        if name not in definition.argnames:
+        if name not in pytest_private.arguments_of(definition):
             return
 
 
@@ -27,32 +27,27 @@ def with_dependencies(item: pytest.Item, names: Iterable[str]) -> set[str]:
         name = pending.pop()
         if name not in found:
             found.add(name)
-            pending += [argument for definition in in_effect(item, name) for argument in definition.argnames]
+            pending += [argument for each in in_effect(item, name) for argument in pytest_private.arguments_of(each)]
     return found
 
 
 def has_flux_fixture(item: pytest.Item) -> bool:
     """Whether a test declares a fixture that this package has defined."""
-    modules = (str(getattr(each.func, "__module__", "")) for each in pytest_private.fixture_definitions(item))
+    modules = (pytest_private.module_of(each) for each in pytest_private.fixture_definitions(item))
     return any(name.startswith("pytest_flux.") for name in modules)
-
-
-def parameters_of(item: pytest.Item) -> dict[str, object]:
-    """The parameters of a test and of its fixtures, by name."""
-    return getattr(getattr(item, "callspec", None), "params", {})
 
 
 def instance_keywords(definition: pytest.FixtureDef[object]) -> dict[str, Any] | None:
     """The keywords of ``flux_instance``, or of a fixture from ``pytest_flux.flux_instance()``; None for others."""
-    function = inspect.unwrap(definition.func)
-    if definition.argname == "flux_instance" and function.__module__ == "pytest_flux.plugin":
+    function = inspect.unwrap(pytest_private.function_of(definition))
+    if pytest_private.name_of(definition) == "flux_instance" and function.__module__ == "pytest_flux.plugin":
         return {}
     return getattr(function, "flux_keywords", None)
 
 
 def is_hidden(item: pytest.Item, definition: pytest.FixtureDef[object]) -> bool:
     """Whether an instance fixture overrides this definition. Any other fixture may pass its value on."""
-    for nearer in reversed(pytest_private.definitions_of(item, definition.argname)):
+    for nearer in reversed(pytest_private.definitions_of(item, pytest_private.name_of(definition))):
         if nearer is definition:
             return False
         if instance_keywords(nearer) is not None:

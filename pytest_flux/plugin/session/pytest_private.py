@@ -1,15 +1,19 @@
-"""Every use of pytest's private names, each with its reason, and a fallback for a pytest that lacks the name.
+"""The private and undocumented names of pytest and pytest-xdist, each with a fallback or the reason for having none.
 
-An unused plugin does not import this module. ``tests/plugin/session/test_pytest_private.py`` rejects uses in other
-modules.
+``tests/plugin/session/test_pytest_private.py`` rejects uses in other modules. An unused plugin does not import this
+module, so ``activation.py`` reads the early options itself.
+
+We treat these as public, although the API reference omits them: the output methods of ``pytest.TerminalReporter``,
+and the attributes ``obj``, ``fixturenames``, ``items`` and ``workerinput``, which the manuals' examples use.
 """
 
 from __future__ import annotations
 
+from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any
+from typing import Any, NoReturn
 
 import pytest
 
@@ -17,6 +21,33 @@ import pytest
 def has_session_started(config: pytest.Config) -> bool:
     """Whether ``pytest_sessionstart`` is over, which pytest does not tell a late plugin. Fallback: False."""
     return hasattr(config.pluginmanager.get_plugin("session"), "_fixturemanager")
+
+
+def early_options(config: pytest.Config) -> Namespace:
+    """The options before the conftests are imported. No fallback: conftests could run with the wrong Flux."""
+    return config.known_args_namespace
+
+
+def add_early_path(config: pytest.Config, path: str) -> None:
+    """Add a path in which pytest looks for the first conftests. Fallback: it finds them during collection."""
+    with suppress(AttributeError):
+        early_options(config).file_or_dir.append(path)
+
+
+def exit_status(session: pytest.Session, default: int = 0) -> int:
+    """The status, including the changes of other plugins. Fallback, as for ``pytester.getitem()``: ``default``."""
+    return int(getattr(session, "exitstatus", default))
+
+
+def set_exit_status(session: pytest.Session, status: int) -> None:
+    """Change the status in ``pytest_sessionfinish``. No fallback: ``pytest.exit()`` would skip other hooks."""
+    session.exitstatus = status
+
+
+def fail_session(session: pytest.Session, reason: str) -> NoReturn:
+    """End the run as ``--maxfail`` does. No fallback: an AttributeError fails the run too."""
+    session.shouldfail = reason
+    raise session.Failed(reason)
 
 
 def raw_ini(config: pytest.Config, name: str) -> object:
@@ -45,9 +76,52 @@ def fixture_definitions(item: pytest.Item) -> list[pytest.FixtureDef[object]]:
     return [each for definitions in by_name.values() for each in definitions]
 
 
+def is_set_up(item: pytest.Item, definition: object) -> bool:
+    """Whether a function-scoped fixture of the running test is set up. Fallback: True, so the caller checks more."""
+    if hasattr(definition, "cached_result"):
+        return definition.cached_result is not None
+    active = getattr(getattr(item, "_request", None), "_fixture_defs", None)
+    return active is None or definition in active.values()
+
+
+def name_of(definition: pytest.FixtureDef[object]) -> str:
+    """The name of a fixture. No fallback: a test could get the instance of a fixture that it overrides."""
+    return definition.argname
+
+
+def arguments_of(definition: pytest.FixtureDef[object]) -> Sequence[str]:
+    """The names that a fixture requests. No fallback: it could outlive the instance that it uses."""
+    return definition.argnames
+
+
+def function_of(definition: pytest.FixtureDef[object]) -> Callable[..., object]:
+    """The function of a fixture. No fallback: nothing else identifies our fixtures and their settings."""
+    return definition.func
+
+
+def module_of(definition: pytest.FixtureDef[object]) -> str:
+    """The name of the module that defines a fixture."""
+    return str(getattr(function_of(definition), "__module__", ""))
+
+
+def fixture_parameters(definition: pytest.FixtureDef[object]) -> Sequence[object]:
+    """The ``params`` of a fixture. No fallback: the wrong one of their markers could take precedence."""
+    return definition.params or ()
+
+
+def parameters_of(node: object) -> dict[str, object]:
+    """The parameters of a test and of its fixtures, by name. Fallback, as for a test without any: empty."""
+    return getattr(getattr(node, "callspec", None), "params", {})
+
+
+def parameter_markers(node: object) -> Sequence[pytest.Mark]:
+    """The markers that a test has from ``pytest.param()``. Fallback, as for a test without parameters: none."""
+    return getattr(getattr(node, "callspec", None), "marks", ())
+
+
 def is_of_plugin(definition: pytest.FixtureDef[object]) -> bool:
     """Whether a fixture is defined by pytest itself, or by a module that is named like a plugin."""
-    return str(getattr(definition.func, "__module__", "")).startswith(("_pytest", "pytest_"))
+    return module_of(definition).startswith(("_pytest", "pytest_"))
 
 
 def watch_lookups(config: pytest.Config, before: Callable[[pytest.FixtureRequest, str], None]) -> None:
@@ -117,6 +191,24 @@ def failure_text(path: str, line: int, text: str) -> Any:  # noqa: ANN401
         return text
 
 
+def shorten_summary(report: Any) -> None:  # noqa: ANN401
+    """Cut the error in the short summary to its first line. Fallback: it stays complete."""
+    with suppress(AttributeError):
+        crash = report.longrepr.reprcrash
+        crash.message = crash.message.partition("\n")[0]
+
+
+def remove_traceback_note(report: Any) -> None:  # noqa: ANN401
+    """Remove the line that says that all frames are hidden. Fallback: it stays."""
+    with suppress(AttributeError):
+        report.longrepr.reprtraceback.extraline = None
+
+
+def forget_xfail(report: pytest.TestReport) -> None:
+    """Make a failed report count, although the test was expected to fail. No fallback: no API does this."""
+    vars(report).pop("wasxfail", None)
+
+
 def junit_writer(config: pytest.Config) -> tuple[Any, Callable[[str], str]] | None:
     """The JUnit writer and its escaping, since no hook adds output to it. Fallback: None, so it lacks our logs."""
     with suppress(ImportError, KeyError):
@@ -148,6 +240,11 @@ def is_condition_true(item: pytest.Item, marker: pytest.Mark, condition: str) ->
 def run_state(item: pytest.Item) -> list[Any]:
     """A test's stash and captured output, which a rerun must reset. Fallback: they carry over to the next run."""
     return [getattr(item.stash, "_storage", {}), getattr(item, "_report_sections", [])]
+
+
+def doctest_globals(item: pytest.Item) -> dict[str, object]:
+    """The globals that doctest clears after each run, and a rerun needs. Fallback, as for other tests: empty."""
+    return getattr(getattr(item, "dtest", None), "globs", {})
 
 
 def renew(item: Any) -> None:  # noqa: ANN401
@@ -199,3 +296,42 @@ def reporting_for(item: pytest.Item | None) -> Iterator[None]:
                 if hasattr(plugin, "item_index"):
                     patch.setattr(plugin, "item_index", item.session.items.index(item))
         yield
+
+
+def has_workers(config: pytest.Config) -> bool:
+    """Whether this is the controller of pytest-xdist. Fallback: False."""
+    return config.pluginmanager.hasplugin("dsession")
+
+
+def is_grouping(config: pytest.Config) -> bool:
+    """Whether this is a worker of ``--dist=loadgroup``, in which ``dist`` is reset. Fallback: False."""
+    return getattr(config.option, "loadgroup", False)
+
+
+def worker_of(report: pytest.TestReport) -> Any:  # noqa: ANN401
+    """The worker that has sent a report. Fallback: None, so its crash is not explained."""
+    return getattr(report, "node", None)
+
+
+def worker_output(owner: object) -> dict[str, Any] | None:
+    """The data that a worker returns, from its config or its finished node. Fallback, as after a crash: None."""
+    return getattr(owner, "workeroutput", None)
+
+
+def gateway_of(worker: Any) -> Any:  # noqa: ANN401
+    """A worker's execnet gateway. No fallback: ``--flux-verify`` and ``--flux-workers`` have no other way to it."""
+    return worker.gateway
+
+
+def gateway_group(config: pytest.Config) -> Any:  # noqa: ANN401
+    """The execnet group that starts workers. No fallback: ``--flux-workers`` would run them outside the job."""
+    session: Any = config.pluginmanager.get_plugin("dsession")
+    return session.nodemanager.group
+
+
+def stop_workers(config: pytest.Config) -> None:
+    """Stop the workers, and replace none. No fallback: an AttributeError ends the run too."""
+    session: Any = config.pluginmanager.get_plugin("dsession")
+    # pytest-xdist reads --max-worker-restart only once.
+    session._max_worker_restart = 0
+    session.triggershutdown()

@@ -92,8 +92,7 @@ class Rerunner:
             *pytest_private.run_state(item),
             item.own_markers,
             item.user_properties,
-            # doctest clears the globals of a test after each run.
-            getattr(getattr(item, "dtest", None), "globs", {}),
+            pytest_private.doctest_globals(item),
             pytest_private.failed_subtests(item.config),
         ]
         self._contents = [container.copy() for container in self._containers]

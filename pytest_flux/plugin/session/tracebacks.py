@@ -8,6 +8,8 @@ from traceback import walk_tb
 
 import pytest
 
+from pytest_flux.plugin.session import pytest_private
+
 
 def is_plain(info: pytest.ExceptionInfo[BaseException]) -> bool:
     """Whether an error is made for users of the plugin, who do not need to see our frames.
@@ -54,11 +56,10 @@ def simplify(report: pytest.TestReport, info: pytest.ExceptionInfo[BaseException
     only their first line, which says what failed, is used there, and as the message in JUnit files. If all frames are
     hidden, pytest adds a line that advises users to show them. We remove that line.
     """
-    crash, trace = (getattr(report.longrepr, name, None) for name in ("reprcrash", "reprtraceback"))
-    if crash is not None and type(info.value).__module__.partition(".")[0] == "pytest_flux":
-        crash.message = crash.message.partition("\n")[0]
-    if trace is not None and is_plain(info):
-        trace.extraline = None
+    if type(info.value).__module__.partition(".")[0] == "pytest_flux":
+        pytest_private.shorten_summary(report)
+    if is_plain(info):
+        pytest_private.remove_traceback_note(report)
 
 
 def chain_of(error: BaseException | None) -> list[BaseException]:

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.plugin.session import definitions, pytest_private
+from pytest_flux.plugin.session import pytest_private
 
 Node = pytest.Item | pytest.Collector
 _ParameterSet = type(pytest.param())
@@ -51,7 +51,7 @@ def of_function(item: pytest.Item, name: str) -> list[pytest.Mark]:
 def layers_of(test: pytest.Function, name: str) -> tuple[list[pytest.Mark], list[pytest.Mark], list[pytest.Mark]]:
     """The markers of a test's own parameters, of its function, and of the parameters that are declared elsewhere."""
     function = [marker for marker in _unpack(getattr(test.obj, "pytestmark", [])) if marker.name == name]
-    own = [marker for marker in getattr(getattr(test, "callspec", None), "marks", ()) if marker.name == name]
+    own = [marker for marker in pytest_private.parameter_markers(test) if marker.name == name]
     outer = []
     if own:
         for marker in _of_outer_parameters(test):
@@ -74,10 +74,12 @@ def _of_outer_parameters(test: pytest.Function) -> Iterator[pytest.Mark]:
     """The markers of the parameters that a test has from its fixtures, classes and module, in pytest's order."""
     marked = list(test.iter_markers_with_node("parametrize"))
     overridden = {name for _, marker in marked for name in parametrized_names(marker)}
-    for name in definitions.parameters_of(test):
+    for name in pytest_private.parameters_of(test):
         if name not in overridden:
             nearest = reversed(pytest_private.definitions_of(test, name))
-            yield from _of_selected(test, [name], next((each.params for each in nearest if each.params), ()))
+            yield from _of_selected(
+                test, [name], next(filter(None, map(pytest_private.fixture_parameters, nearest)), ())
+            )
     for node, marker in marked:
         if node is not test:
             values = marker.args[1] if len(marker.args) > 1 else marker.kwargs.get("argvalues")
@@ -89,7 +91,7 @@ def _of_selected(test: pytest.Function, names: list[str], candidates: object) ->
     # pytest has used up an iterator.
     if isinstance(candidates, Collection):
         # Search by identity, because pytest renumbers the indices of direct parameters.
-        selected = [id(definitions.parameters_of(test).get(name)) for name in names]
+        selected = [id(pytest_private.parameters_of(test).get(name)) for name in names]
         for candidate in candidates:
             if isinstance(candidate, _ParameterSet) and list(map(id, candidate.values)) == selected:
                 yield from _unpack(list(candidate.marks))

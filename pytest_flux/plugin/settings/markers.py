@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import marker_order, options, paths
 from pytest_flux.settings.table import KEYWORDS
@@ -41,7 +42,7 @@ def value_for(node: pytest.Item | pytest.Collector, name: str) -> Any:  # noqa: 
 
 def parameter_of(node: pytest.Item | pytest.Collector, fixture: str) -> object:
     """The parameter that a test has for a fixture; None if it has none."""
-    return without_overridden(getattr(getattr(node, "callspec", None), "params", {}).get(fixture), node)
+    return without_overridden(pytest_private.parameters_of(node).get(fixture), node)
 
 
 def without_overridden(parameter: object, node: pytest.Item | pytest.Collector) -> object:

@@ -32,7 +32,7 @@ def path_of(config: pytest.Config, name: str) -> str | None:
 def early_value(config: pytest.Config, name: str) -> Any:
     """The value of a setting that is not repeatable. This works before pytest has parsed all options."""
     setting = OPTIONS[name]
-    given = (getattr(parsed, setting.key, None) for parsed in (config.option, config.known_args_namespace))
+    given = (getattr(parsed, setting.key, None) for parsed in (config.option, pytest_private.early_options(config)))
     value = next((value for value in given if value is not None), None)
     if value is None:
         return _configured(config, setting)[0]

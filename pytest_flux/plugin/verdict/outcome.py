@@ -143,7 +143,7 @@ def _skip(item: pytest.Item, report: pytest.TestReport, reason: str) -> None:
 def _fail(report: pytest.TestReport, text: str) -> None:
     path, line, _ = report.location
     report.outcome, report.longrepr = "failed", pytest_private.failure_text(path, line or 0, text)
-    vars(report).pop("wasxfail", None)
+    pytest_private.forget_xfail(report)
 
 
 def fail_late(config: pytest.Config, item: pytest.Item | None, nodeid: str, text: str) -> None:

@@ -1,10 +1,11 @@
 """The newest pytest has every private name that we use. A fallback would hide the loss of one from other tests.
 
-Each function of ``pytest_private`` has a test of the same name, whose assertion its fallback cannot satisfy.
+Each function of ``pytest_private`` is called by a test whose assertion its fallback cannot satisfy.
 """
 
 import inspect
 import logging
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -39,11 +40,81 @@ def _without_other_plugins(monkeypatch):
 def test_every_function_has_a_test():
     functions = inspect.getmembers(private, inspect.isfunction)
     names = [name for name, each in functions if each.__module__ == private.__name__ and not name.startswith("_")]
-    assert [name for name in names if f"test_{name}" not in globals()] == []
+    source = Path(__file__).read_text()
+    assert [name for name in names if f"private.{name}(" not in source] == []
 
 
 def test_has_session_started(pytestconfig):
     assert private.has_session_started(pytestconfig)
+
+
+def test_early_options(pytester):
+    config = pytester.parseconfig("first")
+    private.add_early_path(config, "second")
+    assert private.early_options(config).file_or_dir == ["first", "second"]
+
+
+@pytest.mark.slow
+def test_exit_status(pytester):
+    class Plugin:
+        def pytest_runtestloop(self, session):
+            private.fail_session(session, "on purpose")
+
+        def pytest_sessionfinish(self, session):
+            private.set_exit_status(session, private.exit_status(session) + 40)
+
+    result = pytester.runpytest_inprocess(plugins=[Plugin()])
+    assert result.ret == 41
+    result.stdout.fnmatch_lines(["*! on purpose !*"])
+
+
+@pytest.fixture(params=[pytest.param(1, marks=pytest.mark.filterwarnings("error"))])
+def number(request):
+    return request.param
+
+
+def test_the_parts_of_a_definition(request, number):
+    definition = private.definition_of(request.node, "number")
+    assert private.name_of(definition) == private.function_of(definition).__name__ == "number"
+    assert private.module_of(definition) == __name__
+    assert private.arguments_of(definition) == ("request",)
+    assert len(private.fixture_parameters(definition)) == 1
+    assert private.parameters_of(request.node) == {"number": 1}
+    assert [each.name for each in private.parameter_markers(request.node)] == ["filterwarnings"]
+
+
+def test_is_set_up(request):
+    definition = private.definition_of(request.node, "outer")
+    assert not private.is_set_up(request.node, definition)
+    request.getfixturevalue("outer")
+    assert private.is_set_up(request.node, definition)
+
+
+@pytest.mark.slow
+def test_changes_to_a_report(pytester):
+    run = pytester.inline_runsource("""
+        import pytest
+
+        @pytest.mark.xfail(reason="known bug")
+        def test_func():
+            __tracebackhide__ = True
+            raise ValueError("first\\nsecond")
+    """)
+    _, report, _ = run.getreports("pytest_runtest_logreport")
+    assert "--full-trace" in report.longreprtext
+    assert "known bug" in vars(report).values()
+    private.shorten_summary(report)
+    private.remove_traceback_note(report)
+    private.forget_xfail(report)
+    assert report.longrepr.reprcrash.message == "ValueError: first"
+    assert "--full-trace" not in report.longreprtext
+    assert "known bug" not in vars(report).values()
+
+
+@pytest.mark.slow
+def test_doctest_globals(pytester):
+    [item], _ = pytester.inline_genitems(pytester.maketxtfile(">>> pass"))
+    assert private.doctest_globals(item)["__name__"] == "__main__"
 
 
 def test_raw_ini(pytester):
@@ -183,7 +254,7 @@ def test_reporting_for(pytester):
     pytest.importorskip("xdist")
     pytester.makepyfile("""
         import pytest
-        from pytest_flux.plugin.session.pytest_private import reporting_for
+        from pytest_flux.plugin.session import pytest_private as private
 
         def test_first():
             pass
@@ -191,7 +262,35 @@ def test_reporting_for(pytester):
         def test_second(request):
             first = request.session.items[0]
             report = pytest.TestReport(first.nodeid, first.location, {}, "failed", "late", "teardown")
-            with reporting_for(first):
+            with private.reporting_for(first):
                 first.ihook.pytest_runtest_logreport(report=report)
     """)
     pytester.runpytest_subprocess("-p", "xdist.plugin", "-n1").assert_outcomes(passed=2, errors=1)
+
+
+@pytest.mark.slow
+def test_workers(pytester):
+    pytest.importorskip("xdist")
+    pytester.makepyfile("def test_it(): pass")
+    pytester.makeconftest("""
+        from pytest_flux.plugin.session import pytest_private as private
+
+        senders = set()
+
+        def pytest_collection_finish(session):
+            private.worker_output(session.config)["grouping"] = private.is_grouping(session.config)
+
+        def pytest_runtest_logreport(report):
+            senders.add(private.worker_of(report))
+
+        def pytest_testnodedown(node):
+            assert senders == {node}
+            assert private.has_workers(node.config)
+            assert private.gateway_of(node) in private.gateway_group(node.config)
+            assert node.config.pluginmanager.get_plugin("dsession")._max_worker_restart
+            private.stop_workers(node.config)
+            print("grouping:", private.worker_output(node)["grouping"])
+    """)
+    result = pytester.runpytest_subprocess("-p", "xdist.plugin", "-n1", "--dist=loadgroup")
+    assert result.ret == 0
+    result.stdout.fnmatch_lines(["*grouping: True"])

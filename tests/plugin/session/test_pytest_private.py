@@ -7,10 +7,22 @@ from types import SimpleNamespace
 
 from pytest_flux.plugin.session import pytest_private
 
-UNDOCUMENTED = r"\.finish\(|gethookproxy|item_index|"
-PRIVATE = re.compile(
-    UNDOCUMENTED + r"""\b_pytest\b|(?<!self)(?<!pytest_flux)(?<!super\(\))\._[a-z]\w*|(?<!self, )"_[a-z]\w*"""
-)
+UNDOCUMENTED = {
+    *("argname", "argnames", "cached_result", "finish", "func", "params"),  # fixtures
+    *("callspec", "dtest", "funcargs"),  # nodes
+    *("Failed", "exitstatus", "gethookproxy", "shouldfail", "shouldstop", "testsfailed"),  # the session
+    *("file_or_dir", "inicfg", "known_args_namespace"),  # the configuration
+    *("extraline", "report_handler", "reprcrash", "reprtraceback", "verbosity", "wasxfail"),  # reports
+    *("dsession", "gateway", "item_index", "loadgroup", "nodemanager", "triggershutdown", "workeroutput"),  # xdist
+}
+ALLOWED = {
+    ("activation.py", "known_args_namespace"),  # runs while the plugin is unused
+    ("isolation.py", "argnames"),  # documented for pluggy's HookImpl
+    *(("declarations.py", "params"), ("marker_order.py", "argnames")),  # documented keyword arguments
+    ("threads.py", "func"),  # of functools.partial
+    ("worker_job.py", "finish"),  # an event of a job
+}
+PRIVATE = re.compile(r"""\b_pytest\b|(?<!self)(?<!pytest_flux)(?<!super\(\))\._[a-z]\w*|(?<!self, )"_[a-z]\w*""")
 OF_OTHERS = {
     *("._asdict", "._replace", "._getframe", "._current_frames", '"_execute_child'),  # the standard library
     '"_processes',  # ProcessPoolExecutor
@@ -18,7 +30,6 @@ OF_OTHERS = {
     *('"_register_atexit', '"_threading_atexits', "._run_exitfuncs", "._exit"),  # Python's exit
     "._base",  # a module of concurrent.futures
     "._register",  # execnet's Group
-    "._max_worker_restart",  # pytest-xdist's DSession
     *("._partial_result", "._current", "._flux_precedes_tests"),  # our own
     *("._enclosing", "._inputs", "._lookup", "._sibling", "._source", "._system"),  # our Job and Program
     *("._final", "._errors", "._take_errors"),  # likewise
@@ -35,6 +46,21 @@ def test_no_other_module_uses_private_names():
     assert {file for file, name in found if name not in OF_OTHERS} == {own.name}
 
 
+def test_no_other_module_uses_undocumented_names():
+    own = Path(pytest_private.__file__)
+    paths = [path for path in own.parents[1].rglob("*.py") if path != own and path.parent.name != "reports"]
+    found = {(path.name, name) for path in paths for name in re.findall(r'(?:\.|"(?=\w+"))(\w+)', path.read_text())}
+    assert {(file, name) for file, name in found if name in UNDOCUMENTED} == ALLOWED
+
+
+def test_a_fixture_is_known_to_be_set_up_without_its_cached_result(request, tmp_path, monkeypatch):
+    definitions = [pytest_private.definition_of(request.node, name) for name in ("tmp_path", "recwarn")]
+    with monkeypatch.context() as patch:
+        for each in definitions:
+            patch.delattr(each, "cached_result", raising=False)
+        assert [pytest_private.is_set_up(request.node, each) for each in definitions] == [True, False]
+
+
 def test_the_fallbacks_for_missing_attributes():
     item = SimpleNamespace(fixturenames=["a"], stash=object())
     config = SimpleNamespace(getoption={}.get, pluginmanager=SimpleNamespace(get_plugin={}.get))
@@ -42,6 +68,10 @@ def test_the_fallbacks_for_missing_attributes():
     pytest_private.repeat_lookup(item, object(), "a")
     pytest_private.set_argument(object(), "a", is_requested=True)
     pytest_private.set_nodeid(item, "other")
+    pytest_private.add_early_path(config, "tests")
+    pytest_private.shorten_summary(object())
+    pytest_private.remove_traceback_note(object())
+    assert pytest_private.is_set_up(item, object())
     assert pytest_private.requested_fixtures(item) == ["a"]
     assert pytest_private.fixture_definitions(item) == []
     assert pytest_private.definition_of(item, "a") is None

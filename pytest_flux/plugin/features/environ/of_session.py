@@ -59,7 +59,7 @@ _OF_START = ("keep", "dump", "pmi_trace", "rundir", "uri", "attach")
 @pytest.hookimpl(trylast=True)
 def pytest_flux_before_conftests(config: pytest.Config) -> None:
     """Start and enter the instance before the first conftest is imported. Raises UsageError."""
-    parsed = config.known_args_namespace
+    parsed = pytest_private.early_options(config)
     if parsed.help or parsed.version or options.early_value(config, "environ") != "session":
         return
     plugin = plugin_of(config)
@@ -80,7 +80,7 @@ def pytest_flux_sessionstart(config: pytest.Config) -> None:
 def _early_options(config: pytest.Config) -> Iterator[None]:
     """Put our options into effect for a moment. pytest stores them only after it has imported the conftests."""
     with pytest.MonkeyPatch.context() as patch:
-        for name, value in vars(config.known_args_namespace).items():
+        for name, value in vars(pytest_private.early_options(config)).items():
             if name.startswith("flux_"):
                 patch.setattr(config.option, name, value, raising=False)
         try:
@@ -174,7 +174,7 @@ class EnvironOfSession:
     def _flux_instance_of_marker(self, request: pytest.FixtureRequest) -> None:
         """Give a test whose marker has settings its own instance, if it has none of our other fixtures."""
         if resolve_settings.has_instance_settings(request.node):
-            modules = {str(each.func.__module__) for each in pytest_private.fixture_definitions(request.node)}
+            modules = {pytest_private.module_of(each) for each in pytest_private.fixture_definitions(request.node)}
             if not any(module.startswith("pytest_flux.") for module in modules - {__name__}):
                 request.getfixturevalue(resolve_settings.FIXTURE)
 

@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, NoReturn
 
 from pytest_flux.plugin.features.stuck import location, waits
+from pytest_flux.plugin.session import pytest_private
 from pytest_flux.simtime.following.collector import paused_collector
 from pytest_flux.system.program_exit import flush_output
 from pytest_flux.system.unpatched import _thread, os, signal, time
@@ -165,7 +166,7 @@ class _Guard:
 
     @property
     def _status(self) -> int:
-        return int(self._item.session.exitstatus)
+        return pytest_private.exit_status(self._item.session, default=1)
 
     def _exit(self) -> NoReturn:
         os._exit(self._status & 0xFF)

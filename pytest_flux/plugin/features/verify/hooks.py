@@ -20,6 +20,7 @@ from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin.features.verify.service import Result, Service
 from pytest_flux.plugin.instances.broker_choice import preferring_embedded
 from pytest_flux.plugin.reports import summary
+from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.timeout_pause import paused_timeout
 from pytest_flux.plugin.settings import options, resolve_settings
@@ -53,7 +54,7 @@ def pytest_flux_before_conftests(config: pytest.Config, args: list[str]) -> Gene
 def pytest_flux_admits_guests(config: pytest.Config) -> bool:
     """The user is a guest at the site that a URI names."""
     # pytest fills in config.option only after it has imported the conftests.
-    parsed = (config.option, config.known_args_namespace)
+    parsed = (config.option, pytest_private.early_options(config))
     return any("://" in (getattr(each, "flux_verify", None) or "") for each in parsed)
 
 
@@ -62,8 +63,7 @@ def _keep_paths(early_config: pytest.Config, args: list[str]) -> None:
     for index, (word, following) in enumerate(pairwise(args)):
         if word == _OPTION and not following.startswith(("-", "local://", "ssh://")):
             args[index] = f"{_OPTION}={_INSTALLED}"
-            # pytest looks for the first conftests in these paths.
-            early_config.known_args_namespace.file_or_dir.append(following)
+            pytest_private.add_early_path(early_config, following)
 
 
 def pytest_flux_sessionstart(config: pytest.Config) -> None:
@@ -189,8 +189,9 @@ class Totals:
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         """With ``--flux-require``, fail a run that has verified nothing, even if it has no Flux tests."""
         is_required = options.value_of(session.config, "require") and not session.config.option.collectonly
-        if is_required and not self._has_compared and not session.exitstatus:
-            self._is_unmet, session.exitstatus = True, pytest.ExitCode.TESTS_FAILED
+        if is_required and not self._has_compared and not pytest_private.exit_status(session):
+            self._is_unmet = True
+            pytest_private.set_exit_status(session, pytest.ExitCode.TESTS_FAILED)
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:  # noqa: ANN401 - private to pytest before 8
         """Print the counts, the reasons for what was not checked, and the drift."""

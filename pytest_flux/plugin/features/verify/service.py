@@ -15,6 +15,7 @@ import pytest
 
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.launcher import forkserver
+from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.current import is_forked
 from pytest_flux.protocol.job_request import counted
 from pytest_flux.system.unpatched import time
@@ -51,7 +52,7 @@ class Service:
     @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node: Any) -> None:  # noqa: ANN401 - of pytest-xdist
         """Give a worker a channel for its questions."""
-        channel = node.workerinput[_CHANNEL] = node.gateway.newchannel()
+        channel = node.workerinput[_CHANNEL] = pytest_private.gateway_of(node).newchannel()
         channel.setcallback(partial(self._answer, channel))
 
     def _answer(self, channel: Any, question: str) -> None:  # noqa: ANN401 - of execnet

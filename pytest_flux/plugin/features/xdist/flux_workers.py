@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.settings import options
 from pytest_flux.system.unpatched import os
 
@@ -60,17 +61,16 @@ def pytest_xdist_setupnodes(config: pytest.Config, specs: Sequence[Any]) -> None
     """Start a worker for each of these specs."""
     workers = _workers_of(config)
     if workers is not None:
-        session: Any = config.pluginmanager.get_plugin("dsession")
-        workers.start(session.nodemanager.group, specs)
+        workers.start(pytest_private.gateway_group(config), specs)
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_handlecrashitem(report: Any) -> None:  # noqa: ANN401 - with what pytest-xdist adds
     """Add what we know about the worker to the report of its crash."""
-    node: Any = getattr(report, "node", None)
+    node = pytest_private.worker_of(report)
     workers: Any = None if node is None else node.config.stash.get(_WORKERS, None)
     if workers is not None:
-        workers.explain(node.gateway.id, report)
+        workers.explain(pytest_private.gateway_of(node).id, report)
 
 
 def invite(config: pytest.Config, workerinput: dict[str, Any]) -> bool:

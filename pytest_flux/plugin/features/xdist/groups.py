@@ -14,7 +14,7 @@ from pytest_flux.plugin.settings import options
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, object, object]:
     """Make the groups after conftests and other plugins have added their own groups and markers."""
-    if not getattr(config.option, "loadgroup", False):
+    if not pytest_private.is_grouping(config):
         return (yield)
     result = yield
     group(items)
@@ -51,7 +51,7 @@ def _is_independent(item: pytest.Item) -> bool:
     used = [each for name in getattr(item, "fixturenames", ()) for each in definitions.in_effect(item, name)]
     ours = [each for each in used if definitions.instance_keywords(each) is not None]
     # A fixture of the user that replaces ours may return any instance.
-    return any(each.argname == resolve_settings.FIXTURE for each in ours) and all(
+    return any(pytest_private.name_of(each) == resolve_settings.FIXTURE for each in ours) and all(
         _is_private(item, each) for each in ours
     )
 
@@ -64,7 +64,7 @@ def _is_private(item: pytest.Item, definition: pytest.FixtureDef[object]) -> boo
     for given in resolve_settings.variants(definitions.instance_keywords(definition) or {}):
         if any(map(callable, given.values())):
             return False
-        wanted = resolve_settings.of_item(item, definition.argname, given)
+        wanted = resolve_settings.of_item(item, pytest_private.name_of(definition), given)
         if wanted is None or names_paths(wanted.settings):
             return False
     return definition.scope == "function"

@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from pytest_flux.plugin.session import pytest_private
+
 _MOST_NAMED = 20
 
 
@@ -29,32 +31,28 @@ class LostTests:
 
     def pytest_testnodedown(self, node: Any, error: object) -> None:  # noqa: ANN401 - of pytest-xdist
         """If the job has ended, keep pytest-xdist from replacing the worker. It reports the worker's current test."""
-        if error is None or self._reason or hasattr(node, "workeroutput"):
+        if error is None or self._reason or pytest_private.worker_output(node) is not None:
             return
         self._reason = self._explain_end()
         if self._reason:
-            session = node.config.pluginmanager.get_plugin("dsession")
-            # pytest-xdist reads --max-worker-restart only once.
-            session._max_worker_restart = 0
-            session.triggershutdown()
+            pytest_private.stop_workers(node.config)
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtestloop(self, session: pytest.Session) -> Generator[None, object, object]:
         """Fail the run, even if no test was running when the job ended."""
         result = yield
         if self._reason:
-            session.shouldfail = "--flux-workers: the workers were lost"
-            raise session.Failed(session.shouldfail)
+            pytest_private.fail_session(session, "--flux-workers: the workers were lost")
         return result
 
-    def pytest_terminal_summary(self, terminalreporter: Any) -> None:  # noqa: ANN401 - private to pytest before 8
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
         """Say what happened to the job, and which tests did not finish."""
         if not self._reason:
             return
         terminalreporter.section("flux: lost workers", red=True)
         terminalreporter.line(self._reason)
         lost = [nodeid for nodeid in self._collected if nodeid not in self._finished]
-        if len(lost) > _MOST_NAMED and terminalreporter.verbosity <= 0:
+        if len(lost) > _MOST_NAMED and config.getoption("verbose") <= 0:
             lost[_MOST_NAMED:] = [f"{len(lost) - _MOST_NAMED} more (-v lists them)"]
         for nodeid in lost:
             terminalreporter.line(f"did not finish: {nodeid}")

@@ -77,7 +77,7 @@ def pytest_flux_close(config: pytest.Config) -> None:
     """Stop the shared instances after all workers have exited. On another host, the last worker does that."""
     if node := config.stash.get(_NODE, None):
         node.leave()
-    if hasattr(config, "workerinput") or not config.pluginmanager.hasplugin("dsession"):
+    if hasattr(config, "workerinput") or not pytest_private.has_workers(config):
         return
     directory = _directory(config)
     if directory is not None and os.path.isdir(directory):

@@ -33,14 +33,15 @@ def is_late(config: pytest.Config) -> bool:
     if state.requests or state.is_called or state.is_teardown:
         return True
     declared = pytest_private.fixture_definitions(state.item)
-    return any(each.scope == "function" and each.cached_result is not None for each in declared)
+    return any(each.scope == "function" and pytest_private.is_set_up(state.item, each) for each in declared)
 
 
 def depends_on(request: pytest.FixtureRequest, held: Held) -> bool:
     """Whether a fixture has requested an instance. ``places.py`` turns ``getfixturevalue()`` into an argument."""
     state = state_of(request.config)
     assert state.item is not None
-    return held.fixture in definitions.with_dependencies(state.item, state.definitions[request].argnames)
+    arguments = pytest_private.arguments_of(state.definitions[request])
+    return held.fixture in definitions.with_dependencies(state.item, arguments)
 
 
 class Snapshot:

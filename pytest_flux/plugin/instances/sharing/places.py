@@ -68,7 +68,7 @@ class _Computation(Place):
     def __init__(self, request: pytest.FixtureRequest, item: pytest.Item) -> None:
         super().__init__(request, lambda _: None, item)
         self.used: set[str] = set()
-        self._parameters = definitions.parameters_of(item)
+        self._parameters = pytest_private.parameters_of(item)
 
     def suits(self, item: pytest.Item) -> bool:
         """Whether a test has the same parameters for the fixtures that the functions have used."""
@@ -77,7 +77,7 @@ class _Computation(Place):
         narrower = SCOPES[: SCOPES.index(self.request.scope)]
         if any(each.scope in narrower for name in declared for each in definitions.in_effect(item, name)):
             return True
-        old, new = self._parameters, definitions.parameters_of(item)
+        old, new = self._parameters, pytest_private.parameters_of(item)
         return all(_is_same(old.get(name, _NO_PARAMETER), new.get(name, _NO_PARAMETER)) for name in declared)
 
 
@@ -179,7 +179,8 @@ class Places:
         state = state_of(self._config)
         for request in state.requests:
             definition = state.definitions[request]
-            if request.scope != "function" and request is not place.request and place.name not in definition.argnames:
+            arguments = pytest_private.arguments_of(definition)
+            if request.scope != "function" and request is not place.request and place.name not in arguments:
                 self._arguments[definition, place.name] = pytest_private.definition_of(state.item, place.name)
                 pytest_private.set_argument(definition, place.name, is_requested=True)
                 request.addfinalizer(partial(self._remove_argument, definition, place.name))
