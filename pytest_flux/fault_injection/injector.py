@@ -1,7 +1,7 @@
 """``flux_instance.faults``: plan faults and conditions for an instance.
 
 A planned fault either happens or is reported as a finding, and an error in the background thread is raised in the
-test. ``plan.py`` decides what is due, and ``watcher.py`` when to look.
+test. ``plan.py`` decides what is due, ``watcher.py`` when to look, and ``owners.py`` what ends with a test.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from pytest_flux import findings
 from pytest_flux.client.control_connection import connect
 from pytest_flux.fault_injection.base import Fault, IdOfJob, ImpossibleFault
 from pytest_flux.fault_injection.journal import Journal
+from pytest_flux.fault_injection.owners import Owners
 from pytest_flux.fault_injection.plan import Broken, Entry, History, Invariant, Plan
 from pytest_flux.fault_injection.target import Condition, Instance, has_clock, time_of
 from pytest_flux.fault_injection.watcher import Watcher
@@ -72,6 +73,7 @@ class Faults:
         self._plan = Plan(flux)
         self._plan.note_use()
         self.history = self._plan.history
+        self._owners = Owners(self)
         self._lock = threading.RLock()
         self._watcher: Watcher | None = None
         self._error: BaseException | None = None
@@ -238,24 +240,24 @@ class Faults:
         self._plan.abandon()
         self._is_retired = True
 
-    def _undo(self, *, releases_jobs: bool) -> None:
-        """Internal: end the current test's faults. Unless fixtures have others, start a new plan for the next."""
+    def _undo(self, spared: set[object], *, releases_jobs: bool) -> None:
+        """Internal: end the faults that are not ``spared``. If none is, start a new plan for the next test."""
         plan = self._plan
-        if not plan.claims:
+        if not spared:
             self.close()
         with waiting.real_time, self._lock:
-            _report_missed_entries(plan.unclaimed(plan.entries))
-            for fault, error in plan.undo(releases_jobs=releases_jobs):
+            _report_missed_entries([entry for entry in plan.entries if entry not in spared])
+            for fault, error in plan.undo(spared, releases_jobs=releases_jobs):
                 fact = f"{fault!r} may still be in effect in the instance at {self._flux.uri}: {error}"
                 findings.report(findings.Finding("fault-not-undone", fact, "undo it by hand", is_urgent=True))
-        if not plan.claims:
+        if not spared:
             self._plan, self._pause = Plan(self._flux), None
             self.history = self._plan.history
         elif self._watcher is not None:
             self._watcher.update()
 
     def _check_again(self) -> None:
-        """Internal: put back the last broken condition, whose error has not failed a test after all."""
+        """Internal: put back the last broken condition."""
         invariant, self._plan.last_broken = self._plan.last_broken, None
         if invariant is not None and self._is_reachable():
             self._follow_restart()._add_invariants(invariant)

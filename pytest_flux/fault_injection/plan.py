@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timezone
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from pytest_flux.fault_injection.base import Fault, Lasting, OfJob, TooLate
 from pytest_flux.fault_injection.target import Condition, Instance, has_clock, time_of
@@ -25,8 +25,6 @@ if TYPE_CHECKING:
 History = list[tuple[datetime, str]]
 """What has happened: times, each with a fault and "begins" or "ends"."""
 
-
-_T = TypeVar("_T")
 _EXPIRED = "the instance had expired"
 
 
@@ -99,8 +97,6 @@ class Plan:
         self._flux = flux
         # The time from which ``at=`` counts; None until the test uses the faults, and again after a restart.
         self._start: float | None = None
-        # The entries and conditions that are not the current test's, by their owner, such as a wide fixture.
-        self.claims: dict[object, list[object]] = {}
         self.last_broken: Invariant | None = None
         # A heap of timed actions, each bound to its entry. The counter keeps those of the same time in order.
         self._timed: list[tuple[float, int, partial[None]]] = []
@@ -186,41 +182,24 @@ class Plan:
         for entry in list(self._lasting):
             self._end_fault(entry)
 
-    def undo(self, *, releases_jobs: bool) -> Iterator[tuple[Fault, Exception]]:
-        """Remove the faults and conditions of the current test. Yield each fault that cannot end, with the error.
+    def undo(self, spared: set[object], *, releases_jobs: bool) -> Iterator[tuple[Fault, Exception]]:
+        """Remove the faults and conditions that are not ``spared``. Yield each that cannot end, with the error.
 
         Without ``releases_jobs``, the kinds that keep jobs from starting stay in effect.
         """
         self._start = None
-        for invariant in self.unclaimed(self.conditions):
-            self.conditions.remove(invariant)
-        for entry in self.unclaimed(self.entries):
-            self.entries.remove(entry)
-            self._stop_waiting(entry)
+        self.conditions = [each for each in self.conditions if each in spared]
+        self.entries = [each for each in self.entries if each in spared]
+        self._waiting = [each for each in self._waiting if each in spared]
         self._timed = sorted(each for each in self._timed if each[2].args[0] in self.entries)
         # Repair the instance itself before waiting jobs start.
-        for entry in sorted(self.unclaimed(self._lasting), key=_holds_jobs):
-            if _holds_jobs(entry) and not releases_jobs:
+        for entry in sorted(self._lasting, key=_holds_jobs):
+            if entry in spared or (_holds_jobs(entry) and not releases_jobs):
                 continue
             try:
                 self._end_fault(entry)
             except (OSError, PytestFluxError) as error:
                 yield entry.fault, error
-
-    def claim(self, owner: object) -> None:
-        """Give the faults and conditions that have no owner yet to one that outlives the current test."""
-        if new := self.unclaimed([*self.entries, *self.conditions]):
-            self.claims.setdefault(owner, []).extend(new)
-
-    def unclaimed(self, among: list[_T]) -> list[_T]:
-        """The entries or conditions that belong to the current test."""
-        claimed = {id(each) for claim in self.claims.values() for each in claim}
-        return [each for each in among if id(each) not in claimed]
-
-    def excuse(self) -> None:
-        """Never report the current test's faults as missed, because the test has skipped itself."""
-        for entry in self.unclaimed(self.entries):
-            entry.is_reported = True
 
     def note_jobs(self) -> None:
         """Before the journal is closed, record the jobs that each fault depends on."""

@@ -150,14 +150,14 @@ class AttachedLifecycle(Lifecycle):
 
         Without ``of_fixtures``, spare those that a wide fixture has added.
         """
-        if self.use.faults is None:
+        if (owners := self.use.owners) is None:
             return
         if of_fixtures:
-            self.use.faults._plan.claims.clear()
+            owners.release_all()
         was_connected = self.is_running
         try:
             # A restoration first cancels the jobs that a fault has held back, so leave those faults to it.
-            self.use.faults._undo(releases_jobs=not self.can_be_restored)
+            owners.undo(releases_jobs=not self.can_be_restored)
         finally:
             if not was_connected:
                 self.run.disconnect()

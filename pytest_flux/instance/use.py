@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from pytest_flux.fault_injection.injector import Faults, History
+    from pytest_flux.fault_injection.owners import Owners
     from pytest_flux.fault_injection.plan import Plan
     from pytest_flux.instance.programs.program import Program
 
@@ -26,6 +27,11 @@ class Use:
     def plan(self) -> Plan | None:
         """The faults and conditions that have been planned, if the injector exists."""
         return None if self.faults is None else self.faults._plan
+
+    @property
+    def owners(self) -> Owners | None:
+        """The owners of those faults and conditions, if the injector exists."""
+        return None if self.faults is None else self.faults._owners
 
     def forget_faults(self, *, repair: bool = False) -> None:
         """Cause no more faults. With ``repair``, end the faults that still have an effect, such as drained nodes."""

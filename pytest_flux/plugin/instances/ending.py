@@ -26,8 +26,7 @@ from pytest_flux.plugin.session.tracebacks import is_plain
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
-    from pytest_flux.fault_injection.injector import Faults
-    from pytest_flux.fault_injection.plan import Plan
+    from pytest_flux.fault_injection.owners import Owners
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.instance.programs.program import Program
@@ -49,7 +48,7 @@ class _Uses:
 
 
 _USES = pytest.StashKey[_Uses]()
-_BROKEN: pytest.StashKey[Faults] = pytest.StashKey()
+_BROKEN: pytest.StashKey[Owners] = pytest.StashKey()
 
 
 def _uses_of(item: pytest.Item) -> _Uses:
@@ -59,14 +58,14 @@ def _uses_of(item: pytest.Item) -> _Uses:
 # -- wide fixtures
 
 
-def _plans(config: pytest.Config) -> Iterator[tuple[Lifecycle, Plan]]:
-    """The plans of the instances that are not restored. A restoration ends all faults, whoever has added them."""
+def _owners(config: pytest.Config) -> Iterator[tuple[Lifecycle, Owners]]:
+    """The owners of faults in the instances that are not restored. A restoration ends the faults of all owners."""
     pool = run.pool_if_any(config)
     # stop() only disconnects from an attached instance, so its faults are still in effect.
     of_pool = [] if pool is None else [held.instance for held in pool.everything()]
     for lifecycle in {instance.lifecycle for instance in (*users.running(config), *of_pool)}:
-        if lifecycle.use.plan is not None and (_keeps_faults(lifecycle) or not lifecycle.can_be_restored):
-            yield lifecycle, lifecycle.use.plan
+        if lifecycle.use.owners is not None and (_keeps_faults(lifecycle) or not lifecycle.can_be_restored):
+            yield lifecycle, lifecycle.use.owners
 
 
 def _keeps_faults(lifecycle: Lifecycle) -> bool:
@@ -74,26 +73,24 @@ def _keeps_faults(lifecycle: Lifecycle) -> bool:
 
 
 def pytest_flux_before_wide_fixture(request: pytest.FixtureRequest) -> None:
-    """Set the earlier faults aside, because the fixture may be set up in the middle of a test."""
-    for _, plan in _plans(request.config):
-        plan.claim(("before", request))
+    """The faults from now on are the fixture's."""
+    for _, owners in _owners(request.config):
+        owners.begin_setup(request)
     request.addfinalizer(partial(_end_fixture, request))
 
 
 def pytest_flux_wide_fixture_ran(request: pytest.FixtureRequest) -> None:
-    """The faults of the fixture do not end with the test, and are not excused if the test skips itself."""
-    for _, plan in _plans(request.config):
-        plan.claim(request)
-        plan.claims.pop(("before", request), None)
+    """The faults from now on are the caller's again."""
+    for _, owners in _owners(request.config):
+        owners.end_setup(request)
 
 
 def _end_fixture(request: pytest.FixtureRequest) -> None:
     item = current.current_item(request.config)
     # The teardown may have added faults too, after a test that has nothing to end.
     is_unused = current.is_teardown(request.config) and item is not None and _USES not in item.stash
-    for lifecycle, plan in _plans(request.config):
-        if not _keeps_faults(lifecycle) and (request in plan.claims or is_unused):
-            plan.claims.pop(request, None)
+    for lifecycle, owners in _owners(request.config):
+        if not _keeps_faults(lifecycle) and (owners.release(request) or is_unused):
             lifecycle.end_faults(of_fixtures=False)
 
 
@@ -103,7 +100,8 @@ def _end_fixture(request: pytest.FixtureRequest) -> None:
 def pytest_flux_after_call(item: pytest.Item) -> None:
     """After the test function has passed, raise the error of a fault or condition, unless the test has caught it."""
     for instance in users.instances_of(item, with_stopped=True):
-        if (faults := instance.lifecycle.use.faults) is not None:
+        faults, owners = instance.lifecycle.use.faults, instance.lifecycle.use.owners
+        if faults is not None and owners is not None:
             # A decorator may have caught the error too. unwrap() shows each wrapper to ``stop``.
             wrappers: list[object] = []
             test = inspect.unwrap(getattr(item, "function", object), stop=wrappers.append)
@@ -112,29 +110,29 @@ def pytest_flux_after_call(item: pytest.Item) -> None:
                 faults.check(caught_in=codes)
             except BaseException:
                 if not instance.lifecycle.is_of_fixture:
-                    item.stash[_BROKEN] = faults
+                    item.stash[_BROKEN] = owners
                 raise
 
 
 def pytest_flux_before_call(item: pytest.Item) -> None:
     """A broken condition is not called again, but the retry of a test must not pass for that reason."""
     if _BROKEN in item.stash:
-        item.stash[_BROKEN]._check_again()
+        item.stash[_BROKEN].check_again()
 
 
 def pytest_flux_before_kill(item: pytest.Item, instance: FluxInstance) -> None:
     """Unlike ``stop()``, ``kill()`` checks nothing."""
     use = instance.lifecycle.use
     _uses_of(item).failed_stand_ins += [program for program in use.programs if program._errors]
-    if use.faults is not None and current.is_before_verdict(item.config):
-        use.faults._report_unchecked("the instance was killed")
+    if use.owners is not None and current.is_before_verdict(item.config):
+        use.owners.report_kill()
 
 
 def pytest_flux_before_orderly_stop(instance: FluxInstance, error: BaseException | None) -> None:
     """The faults of ``start()`` are reported at its stop, before the skip of a test reaches pytest."""
     lifecycle = instance.lifecycle
-    if isinstance(error, pytest.skip.Exception) and not lifecycle.is_of_fixture and lifecycle.use.plan is not None:
-        lifecycle.use.plan.excuse()
+    if isinstance(error, pytest.skip.Exception) and not lifecycle.is_of_fixture and lifecycle.use.owners is not None:
+        lifecycle.use.owners.excuse()
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -150,8 +148,8 @@ def pytest_flux_add_facts(phase: Phase) -> None:
     uses.has_raised = phase.is_test_call and phase.error is not None
     uses.has_failed = phase.failed
     for instance, continues in uses.instances.items():
-        if isinstance(phase.error, pytest.skip.Exception) and (plan := instance.lifecycle.use.plan) is not None:
-            plan.excuse()
+        if isinstance(phase.error, pytest.skip.Exception) and (owners := instance.lifecycle.use.owners) is not None:
+            owners.excuse()
         if continues and phase.is_test_call:
             judged_jobs.note(item, instance)
 
@@ -188,12 +186,11 @@ def _end_uses(item: pytest.Item) -> list[BaseException]:
         stand_ins += use.programs
         if not continues:
             instance.lifecycle.end_faults(of_fixtures=False)
-        if use.faults is not None:
-            # The error is not the next test's. But after a skip or an expected failure, its condition still applies.
-            if uses.has_raised and use.faults._report_pending_error() and not uses.has_failed:
-                use.faults._check_again()
+        if use.owners is not None:
+            if uses.has_raised:
+                use.owners.report_pending_error(has_failed=uses.has_failed)
             if continues:
-                use.faults._plan.claim("earlier tests")
+                use.owners.pass_on()
     return [error for program in stand_ins for error in program._take_errors()]
 
 

@@ -33,7 +33,7 @@ OF_OTHERS = {
     *("._partial_result", "._current", "._flux_precedes_tests"),  # our own
     *("._enclosing", "._inputs", "._lookup", "._sibling", "._source", "._system"),  # our Job and Program
     *("._final", "._errors", "._take_errors"),  # likewise
-    *("._add", "._plan", "._check_again", "._report_unchecked", "._report_pending_error"),  # our Faults
+    "._add",  # our Faults
     *('"_active', '"_asyncio', "._exception", "._fileobj2output", "._popen"),  # futures and child processes
     '"_path',  # the suffix of some broker attributes
 }
