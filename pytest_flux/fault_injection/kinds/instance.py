@@ -113,6 +113,11 @@ class expire(Fault):  # noqa: N801
         """Always True: this fault ends the instance."""
         return True
 
+    def aim(self, flux: Instance, job_id: int | None, others: Sequence[expire]) -> expire:
+        """Raise InstanceError for an attached instance, before the plan drops the faults that it must still undo."""
+        _ = flux.brokers[0]
+        return self
+
     def begin(self, flux: Instance) -> None:
         """Send SIGTERM to rank 0, as Flux does at a real time limit, and wait until all brokers have ended."""
         with outlive():

@@ -26,8 +26,9 @@ class OfQueues(Lasting):
 
     switch: ClassVar[str]
     reason_key: ClassVar[str]
-    # After aim(): the queues that a fault of another fixture or process has closed, and will open.
-    _taken: ClassVar[Sequence[dict[str, Any]]] = ()
+    # After aim(): the queues that a fault of another fixture or process has closed, and will open. The
+    # overlapping faults of one plan share this list, because only the last of them opens queues.
+    _taken: ClassVar[list[dict[str, Any]]] = []
 
     def validate(self, flux: Instance) -> None:
         """Raise FluxError if the instance has no job manager."""
@@ -48,6 +49,9 @@ class OfQueues(Lasting):
             # A virtual queue that is "blocked" is started, although its parent is not.
             is_hidden = self.switch == "start" and ("blocked" in status or status.get("stop_reason") == _NO_SCHEDULER)
             if status[self.switch] or is_hidden:
+                if which in self._taken:
+                    # The other fault has ended meanwhile, so it will not open the queue again.
+                    self._taken.remove(which)
                 self._set_switch(flux, {**which, self.switch: False, "reason": REASON})
 
     def has_survived(self, flux: Instance) -> bool:

@@ -3,6 +3,8 @@
 import pytest
 
 import pytest_flux
+from pytest_flux.faults import refuse, stop_queue
+from pytest_flux.instance.attached import attached_instance
 from tests.findings.support import avoids, produces
 
 pytestmark = pytest.mark.slow
@@ -197,3 +199,29 @@ def test_a_fault_that_cannot_end_is_reported_and_the_others_end(run):
         flux.run("flux jobs", check=True)
     result.assert_outcomes(passed=1)
     result.stdout.fnmatch_lines(["*::test_it: stubborn() may still be in effect*"])
+
+
+@pytest.mark.parametrize("kind", [refuse, stop_queue])
+def test_a_fault_opens_the_queue_that_it_has_closed_after_another_process(engine, kind):
+    with pytest_flux.start(broker=engine) as flux, attached_instance(flux.uri, flux.settings) as attached:
+        flux.faults.add(kind())
+        attached.faults.add(kind())
+        flux.faults.end()
+        attached.faults.add(kind())
+        assert "a bad day" in flux.run("flux queue status").stdout
+        attached.faults.end()
+        assert "a bad day" not in flux.run("flux queue status").stdout
+
+
+def test_a_refused_expire_leaves_no_other_fault(run, engine):
+    source = """
+        from pytest_flux.faults import drain, expire, stop_queue
+
+        def test_never_due(flux_instance): flux_instance.faults.add(expire(at="1h"), optional=True)
+        def test_due(flux_instance): flux_instance.faults.add(drain(rank=0), stop_queue(), expire())
+    """
+    with pytest_flux.start(broker=engine) as flux:
+        result = run(source, f"--flux-uri={flux.uri}")
+        assert "a bad day" not in flux.run("flux queue status; flux resource drain").stdout
+    result.assert_outcomes(passed=1, failed=1)
+    result.stdout.fnmatch_lines(["*its brokers cannot be controlled"])
