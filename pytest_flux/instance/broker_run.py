@@ -220,6 +220,11 @@ class BrokerRun:
         return self._session is not None and self._session.rundir is not None
 
     @property
+    def is_in_service(self) -> bool:
+        """Whether the brokers are running and their stop has not begun. Nothing would close a later connection."""
+        return self.is_running and self._stopped_at is None
+
+    @property
     def is_stopping(self) -> bool:
         """Whether processes of the instance may still run."""
         return self._session is not None and self._session.poll() is None

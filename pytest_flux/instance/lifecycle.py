@@ -403,8 +403,8 @@ class Lifecycle:
 
     @property
     def may_respond(self) -> bool:
-        """Whether a request is worth sending: rank 0 is not known to have exited, or to be suspended."""
-        return self.is_running and 0 not in self.run.dead_brokers() and not self.is_suspended
+        """Whether a request is worth sending: rank 0 is not known to have exited, or to be stopping or suspended."""
+        return self.run.is_in_service and 0 not in self.run.dead_brokers() and not self.is_suspended
 
     def is_leader_alive(self) -> bool:
         """Whether rank 0 is running. If it is about to exit, as after `flux shutdown`, wait for that."""

@@ -38,8 +38,8 @@ def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> No
 
 
 def running(config: pytest.Config) -> list[FluxInstance]:
-    """The running instances of all tests and fixtures."""
-    return [instance for instance in config.stash.get(_STARTED, ()) if instance.is_running]
+    """The running instances of all tests and fixtures, without those whose stop has begun."""
+    return [instance for instance in config.stash.get(_STARTED, ()) if instance.lifecycle.run.is_in_service]
 
 
 def instances_of(item: pytest.Item, *, with_stopped: bool = False) -> dict[FluxInstance, str]:

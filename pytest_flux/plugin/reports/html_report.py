@@ -82,8 +82,7 @@ class _Use:
 
     def is_answering(self) -> bool:
         """Whether rank 0 can answer requests."""
-        instance = self.instance
-        return instance.is_running and 0 not in instance.lifecycle.run.dead_brokers() and not instance.is_suspended
+        return self.instance.lifecycle.may_respond
 
     def note_time(self) -> None:
         """Update ``now``, and the end of the latest test."""

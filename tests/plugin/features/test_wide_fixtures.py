@@ -397,3 +397,24 @@ def test_a_suspended_broker_does_not_delay_a_wide_fixture(notices):
         def test_resume(steps, tmp_path_factory): steps.brokers[1].cont()
     """
     assert not notices(source, passed=2)
+
+
+def test_a_setup_sends_no_request_to_an_instance_that_is_stopping(run):
+    source = """
+        import pytest, pytest_flux
+
+        @pytest.fixture(scope="module")
+        def word(): pass
+
+        def test_it(request):
+            flux = pytest_flux.start(broker="embedded", size=2)
+            # Rank 0 keeps answering while it waits for this broker.
+            flux.brokers[1].stop()
+            flux.lifecycle.begin_stop()
+            try:
+                request.getfixturevalue("word")
+                assert len(flux.lifecycle.run.connections) == 0
+            finally:
+                flux.kill()
+    """
+    run(source, "--flux-findings=error:job-failed").assert_outcomes(passed=1)

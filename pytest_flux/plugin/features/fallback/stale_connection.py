@@ -102,6 +102,8 @@ def _has_incomplete_submissions(instance: FluxInstance) -> bool:
 
 def _count_submissions(instance: FluxInstance) -> int | None:
     """The number of accepted and rejected submissions; None if the instance does not tell."""
+    if not instance.lifecycle.run.is_in_service:
+        return None
     # The test may have stopped or broken the instance in any way.
     with suppress(Exception):
         stages = instance.lifecycle.client.rpc("job-ingest.stats-get", {}).get(_TIMEOUT)["pipeline"]
