@@ -7,7 +7,7 @@ inside the kept jobs to recognize those.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -26,10 +26,11 @@ class KeptRecords:
 
     def __init__(self, jobids: set[int], earlier: KeptRecords | None) -> None:
         self.jobids = jobids
-        # The owners in each finished job, which cannot change any more.
-        self._final: dict[int, set[str]] = {}
+        # The owners in each finished job or step, which cannot change any more. Nested instances can use the same
+        # ids, so the key is the ids from the outermost job down.
+        self._final: dict[tuple[int, ...], set[str]] = {}
         if earlier is not None:
-            self._final = {jobid: owners for jobid, owners in earlier._final.items() if jobid in jobids}
+            self._final = {path: owners for path, owners in earlier._final.items() if path[0] in jobids}
 
     def remove_others(self, directory: str, make_job: Callable[[int], JobDetails]) -> None:
         """Remove the records of all other jobs. Raises OSError if it is unknown which those are."""
@@ -50,19 +51,22 @@ class KeptRecords:
 
     def _find_owners(self, make_job: Callable[[int], JobDetails]) -> set[str]:
         owners: set[str] = set()
-        for job, details in read_details([make_job(jobid) for jobid in self.jobids - self._final.keys()]):
-            if details.result is not None:
-                self._final[job.id] = _owners_in([job])
-            elif details.t_run is not None:
-                owners |= _owners_in([job])
+        for job, details in read_details([make_job(jobid) for jobid in self.jobids if (jobid,) not in self._final]):
+            if details.result is not None or details.t_run is not None:
+                owners |= self._owners_in(job, (job.id,))
         return owners.union(*self._final.values())
 
-
-def _owners_in(jobs: Iterable[JobDetails]) -> set[str]:
-    owners: set[str] = set()
-    for job in jobs:
-        owners |= records.owners_of(job)
+    def _owners_in(self, job: JobDetails, path: tuple[int, ...]) -> set[str]:
+        if path in self._final:
+            return self._final[path]
+        # Ask this first: a job that finishes after we have listed its steps may have more.
+        current = job._current()
+        owners = records.owners_of(job)
         # If the steps are unknown, no check can use their records.
         with suppress(FluxError, ProtocolError):
-            owners |= _owners_in(job.jobs)
-    return owners
+            if current.is_instance:
+                for step in job.jobs:
+                    owners |= self._owners_in(step, (*path, step.id))
+        if current.result is not None:
+            self._final[path] = owners
+        return owners

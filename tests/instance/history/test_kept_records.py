@@ -1,8 +1,11 @@
 """A job has the same verdict for as long as its test or fixture lasts, and the loss of its records is reported."""
 
+from types import SimpleNamespace
+
 import pytest
 
 import pytest_flux
+from pytest_flux.instance.history import kept_records
 from tests.findings.support import recorded
 
 pytestmark = pytest.mark.slow
@@ -70,3 +73,55 @@ def test_a_batch_job_that_is_canceled_during_its_start_has_no_steps(engine, tmp_
         with pytest.raises(pytest_flux.JobFailed, match="canceled"):
             job.check()
         assert job.jobs == []
+
+
+def test_the_finished_steps_of_running_jobs_are_read_once(pytester, run_pytest):
+    pytester.makefile(".sh", copy="cp absent.dat in.dat\necho done")
+    pytester.makepyfile("""
+        import pytest, pytest_flux
+        from pytest_flux.client import Flux
+
+        flux = pytest_flux.flux_instance(scope="module", cores=2)
+        lookups = []
+
+        @pytest.fixture(scope="module")
+        def steps(flux):
+            for _ in range(2):
+                job = flux.run("flux alloc --bg -n1", check=True).stdout.strip()
+                flux.run(f"flux proxy {job} flux batch -n1 --wrap bash copy.sh", check=True)
+                flux.job(job).jobs[0].wait()
+            steps, send = [job.jobs[0] for job in flux.jobs], Flux.rpc
+
+            def record(self, topic, *args, **keywords):
+                if topic == "job-info.lookup" and flux.rundir not in self.uri:
+                    lookups.append(args)
+                return send(self, topic, *args, **keywords)
+
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(Flux, "rpc", record)
+                yield steps
+
+        def test_first(steps):
+            assert lookups
+            lookups.clear()
+
+        def test_second(steps):
+            assert not lookups
+            for step in steps:
+                with pytest.raises(pytest_flux.JobFailed, match="exit code 1"):
+                    step.check(strict=True)
+    """)
+    run_pytest("--flux-broker=embedded").assert_outcomes(passed=2)
+
+
+def test_steps_with_the_same_id_keep_their_own_records(tmp_path, monkeypatch):
+    def job(jobid, spool, *steps):
+        details = SimpleNamespace(result=None if steps else "done", t_run=1.0, is_instance=True)
+        (tmp_path / spool).touch()
+        return SimpleNamespace(id=jobid, spool=spool, jobs=steps, _current=lambda: details)
+
+    jobs = {1: job(1, "a", job(1, "b")), 2: job(2, "c", job(1, "d")), 3: job(3, "other")}
+    monkeypatch.setattr(kept_records.records, "owners_of", lambda job: {job.spool})
+    monkeypatch.setattr(kept_records, "read_details", lambda jobs: [(job, job._current()) for job in jobs])
+    kept_records.KeptRecords({1, 2}, None).remove_others(str(tmp_path), jobs.get)
+    assert {path.name for path in tmp_path.iterdir()} == set("abcd")
