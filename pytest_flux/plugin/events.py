@@ -122,6 +122,10 @@ def pytest_flux_holding(config: pytest.Config, held: Held) -> AbstractContextMan
     """Return a context manager that surrounds the time for which a fixture holds an instance."""
 
 
+def pytest_flux_requested_again() -> None:
+    """A wide fixture that holds an instance is requested again. That may change the roles of the test's instances."""
+
+
 def pytest_flux_provided(held: Held) -> None:
     """A fixture has a new or reused instance ready for the current test."""
 

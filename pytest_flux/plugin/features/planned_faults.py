@@ -10,6 +10,7 @@ import pytest
 
 from pytest_flux import findings
 from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances.sharing.roles import Role
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import marker_order
 
@@ -76,8 +77,13 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
         return
     instances = users.held_by(item, with_enclosing=False)
     for held in instances:
+        role, lifecycle = users.role_of(held, item), held.instance.lifecycle
+        # If a secondary instance is attached or shared, it is the primary one too, which must get no fault twice.
+        is_optional = role is Role.SECONDARY and lifecycle.can_be_restored and lifecycle.may_respond
+        if role is not Role.PRIMARY and not is_optional:
+            continue
         # With restore=False, an earlier test may have made the first use, from which times otherwise count.
-        held.instance.faults._add(marked.faults, counts_from_now=held.keeps_state)
+        held.instance.faults._add(marked.faults, optional=is_optional, counts_from_now=held.keeps_state)
     if not instances:
         for fault in marked.faults:
             fact = f"{fault!r} never happened: the test had no instance when it started"

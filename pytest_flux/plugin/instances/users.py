@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.roles import Role
     from pytest_flux.plugin.verdict.phase import Phase
 
 _STARTED = pytest.StashKey["list[FluxInstance]"]()
@@ -61,6 +62,11 @@ def held_by(item: pytest.Item, *, with_enclosing: bool = True) -> list[Held]:
     if pool is None:
         return []
     return list(pool.used_by(item) if with_enclosing else pool.of_fixtures(item))
+
+
+def role_of(held: Held, item: pytest.Item) -> Role:
+    """Whether one of these entries gets the test's FLUX_URI and the faults of its marker."""
+    return run.pool_of(item.config).roles.of(held, item)
 
 
 def held_for_report(phase: Phase) -> list[Held]:

@@ -45,11 +45,19 @@ def instance_keywords(definition: pytest.FixtureDef[object]) -> dict[str, Any] |
     return getattr(function, "flux_keywords", None)
 
 
-def is_hidden(item: pytest.Item, definition: pytest.FixtureDef[object]) -> bool:
-    """Whether an instance fixture overrides this definition. Any other fixture may pass its value on."""
+def override_of(item: pytest.Item, definition: pytest.FixtureDef[object]) -> pytest.FixtureDef[object] | None:
+    """The instance fixture that overrides this definition, if any. Any other fixture may pass its value on."""
     for nearer in reversed(pytest_private.definitions_of(item, pytest_private.name_of(definition))):
         if nearer is definition:
-            return False
+            return None
         if instance_keywords(nearer) is not None:
-            return True
-    return False
+            return nearer
+    return None
+
+
+def is_other_import(first: pytest.FixtureDef[object], second: pytest.FixtureDef[object]) -> bool:
+    """Whether these are two definitions that pytest has made of one instance fixture, under the same name."""
+    if first is second or pytest_private.name_of(first) != pytest_private.name_of(second):
+        return False
+    functions = [inspect.unwrap(pytest_private.function_of(each)) for each in (first, second)]
+    return functions[0] is functions[1] and instance_keywords(first) is not None

@@ -70,6 +70,18 @@ def requested_fixtures(item: pytest.Item) -> Sequence[str]:
     return getattr(getattr(item, "_request", None) or item, "fixturenames", ())
 
 
+def direct_fixtures(item: pytest.Item) -> Sequence[str]:
+    """A test's arguments, autouse fixtures and ``usefixtures``. Fallback: all its fixtures."""
+    info = getattr(item, "_fixtureinfo", None)
+    declared = getattr(item, "fixturenames", ())
+    return getattr(info, "initialnames", declared)
+
+
+def argument_fixtures(item: pytest.Item) -> Sequence[str]:
+    """The fixtures that are arguments of the test function. Fallback: all its direct fixtures."""
+    return getattr(getattr(item, "_fixtureinfo", None), "argnames", direct_fixtures(item))
+
+
 def fixture_definitions(item: pytest.Item) -> list[pytest.FixtureDef[object]]:
     """The definitions of a test's fixtures, which hooks see only once they are set up. Fallback: none."""
     by_name = getattr(getattr(item, "_fixtureinfo", None), "name2fixturedefs", {})

@@ -34,6 +34,7 @@ WAYS = {
     "private": ("function", of_fixture, {}),
     "reused": ("class", of_fixture, {}),
     "steps": ("class", of_fixture, {"restore": False}),
+    "imported": ("module", of_fixture, {}),
     "factory": ("class", of_factory, {}),
     "start": ("function", started, {}),
     "wide_start": ("class", started, {}),
@@ -92,9 +93,16 @@ def make_cell(check, way, ending):
             flux.start()
             flux.submit(["true"]).check()
 
+    instance, earlier = pytest_flux.flux_instance(scope=scope, **keywords, **TestCell.settings), {}
+    if way == "imported":
+        # pytest makes a second definition, as for an import, but the cached `flux` keeps the instance of the first.
+        TestCell.instance = instance
+        earlier = {"test_earlier": lambda flux: None}
+
     return {
+        **earlier,
         "pytestmark": pytestmark,
-        "instance": pytest_flux.flux_instance(scope=scope, **keywords, **TestCell.settings),
+        "instance": instance,
         "flux": pytest.fixture(provide, scope=scope, name="flux"),
         "TestCell": TestCell,
     }

@@ -16,6 +16,7 @@ import pytest
 from pytest_flux.environment import dead_uri
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances.sharing.roles import Role
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options, resolve_settings
@@ -78,6 +79,15 @@ class EnvironOfTests:
         """Do the same for a test that has no such fixture."""
         self._offer_all()
 
+    def pytest_flux_requested_again(self) -> None:
+        """Follow a test that looks up its own import of a fixture, after it has entered that of a cached one."""
+        if not all(map(self._is_primary, self._entered)):
+            self._offer_all()
+
+    def _is_primary(self, held: Held) -> bool:
+        item = current.current_item(self._config)
+        return item is None or users.role_of(held, item) is Role.PRIMARY
+
     def _offer_all(self) -> None:
         item = current.current_item(self._config)
         if item is None:
@@ -102,8 +112,8 @@ class EnvironOfTests:
     def pytest_flux_provided(self, held: Held) -> None:
         """Enter an instance, unless the test is inside a better one, or this is not the test's own code."""
         state = state_of(self._config)
-        is_better = not self._entered or (held.name == resolve_settings.FIXTURE and held not in self._entered)
-        if not is_better or state.is_teardown:
+        is_better = held.name == resolve_settings.FIXTURE or not any(map(self._is_primary, self._entered))
+        if held in self._entered or not is_better or not self._is_primary(held) or state.is_teardown:
             return
         # A test may request a wide fixture while it runs. The block then belongs to the caller.
         requests = list(takewhile(lambda request: request.scope == "function", state.requests))

@@ -17,8 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.plugin.instances.sharing.baseline import Baseline
-from pytest_flux.plugin.session import definitions, pytest_private
-from pytest_flux.plugin.session.state import state_of
+from pytest_flux.plugin.session import pytest_private
 from pytest_flux.simtime.clock import ClockError
 
 if TYPE_CHECKING:
@@ -100,17 +99,11 @@ class Held:
 
     # -- tests
 
-    def is_used_by(self, item: pytest.Item) -> bool:
-        """Whether a test uses the instance, through its fixtures or with ``getfixturevalue``."""
+    def is_requested_by(self, item: pytest.Item) -> bool:
+        """Whether a test requests the fixture's name. That may mean another instance; see ``roles.py``."""
         if self.scope == "function" and self.user is item:
             return True
-        return self.fixture in pytest_private.requested_fixtures(item) and not self.is_hidden_from(item)
-
-    def is_hidden_from(self, item: pytest.Item) -> bool:
-        """Whether the name of the fixture means another instance fixture for a test."""
-        if self.request is None:
-            return False
-        return definitions.is_hidden(item, state_of(item.config).definitions[self.request])
+        return self.fixture in pytest_private.requested_fixtures(item)
 
     @property
     def fixture(self) -> str | None:

@@ -13,6 +13,7 @@ from functools import partial
 import pytest
 
 from pytest_flux.plugin.instances.broker_choice import with_preference
+from pytest_flux.plugin.instances.sharing.roles import Roles
 from pytest_flux.plugin.session import current, definitions, pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
@@ -91,8 +92,9 @@ def _is_same(old: object, new: object) -> bool:
 class Places:
     """All places of a process. ``prepare`` makes the instances of the named fixtures ready for a test."""
 
-    def __init__(self, config: pytest.Config, prepare: Callable[[pytest.Item, set[str]], None]) -> None:
+    def __init__(self, config: pytest.Config, roles: Roles, prepare: Callable[[pytest.Item, set[str]], None]) -> None:
         self._config = config
+        self._roles = roles
         self._prepare = prepare
         self._places: list[Place] = []
         self._computing: list[_Computation] = []
@@ -135,6 +137,7 @@ class Places:
     def begin_test(self, item: pytest.Item) -> None:
         """Check the fixtures that a test declares."""
         self._checked.clear()
+        self._roles.begin_test()
         for (definition, name), meant in self._arguments.items():
             # This test may override the name, even with a narrower scope.
             is_same = pytest_private.definition_of(item, name) is meant
@@ -162,6 +165,7 @@ class Places:
             current.tear_down(place.request)
 
     def _before_lookup(self, request: pytest.FixtureRequest, name: str) -> None:
+        self._roles.note_lookup(request, name)
         for computation in self._computing:
             computation.used.add(name)
         item = current.current_item(self._config)
@@ -170,6 +174,8 @@ class Places:
         if name not in self._checked:
             self._check(item, {name})
             pytest_private.repeat_lookup(item, request, name)
+        else:
+            self._config.hook.pytest_flux_requested_again()
         for place in self._places:
             if place.name == name:
                 self._add_dependents(place)

@@ -55,6 +55,7 @@ from pytest_flux.plugin.instances.sharing.late_fixtures import Snapshot, depends
 from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle, SharedLifecycle
 from pytest_flux.plugin.instances.sharing.marks import Marks
 from pytest_flux.plugin.instances.sharing.places import Places
+from pytest_flux.plugin.instances.sharing.roles import Role, Roles
 from pytest_flux.plugin.session.current import (
     add_finalizer,
     current_item,
@@ -112,7 +113,8 @@ class Pool:
         self.released: list[Held] = []
         # The instance whose fixtures are being torn down because it has been replaced.
         self.replaced: Held | None = None
-        self.places = Places(config, self._prepare_fixtures)
+        self.roles = Roles(config)
+        self.places = Places(config, self.roles, self._prepare_fixtures)
         self._is_strict: bool = options.value_of(config, "strict")
         self._kept = options.value_of(config, "keep")
         self._saves_files = self._kept != "no" or options.value_of(config, "dump") != "no"
@@ -348,7 +350,8 @@ class Pool:
 
     def of_fixtures(self, item: pytest.Item) -> Iterator[Held]:
         """The instances that a test has from its fixtures."""
-        return (held for held in list(self.held) if held.is_used_by(item))
+        requested = (held for held in list(self.held) if held.is_requested_by(item))
+        return (held for held in requested if self.roles.of(held, item) is not Role.UNUSED)
 
     def before(self, item: pytest.Item) -> None:
         """Prepare instances of wide scope for a test: tear down unsuitable ones, and replace broken ones."""
@@ -371,7 +374,7 @@ class Pool:
                     afterwards.callback(self._set_up_again, held)
         for held in self._wide_of(names):
             self.prepare(held, item)
-            if not held.is_hidden_from(item):
+            if self.roles.of(held, item) is not Role.UNUSED:
                 self.config.hook.pytest_flux_provided(held=held)
 
     def _wide_of(self, names: set[str]) -> list[Held]:
@@ -446,6 +449,7 @@ class Pool:
 
     def after_fixture_ran(self, request: pytest.FixtureRequest) -> None:
         """Let a fixture of wide scope define the state of its own instances, even if its set-up has failed."""
+        self.roles.note_setup(request)
         self._attribute_stops(request)
         for held in self.held:
             # Skip the fixtures that only provide an instance: the baseline already includes their work.

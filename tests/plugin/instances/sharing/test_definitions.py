@@ -2,6 +2,8 @@
 
 import pytest
 
+import pytest_flux
+
 pytestmark = pytest.mark.slow
 
 
@@ -64,3 +66,64 @@ def test_only_an_instance_fixture_hides_the_one_that_it_overrides(run, pytester)
             def test_it(self, flux): check(flux)
     """
     run(source, "-p", "no:randomly", "--flux-environ=test").assert_outcomes(passed=5)
+
+
+HOLDERS = """
+    import pytest
+
+    @pytest.fixture(scope="session")
+    def inner(cluster): return cluster
+
+    @pytest.fixture(scope="session")
+    def tool(inner): return inner
+"""
+HEAD = """
+    import os, pytest, pytest_flux
+    from pytest_flux.faults import kill, refuse
+    from shared import cluster
+
+    pytestmark = pytest.mark.flux(findings=["error:job-failed", "error:missed-fault"])
+
+    def is_entered(flux): return os.environ["FLUX_URI"] == flux.uri
+"""
+IMPORTED = """
+    @pytest.mark.flux_faults(kill(job="victim"))
+    @pytest.mark.flux(findings=["ignore:job-failed", "error:missed-fault"])
+    class TestFaults:
+        def test_held(self, tool):
+            assert is_entered(tool) and tool.submit(["sleep", "20"], name="victim").wait().returncode
+
+        def test_both(self, tool, cluster):
+            assert is_entered(cluster) and cluster.submit(["sleep", "20"], name="victim").wait().returncode
+
+    @pytest.mark.flux_faults(refuse())
+    def test_each_instance_gets_a_fault_once(tool, cluster):
+        assert len(tool.faults.history + cluster.faults.history) == len({tool.uri, cluster.uri})
+
+    def test_own_import_looked_up(tool, request): assert is_entered(request.getfixturevalue("cluster"))
+    def test_holder_looked_up(request): assert is_entered(request.getfixturevalue("tool"))
+    def test_wrong(tool): tool.submit(["false"]).wait()
+"""
+OVERRIDDEN = """
+    cluster = pytest_flux.flux_instance(scope="session")
+
+    @pytest.mark.flux_faults(refuse())
+    def test_held(tool): assert not is_entered(tool) and not tool.faults.history
+
+    def test_wrong(tool): tool.submit(["false"]).wait()
+"""
+
+
+@pytest.mark.parametrize("how", ["imported", "attached", "overridden"])
+def test_an_instance_that_a_cached_fixture_still_holds(run, pytester, how):
+    pytester.makeconftest(HOLDERS)
+    pytester.makepyfile(
+        shared="import pytest_flux; cluster = pytest_flux.flux_instance(scope='session')",
+        test_earlier="from shared import cluster\ndef test_it(tool): pass",
+    )
+    source = HEAD + (OVERRIDDEN if how == "overridden" else IMPORTED)
+    with pytest_flux.start(broker="embedded") as flux:
+        options = [f"--flux-uri={flux.uri}"] if how == "attached" else []
+        result = run(source, "-p", "no:randomly", "--flux-environ=test", *options)
+    result.assert_outcomes(passed=source.count("def test_"), failed=1)
+    result.stdout.fnmatch_lines(["FAILED test_it.py::test_wrong*"])
