@@ -82,8 +82,9 @@ class _Blocks:
     def __init__(self) -> None:
         self._open: list[_Block] = []
         self._abandoned: list[_Block] = []
-        # The value that the dead address has replaced. We may also have inherited that address from an outer run.
-        self._hidden_uri: str | None = dead_uri.LEFT_OPEN
+        self._must_hide: list[Callable[[str | None], bool]] = []
+        # The value that each dead address has replaced. We may also have inherited one from an outer run.
+        self._hidden: dict[str | None, str | None] = {}
         # One set of patches serves all blocks, because the patches read the names from the environment.
         self._host_names: ExitStack | None = None
         self._make_lock()
@@ -182,6 +183,19 @@ class _Blocks:
             # A patch of the test may have restored an outdated value.
             self._set_uri(os.environ.get("FLUX_URI"))
 
+    @contextmanager
+    def hiding(self, must_hide: Callable[[str | None], bool]) -> Iterator[None]:
+        """Replace these values of FLUX_URI with a dead address, also if a block that ends would restore one."""
+        with self._lock:
+            self._must_hide.append(must_hide)
+            self._set_uri(os.environ.get("FLUX_URI"))
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._must_hide.remove(must_hide)
+                self._set_uri(os.environ.get("FLUX_URI"))
+
     def abandoning_tests(self) -> list[str]:
         """The tests that have opened the abandoned blocks whose code may still run."""
         return [block.test for block in self._abandoned[:]]
@@ -193,12 +207,13 @@ class _Blocks:
                 self._set_uri(os.environ.get("FLUX_URI"))
 
     def _set_uri(self, uri: str | None) -> None:
-        """Set FLUX_URI. Outside all instances, make it dead if an abandoned block needs that, and only then."""
+        """Set FLUX_URI. Outside all instances, make it dead only for an abandoned block, or for :meth:`hiding`."""
         if not any(block.lifecycle is not None for block in self._open):
-            if uri == dead_uri.LEFT_OPEN:
-                uri = self._hidden_uri
+            uri = self._hidden.get(uri, uri)
             if any(block.must_not_see(uri) for block in self._abandoned[:]):
-                self._hidden_uri, uri = uri, dead_uri.LEFT_OPEN
+                self._hidden[dead_uri.LEFT_OPEN], uri = uri, dead_uri.LEFT_OPEN
+            elif any(must_hide(uri) for must_hide in self._must_hide):
+                self._hidden[dead_uri.BLOCK_ENDED], uri = uri, dead_uri.BLOCK_ENDED
         if uri != os.environ.get("FLUX_URI"):
             environ_changes.assign("FLUX_URI", uri)
 
@@ -241,4 +256,5 @@ follow_restart = _blocks.follow_restart
 make_finalizer = _blocks.make_finalizer
 end_abandoned = _blocks.end_abandoned
 abandoning_tests = _blocks.abandoning_tests
+hiding = _blocks.hiding
 override = _blocks.override

@@ -52,6 +52,7 @@ WITH_INSTANCES = (
     "features.stale_handles",
     "features.stuck.hooks",
     "features.unused_instance",
+    "features.wide_fixtures.ended_blocks",
     "features.wide_fixtures.failed_jobs",
     "features.wide_fixtures.ignored_markers",
     "features.wide_fixtures.lost_state",

@@ -16,7 +16,7 @@ def test_on_embedded_brokers(template, number):
 
 
 @pytest.mark.since("0.88", "the projects were checked only with that release")
-@pytest.mark.parametrize("number", range(2))
+@pytest.mark.parametrize("number", [0, 1, 5, 7])
 def test_layered_fixtures(template, engine, number):
     wrong, output = judge_layers(LayerGenerator(f"1/{number}").project(), template, engine)
     assert not wrong, output

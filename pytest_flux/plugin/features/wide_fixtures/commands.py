@@ -13,20 +13,24 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
+from pytest_flux.environment import dead_uri
 from pytest_flux.system.unpatched import os
 
 # All sockets of an instance are in one directory.
 _SOCKET_DIRECTORY = re.compile(r"(?:local|ssh)://.*/")
+_FLUX_IN_SHELL = re.compile(r"(?:^|[;&|(`\n])\s*(?:(?:do|then|else|exec)\s+)?(?:\S*/)?flux\s")
 _recording: list[Commands] = []
 
 
 class Commands:
     """The commands that have started during :meth:`recording`. The instances at ``other_uris`` do not count.
 
-    A path in one of the ``rundirs`` counts like an address, because it disappears with its instance.
+    A path in one of the ``rundirs`` counts like an address, because it disappears with its instance. If the teardown
+    ``is_outside`` the block of its setup, a `flux` command without an address counts too.
     """
 
-    def __init__(self, other_uris: Iterable[str], rundirs: Collection[str]) -> None:
+    def __init__(self, other_uris: Iterable[str], rundirs: Collection[str], *, is_outside: bool = False) -> None:
+        self._is_outside = is_outside
         self._rundirs = rundirs
         self._others = _directories_in(other_uris)
         self._started: list[tuple[list[str], bool]] = []
@@ -46,13 +50,33 @@ class Commands:
         # This variable may name an instance further out than the enclosing one, and never comes alone.
         values = _words([value for name, value in environ.items() if name != "FLUX_START_URI"])
         has_path = any(rundir in word for word in words for rundir in self._rundirs)
-        self._started.append((words, has_path or bool(_directories_in([*words, *values]) - self._others)))
+        has_address = bool(_directories_in([*words, *values]) - self._others)
+        self._started.append((words, has_path or has_address or self._has_lost_address(words, environ)))
+
+    def _has_lost_address(self, words: list[str], environ: Mapping[str, str]) -> bool:
+        uri = environ.get("FLUX_URI")
+        is_inherited = uri == os.environ.get("FLUX_URI")
+        return self._is_outside and is_inherited and (not uri or dead_uri.is_dead(uri)) and _runs_flux(words)
+
+    def lacked_flux(self, error: BaseException) -> bool:
+        """Whether `flux` was not found, because only the block had put it on PATH."""
+        is_missing = self._is_outside and isinstance(error, FileNotFoundError) and error.filename == "flux"
+        return is_missing and any(words[:1] == ["flux"] and counts for words, counts in self._started)
 
     def had_no_instance(self, error: BaseException) -> bool:
         """Whether we saw the command of a ``SubprocessError`` start, and never with the address of an instance."""
         words = _words(getattr(error, "cmd", ()))
         # With shell=True, the name of the shell comes first.
         return {has_instance for started, has_instance in self._started if started[-len(words) :] == words} == {False}
+
+
+def _runs_flux(words: list[str]) -> bool:
+    match words:
+        case [program, *_] if os.path.basename(program) == "flux":
+            return True
+        case [shell, "-c", script, *_] if shell.endswith("sh"):
+            return _FLUX_IN_SHELL.search(script) is not None
+    return False
 
 
 def _directories_in(strings: Iterable[str]) -> set[str]:

@@ -8,7 +8,7 @@ expensive or impossible, so their tests lack the prepared state.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import nullcontext
+from contextlib import ExitStack
 from functools import partial
 from traceback import walk_tb
 
@@ -19,7 +19,7 @@ from pytest_flux.client.job_follow import JobFailed
 from pytest_flux.environment import dead_uri
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.job import Job, JobTimeout
-from pytest_flux.plugin.features.wide_fixtures import notices
+from pytest_flux.plugin.features.wide_fixtures import ended_blocks, notices
 from pytest_flux.plugin.features.wide_fixtures.commands import Commands
 from pytest_flux.plugin.features.wide_fixtures.work import by_fixture
 from pytest_flux.plugin.instances import run
@@ -97,9 +97,14 @@ def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> No
 
 
 def _finalize(request: pytest.FixtureRequest, finalizer: Callable[[], object]) -> None:
-    commands = Commands(_other_uris(request.config), request.config.stash.get(_RUNDIRS, []))
+    is_outside = ended_blocks.is_outside(request)
+    commands = Commands(_other_uris(request.config), request.config.stash.get(_RUNDIRS, []), is_outside=is_outside)
     try:
-        with commands.recording() if _reason_to_fail(request) else nullcontext():
+        with ExitStack() as stack:
+            if is_outside:
+                stack.enter_context(ended_blocks.hiding_users_flux(request))
+            if _reason_to_fail(request):
+                stack.enter_context(commands.recording())
             finalizer()
     except Exception as error:
         reason = _reason_to_fail(request)
@@ -141,7 +146,7 @@ def _is_of_cleanup(error: BaseException, commands: Commands) -> bool:
     )
     is_of_request = is_of_client and isinstance(error, (OSError, LookupError))
     is_of_command = isinstance(error, subprocess.SubprocessError) and not commands.had_no_instance(error)
-    return is_of_request or is_of_command
+    return is_of_request or is_of_command or commands.lacked_flux(error)
 
 
 def _is_of_check(error: BaseException) -> bool:

@@ -1,0 +1,91 @@
+"""A wide fixture that has relied on the block of another one never cleans up in the user's Flux."""
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+SOURCE = """
+    import os, subprocess
+    from unittest.mock import patch
+    import pytest, pytest_flux
+
+    @pytest.fixture(scope="module", autouse=True)
+    def before():
+        yield
+        probe("before")
+
+    @pytest.fixture(scope="module", autouse=True)
+    def holder(before, flux_instance):
+        with {block}:
+            yield
+
+    @pytest.fixture(scope="module")
+    def inside():
+        yield
+        probe("inside")
+
+    @pytest.fixture(scope="session")
+    def wider():
+        yield
+        probe("wider")
+
+    def test_first(inside): pass
+    def test_second(wider): pass
+
+    @pytest.mark.flux(size=2)
+    def test_third(): pass
+"""
+
+
+@pytest.mark.parametrize("block", ["flux_instance.environ()", "patch.dict(os.environ, flux_instance.env)"])
+def test_only_a_fixture_that_relied_on_the_block_loses_the_address(cluster, block):
+    cluster.add_jobs("before", "inside", "wider")
+    cluster.pytest(SOURCE.format(block=block), "--flux-scope=module").assert_outcomes(passed=3)
+    assert cluster.reached() == {"before", "wider"}
+
+
+def test_an_attached_instance_stays_reachable(cluster):
+    cluster.add_jobs("before", "inside", "wider")
+    source = SOURCE.format(block="flux_instance.environ()").replace("size=2", "fresh=True")
+    cluster.pytest(source, "--flux-scope=module", f"--flux-uri={cluster.instance.uri}").assert_outcomes(passed=3)
+    assert cluster.reached() == {"before", "inside", "wider"}
+
+
+def test_a_cleanup_after_the_fixtures_own_block(cluster):
+    cluster.add_jobs("before", "inside", "wider")
+    own_block = "def inside():\n        with pytest_flux.start(broker='embedded') as own, own.environ():\n    "
+    source = SOURCE.format(block="flux_instance.environ()").replace("def inside():\n", own_block)
+    cluster.pytest(source, "--flux-scope=module").assert_outcomes(passed=3)
+    assert cluster.reached() == {"before", "wider"}
+
+
+@pytest.mark.parametrize(
+    ("command", "errors"),
+    [
+        (["flux", "kvs", "unlink", "key"], 0),
+        ("cd / && flux kvs unlink key", 0),
+        ("grep flux absent", 1),
+        (["flux2"], 1),
+    ],
+)
+def test_lost_state_excuses_only_flux_commands(pytester, run_pytest, command, errors):
+    pytester.makepyfile(f"""
+        import subprocess, pytest
+
+        @pytest.fixture(scope="module", autouse=True)
+        def holder(flux_instance):
+            with flux_instance.environ():
+                yield
+
+        @pytest.fixture(scope="module")
+        def key():
+            subprocess.check_call(["flux", "kvs", "put", "key=1"])
+            yield
+            subprocess.check_call({command!r}, shell={isinstance(command, str)})
+
+        def test_first(key): pass
+
+        @pytest.mark.flux(size=2)
+        def test_second(): pass
+    """)
+    run_pytest("--flux-broker=embedded", "--flux-scope=module").assert_outcomes(passed=2, errors=errors)
