@@ -93,7 +93,7 @@ def test_the_finished_steps_of_running_jobs_are_read_once(pytester, run_pytest):
             steps, send = [job.jobs[0] for job in flux.jobs], Flux.rpc
 
             def record(self, topic, *args, **keywords):
-                if topic == "job-info.lookup" and flux.rundir not in self.uri:
+                if topic == "job-info.lookup" and not self.uri.rpartition("/")[0].endswith(flux.rundir):
                     lookups.append(args)
                 return send(self, topic, *args, **keywords)
 
