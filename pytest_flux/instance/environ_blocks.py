@@ -207,13 +207,14 @@ class _Blocks:
                 self._set_uri(os.environ.get("FLUX_URI"))
 
     def _set_uri(self, uri: str | None) -> None:
-        """Set FLUX_URI. Outside all instances, make it dead only for an abandoned block, or for :meth:`hiding`."""
-        if not any(block.lifecycle is not None for block in self._open):
+        """Set FLUX_URI. Make it dead for :meth:`hiding`, and outside all instances for an abandoned block."""
+        is_outside = not any(block.lifecycle is not None for block in self._open)
+        if is_outside or uri == dead_uri.BLOCK_ENDED:
             uri = self._hidden.get(uri, uri)
-            if any(block.must_not_see(uri) for block in self._abandoned[:]):
-                self._hidden[dead_uri.LEFT_OPEN], uri = uri, dead_uri.LEFT_OPEN
-            elif any(must_hide(uri) for must_hide in self._must_hide):
-                self._hidden[dead_uri.BLOCK_ENDED], uri = uri, dead_uri.BLOCK_ENDED
+        if is_outside and any(block.must_not_see(uri) for block in self._abandoned[:]):
+            self._hidden[dead_uri.LEFT_OPEN], uri = uri, dead_uri.LEFT_OPEN
+        elif any(must_hide(uri) for must_hide in self._must_hide):
+            self._hidden[dead_uri.BLOCK_ENDED], uri = uri, dead_uri.BLOCK_ENDED
         if uri != os.environ.get("FLUX_URI"):
             environ_changes.assign("FLUX_URI", uri)
 

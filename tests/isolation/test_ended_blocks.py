@@ -4,6 +4,9 @@ import pytest
 
 pytestmark = pytest.mark.slow
 
+BLOCK = "flux_instance.environ()"
+PATCH = "patch.dict(os.environ, flux_instance.env)"
+NESTED = f"{BLOCK}, patch.dict(os.environ, FLUX_URI=subprocess.getoutput('flux uri --local $(flux alloc --bg -n1)'))"
 SOURCE = """
     import os, subprocess
     from unittest.mock import patch
@@ -37,7 +40,7 @@ SOURCE = """
 """
 
 
-@pytest.mark.parametrize("block", ["flux_instance.environ()", "patch.dict(os.environ, flux_instance.env)"])
+@pytest.mark.parametrize("block", [BLOCK, PATCH, NESTED], ids=["block", "patch", "nested"])
 def test_only_a_fixture_that_relied_on_the_block_loses_the_address(cluster, block):
     cluster.add_jobs("before", "inside", "wider")
     cluster.pytest(SOURCE.format(block=block), "--flux-scope=module").assert_outcomes(passed=3)
@@ -46,17 +49,19 @@ def test_only_a_fixture_that_relied_on_the_block_loses_the_address(cluster, bloc
 
 def test_an_attached_instance_stays_reachable(cluster):
     cluster.add_jobs("before", "inside", "wider")
-    source = SOURCE.format(block="flux_instance.environ()").replace("size=2", "fresh=True")
+    source = SOURCE.format(block=BLOCK).replace("size=2", "fresh=True")
     cluster.pytest(source, "--flux-scope=module", f"--flux-uri={cluster.instance.uri}").assert_outcomes(passed=3)
     assert cluster.reached() == {"before", "inside", "wider"}
 
 
-def test_a_cleanup_after_the_fixtures_own_block(cluster):
-    cluster.add_jobs("before", "inside", "wider")
+@pytest.mark.parametrize(("block", "indent"), [(BLOCK, ""), (PATCH, "    ")], ids=["after", "inside"])
+def test_a_fixture_with_a_block_of_its_own(cluster, block, indent):
+    cluster.add_jobs("before", "inside")
     own_block = "def inside():\n        with pytest_flux.start(broker='embedded') as own, own.environ():\n    "
-    source = SOURCE.format(block="flux_instance.environ()").replace("def inside():\n", own_block)
+    source = SOURCE.format(block=block).replace("def inside():\n", own_block)
+    source = source.replace('probe("inside")', f'{indent}probe("inside")').replace("(wider)", "()")
     cluster.pytest(source, "--flux-scope=module").assert_outcomes(passed=3)
-    assert cluster.reached() == {"before", "wider"}
+    assert "inside" not in cluster.reached()
 
 
 @pytest.mark.parametrize(
@@ -64,6 +69,8 @@ def test_a_cleanup_after_the_fixtures_own_block(cluster):
     [
         (["flux", "kvs", "unlink", "key"], 0),
         ("cd / && flux kvs unlink key", 0),
+        (["bash", "-ec", "LC_ALL=C timeout 60 flux kvs unlink key"], 0),
+        ("flux jobs; test -e absent", 1),
         ("grep flux absent", 1),
         (["flux2"], 1),
     ],

@@ -15,6 +15,7 @@ import pytest
 from pytest_flux import findings
 from pytest_flux.plugin.features.unused_instance import used_member
 from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances.sharing.roles import Role
 from pytest_flux.plugin.session import users_flux
 from pytest_flux.plugin.settings import options
 from pytest_flux.system.unpatched import os
@@ -69,7 +70,10 @@ class EnclosingInstance:
         """Report a failed test too, because its jobs have still gone to the user's instance."""
         if not phase.is_test_call or phase.outcome == "skipped" or self._has_used:
             return
-        instances = users.instances_of(phase.item)
+        # The jobs in an instance beneath an override may be those of earlier tests.
+        item = phase.item
+        beneath = [held.instance for held in users.held_by(item) if users.role_of(held, item) is Role.CHECKED]
+        instances = [each for each in users.instances_of(item) if each not in beneath]
         is_exposed = os.environ.get("FLUX_URI") == self._uri and all(each.uri != self._uri for each in instances)
         if is_exposed and (instances or self._has_started) and all(map(_has_no_jobs, instances)):
             fact = "the test never used its own instance, and FLUX_URI names the enclosing one, in which pytest runs"

@@ -92,7 +92,10 @@ class EnvironOfTests:
         item = current.current_item(self._config)
         if item is None:
             return
-        for held in users.held_by(item, with_enclosing=False):
+        used = users.held_by(item, with_enclosing=False)
+        # An instance from an earlier import takes the position of the test's own, which is the newest of its name.
+        positions = {held.fixture: position for position, held in enumerate(used)}
+        for held in sorted(used, key=lambda held: positions[held.fixture]):
             self.pytest_flux_provided(held)
 
     def pytest_flux_after_start(self, instance: FluxInstance) -> None:

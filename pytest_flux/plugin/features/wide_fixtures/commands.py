@@ -18,7 +18,7 @@ from pytest_flux.system.unpatched import os
 
 # All sockets of an instance are in one directory.
 _SOCKET_DIRECTORY = re.compile(r"(?:local|ssh)://.*/")
-_FLUX_IN_SHELL = re.compile(r"(?:^|[;&|(`\n])\s*(?:(?:do|then|else|exec)\s+)?(?:\S*/)?flux\s")
+_FLUX_COMMAND = re.compile(r"(?:(?:do|then|exec|env|\w+=\S*|timeout \S+|cd \S+ &&)\s+)*(?:\S*/)?flux\s")
 _recording: list[Commands] = []
 
 
@@ -71,12 +71,14 @@ class Commands:
 
 
 def _runs_flux(words: list[str]) -> bool:
+    """Whether the exit status is that of `flux`. In a shell script, a later command may be a check."""
     match words:
         case [program, *_] if os.path.basename(program) == "flux":
             return True
-        case [shell, "-c", script, *_] if shell.endswith("sh"):
-            return _FLUX_IN_SHELL.search(script) is not None
-    return False
+        case [shell, flags, script, *_] if shell.endswith("sh") and flags.endswith("c"):
+            lines = [line for line in map(str.strip, re.split("[;\n]", script)) if line not in ("", "done", "fi")]
+            words = lines[-1:]
+    return _FLUX_COMMAND.match(" ".join(words)) is not None
 
 
 def _directories_in(strings: Iterable[str]) -> set[str]:

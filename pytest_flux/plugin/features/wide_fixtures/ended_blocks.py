@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 import pytest
 
 from pytest_flux.environment import environ_changes
-from pytest_flux.environment.login_node import instance_uri
+from pytest_flux.environment.login_node import SYSTEM_URI, instance_uri
 from pytest_flux.instance import environ_blocks
 from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.session import current, users_flux
@@ -40,15 +40,17 @@ def _present() -> _Environment:
 
 
 class _Holder(NamedTuple):
-    """The instance that a fixture has entered, its address at that time, and the blocks that the fixture opened."""
+    """The instance that a fixture has entered (None for a nested one), its address then, and the new blocks."""
 
-    instance: FluxInstance
+    instance: FluxInstance | None
     uri: str
     blocks: frozenset[object]
 
     def has_address(self, uri: str) -> bool:
         """A restart changes the address."""
-        return uri == self.uri or (self.instance.is_running and uri == self.instance.uri)
+        return uri == self.uri or (
+            self.instance is not None and self.instance.is_running and uri == self.instance.uri
+        )
 
 
 class _Reliance(NamedTuple):
@@ -85,22 +87,22 @@ def pytest_flux_before_wide_fixture(request: pytest.FixtureRequest) -> None:
 
 
 def pytest_flux_wide_fixture_ran(request: pytest.FixtureRequest) -> None:
-    """Record the blocks that the fixture relies on. It relies on none if it has chosen an address outside them."""
+    """Record the blocks inside which the fixture was set up."""
     fixtures, present = _fixtures_of(request.config), _present()
     _note_if_holder(request)
     fixtures.before_setup.pop(request, None)
-    holders = {other: holder for other, holder in fixtures.holders.items() if holder.blocks <= present.blocks}
-    if _instance_at(request.config, present.uri) or any(each.has_address(present.uri) for each in holders.values()):
-        wider = {other for other in holders if other is not request and _is_as_wide(other, request)}
-        fixtures.relying[request] = _Reliance(present.uri, wider)
+    around = [other for other, holder in fixtures.holders.items() if holder.blocks <= present.blocks]
+    if holders := {other for other in around if other is not request and _is_as_wide(other, request)}:
+        fixtures.relying[request] = _Reliance(present.uri, holders)
 
 
 def _note_if_holder(request: pytest.FixtureRequest) -> None:
     fixtures, present = _fixtures_of(request.config), _present()
     # This plugin is registered during the setup that starts the first instance.
     before = fixtures.before_setup.get(request, _Environment("", frozenset()))
-    if present != before and (instance := _instance_at(request.config, present.uri)):
-        fixtures.holders[request] = _Holder(instance, present.uri, present.blocks - before.blocks)
+    instance, opened = _instance_at(request.config, present.uri), present.blocks - before.blocks
+    if opened or (instance is not None and present.uri != before.uri):
+        fixtures.holders[request] = _Holder(instance, present.uri, opened)
         request.addfinalizer(partial(fixtures.holders.pop, request, None))
 
 
@@ -127,12 +129,16 @@ def is_outside(request: pytest.FixtureRequest) -> bool:
 def hiding_users_flux(request: pytest.FixtureRequest) -> AbstractContextManager[None]:
     """Surround the teardown of a fixture that :func:`is_outside` its block."""
     config = request.config
-    original = _fixtures_of(config).relying[request].uri
+    original = _socket_of(config, _fixtures_of(config).relying[request].uri)
 
     def must_hide(uri: str | None) -> bool:
-        # The block of an attached instance may have led to the user's Flux as well.
-        if _socket_of(uri or users_flux.system_uri(config)) == _socket_of(original):
+        # The setup may have had the user's address too: on purpose, or from the block of an attached instance.
+        if _socket_of(config, uri) == original:
             return False
+        if environ_changes.open_blocks:
+            # The end of a patch can bring the user's address back. Any other is the block's own, or nested in it.
+            users_socket = _socket_of(config, users_flux.default_uri(config))
+            return bool(users_socket) and _socket_of(config, uri or os.environ.get(SYSTEM_URI)) == users_socket
         instance = _instance_at(config, uri)
         is_ours = instance is not None and not instance.lifecycle.history.is_foreign
         return not is_ours and users_flux.is_reachable_through(config, uri)
@@ -140,5 +146,7 @@ def hiding_users_flux(request: pytest.FixtureRequest) -> AbstractContextManager[
     return environ_blocks.hiding(must_hide)
 
 
-def _socket_of(uri: str) -> str:
+def _socket_of(config: pytest.Config, uri: str | None) -> str:
+    """Where this value of FLUX_URI leads; '' if nowhere."""
+    uri = uri or users_flux.system_uri(config)
     return os.path.realpath(uri.removeprefix("local://")) if uri.startswith("local://") else uri

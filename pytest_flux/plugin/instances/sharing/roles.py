@@ -80,17 +80,23 @@ class Roles:
         if definition is own and not imports:
             return Role.PRIMARY
 
-        lookups = self._lookups.get(None, [])
+        arguments, lookups = pytest_private.argument_fixtures(item), self._lookups.get(None, [])
         taken = self._reached(item, [*pytest_private.direct_fixtures(item), *lookups])
-        of_arguments = self._reached(item, [*pytest_private.argument_fixtures(item), *lookups])
-        primary = own
+        of_arguments = self._reached(item, [*arguments, *lookups])
+        # Such a test may still take its own import, after its faults have been planned.
+        may_look_up = "request" in arguments
+        candidates = [each for each in imports if each in of_arguments]
+        if not may_look_up:
+            candidates += [each for each in imports if each in taken]
         # A fixture can wrap the one that it overrides by looking up its own name.
-        if own not in taken and held.fixture not in lookups:
-            primary = next((each for among in (of_arguments, taken) for each in imports if each in among), own)
+        is_own_taken = own in taken or held.fixture in lookups
+        primary = candidates[0] if candidates and not is_own_taken else own
+
         if definition is primary:
             return Role.PRIMARY
-        # The test may still look up its own import.
-        if definition is own or (definition in imports and definition in of_arguments):
+        if definition is own:
+            return Role.SECONDARY if may_look_up else Role.CHECKED
+        if definition in imports and definition in of_arguments:
             return Role.SECONDARY
         return Role.CHECKED if definition in taken else Role.UNUSED
 

@@ -127,3 +127,35 @@ def test_an_instance_that_a_cached_fixture_still_holds(run, pytester, how):
         result = run(source, "-p", "no:randomly", "--flux-environ=test", *options)
     result.assert_outcomes(passed=source.count("def test_"), failed=1)
     result.stdout.fnmatch_lines(["FAILED test_it.py::test_wrong*"])
+
+
+def test_an_autouse_holder_leaves_tests_their_own_instances(run, pytester):
+    pytester.makeconftest(HOLDERS.replace('"session"', '"session", autouse=True'))
+    pytester.makepyfile(
+        shared="import pytest_flux; cluster = pytest_flux.flux_instance(scope='session')",
+        test_earlier="from shared import cluster\ndef test_it(): pass",
+    )
+    source = """
+    @pytest.mark.flux_faults(refuse())
+    def test_lookup(request):
+        uri, own = os.environ["FLUX_URI"], request.getfixturevalue("cluster")
+        assert own.uri == uri and own.faults.history
+    """
+    run(HEAD + source, "-p", "no:randomly", "--flux-environ=test").assert_outcomes(passed=2)
+
+
+def test_a_held_import_does_not_become_the_first_instance(run, pytester):
+    pytester.makeconftest(HOLDERS)
+    source = f"{HEAD}\n    from shared import first\n    def test_it(first, tool): assert is_entered(first)"
+    shared = "import pytest_flux; first, cluster = (pytest_flux.flux_instance(scope='session') for _ in 'ab')"
+    pytester.makepyfile(shared=shared, test_earlier=source)
+    run(source, "-p", "no:randomly", "--flux-environ=test").assert_outcomes(passed=2)
+
+
+def test_earlier_jobs_beneath_an_override_do_not_excuse_an_unused_instance(run, pytester, monkeypatch):
+    monkeypatch.setenv("FLUX_URI", f"local://{pytester.path}/enclosing")
+    define = "import pytest_flux; cluster = pytest_flux.flux_instance(scope='session', restore=False)\n"
+    pytester.makeconftest(HOLDERS)
+    pytester.makepyfile(test_earlier=define + "def test_it(tool): tool.submit(['true']).check()")
+    result = run(define + "def test_it(tool): pass", "-p", "no:randomly", "--flux-findings=error:enclosing-instance")
+    result.assert_outcomes(passed=1, failed=1)
