@@ -79,7 +79,7 @@ OPTIONS = (
         usage="Start all brokers, or only the leader (default=all)",
     ),
     Option("test-rundir", argument="DIR", group=2, usage="Use the existing DIR as run directory, and keep it"),
-    Option("test-rundir-cleanup", group=2, usage="Remove the --test-rundir directory on exit"),
+    Option("test-rundir-cleanup", group=2, usage="Remove the --test-rundir directory on exit, with all files in it"),
     Option(
         "test-pmi-clique",
         argument="single|per-broker|none|TASKMAP",

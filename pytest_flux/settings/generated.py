@@ -43,7 +43,8 @@ class SettingsFields:
     * ``cluster``: a site's Flux configuration, which provides the nodes, queues and limits: a file, a directory, or a
       tuple of them. ``conf`` overrides single values.
     * ``pedantic``: make embedded brokers reject what flux-core rejects, and expose its race conditions.
-    * ``scheduler``: ``simple`` or ``fluxion``. None selects Fluxion if it is configured or installed.
+    * ``scheduler``: ``simple`` or ``fluxion``. None selects Fluxion if it is configured or, on real brokers,
+      installed.
     * ``role``: ``owner``, or ``guest`` to run the tested code as an ordinary user on a login node (embedded brokers
       only).
     * ``statedir``: a directory in which the instance saves its jobs and KVS, for ``recovery`` or a restart. It is

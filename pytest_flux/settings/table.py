@@ -141,7 +141,7 @@ OF_INSTANCE = (
         path_kinds.Paths(),
         None,
         "site",
-        "model a site, given its Flux configuration (a TOML file or a directory)",
+        "model a site, given its Flux configuration (TOML or JSON files or directories, separated by commas)",
         doc="a site's Flux configuration, which provides the nodes, queues and limits: a file, a directory, or a "
         "tuple of them. ``conf`` overrides single values",
         relative_to="source",
@@ -160,7 +160,7 @@ OF_INSTANCE = (
         None,
         "site",
         "the scheduler; embedded brokers imitate Fluxion",
-        doc="``simple`` or ``fluxion``. None selects Fluxion if it is configured or installed",
+        doc="``simple`` or ``fluxion``. None selects Fluxion if it is configured or, on real brokers, installed",
     ),
     Setting(
         "role",
@@ -283,7 +283,8 @@ OF_TEST = (
         kinds.Filters(),
         (),
         "failures",
-        "how to treat the findings with CODE (without CODE, notices): error, ignore or default",
+        "how to treat the findings with CODE: error, ignore or default; without CODE, error covers only a fixed set "
+        "of notices, and the other actions cover all notices",
         doc="a filter such as ``ignore:leaked-state``, or a list of filters, which does not parametrize the test. "
         "The filters of the ini file and the command line apply first, then those of the module, class and test",
     ),
@@ -314,7 +315,13 @@ OF_RUN = (
         "give each instance a run directory of its own inside DIR",
         relative_to="source",
     ),
-    Setting("scope", Choice(*SCOPES, metavar="SCOPE"), "function", "common", "scope of the flux_instance fixture"),
+    Setting(
+        "scope",
+        Choice(*SCOPES, metavar="SCOPE"),
+        "function",
+        "common",
+        f"scope of the flux_instance fixture: {', '.join(SCOPES)}",
+    ),
     Setting(
         "keep", WHICH_TESTS, "no", "common", "keep the rundir, state and log of instances, and print their location"
     ),
@@ -386,8 +393,14 @@ OF_RUN = (
         "stop idle instances when N reused ones (of wide scope, shared or kept alive) are running; those in use are "
         "never stopped",
     ),
-    Setting("uri", Text("URI"), "", "reuse", "use the existing instance at URI"),
-    Setting("attach", Flag(), False, "reuse", "use the instance that pytest is running in (FLUX_URI)"),
+    Setting("uri", Text("URI"), "", "reuse", "use the existing instance at URI; tests can cancel your jobs there"),
+    Setting(
+        "attach",
+        Flag(),
+        False,
+        "reuse",
+        "use the instance that pytest is running in (FLUX_URI); tests can cancel your jobs there",
+    ),
     Setting(
         "bad_days",
         Count(),

@@ -118,6 +118,7 @@ class InstanceClock:
         """Move time from event to event until ``predicate()`` is true, and return the time.
 
         Time does not jump over processes of jobs that are computing, or waiting for something other than the clock.
+        ``predicate`` may be called more than once at the same virtual time.
 
         Raises ClockError if ``predicate()`` is still false when nothing more is due, when ``limit`` has passed, or
         when such processes have kept time from jumping for the instance's timeout.
