@@ -29,7 +29,9 @@ jobs:
           version=$(sed -n 's/^__version__ = "\(.*\)"$/\1/p' pytest_flux/_version.py)
           [ "v$version" = "$GITHUB_REF_NAME" ] || { echo "tag $GITHUB_REF_NAME, version $version"; exit 1; }
           grep -q "^version: $version$" CITATION.cff || { echo "CITATION.cff has another version"; exit 1; }
-          grep -qx "$version" CHANGELOG.rst || { echo "CHANGELOG.rst has no section $version"; exit 1; }
+          # A prerelease shares the section of its final version.
+          final=$(echo "$version" | grep -oE '^[0-9]+\.[0-9]+\.[0-9]+')
+          grep -qxF "$final" CHANGELOG.rst || { echo "CHANGELOG.rst has no section $final"; exit 1; }
       - name: Build
         run: |
           python -m pip install build twine
@@ -78,4 +80,10 @@ jobs:
       - name: Release
         env:
           GH_TOKEN: ${{ github.token }}
-        run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --notes "See CHANGELOG.rst." dist/*
+        run: |
+          case "$GITHUB_REF_NAME" in
+            *a[0-9]* | *b[0-9]* | *rc[0-9]* | *dev[0-9]*) prerelease=true ;;
+            *) prerelease=false ;;
+          esac
+          gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --prerelease="$prerelease" \
+            --notes "See CHANGELOG.rst." dist/*

@@ -26,6 +26,11 @@ def released():
     return json.loads(RECORD.read_text(encoding="utf-8"))
 
 
+def last_final_before(version, releases):
+    """Prereleases do not count: a comparison with one would miss most changes since the version that users have."""
+    return str(max(each for each in map(Version, releases) if each < Version(version) and not each.is_prerelease))
+
+
 def digest_of(root):
     """A digest of the package's files and metadata, without the files that Python and editors leave among them."""
     contents = {"project": tomllib.loads((root / "pyproject.toml").read_text(encoding="utf-8"))["project"]}

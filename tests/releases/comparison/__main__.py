@@ -72,7 +72,7 @@ def compare_projects(old_python: str, new_python: str, options: argparse.Namespa
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("old", nargs="?", metavar="OLD", help="the earlier release (default: the last one)")
+    parser.add_argument("old", nargs="?", metavar="OLD", help="the earlier release (default: the last final one)")
     parser.add_argument("new", nargs="?", metavar="NEW", default=sys.executable, help="default: this Python")
     parser.add_argument("--flux", action="append", default=[], metavar="PATH", help="a real `flux`; may be repeated")
     parser.add_argument("--count", type=int, default=300, help="the number of projects (default: 300)")

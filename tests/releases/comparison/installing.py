@@ -6,16 +6,15 @@ import sys
 from pathlib import Path
 
 import pytest
-from packaging.version import Version
 
 import pytest_flux
-from tests.releases.versions import RECORD, ROOT, released
+from tests.releases.versions import RECORD, ROOT, last_final_before, released
 
 
 def last_release():
-    """The commit that recorded the highest version below ours."""
+    """The commit that recorded the highest final version below ours."""
     releases = released()
-    version = max((each for each in releases if Version(each) < Version(pytest_flux.__version__)), key=Version)
+    version = last_final_before(pytest_flux.__version__, releases)
     commits = subprocess.check_output(
         ["git", "log", "--format=%H", "-S", releases[version], RECORD], cwd=ROOT, text=True
     )
