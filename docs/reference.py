@@ -197,14 +197,17 @@ Supported services
 Every service also implements ``disconnect`` and ``stats-get``, and services that are modules in flux-core implement
 {common}. Other requests fail, usually with ``ENOSYS``.
 
+So "Unknown service method" or "No service matching" can mean that only a real Flux has the service. If the list below
+lacks it, give the test ``broker="system"``.
+
 {services}"""
 EMBEDDED = """\
 The embedded broker
 ===================
 
 When Flux is not installed, tests run on the embedded broker, which is written in Python. It runs on one host and
-speaks flux-core's protocols, so flux-core's tools, its Python bindings and MPI programs work with it. It passes
-most of `flux-core's own tests <#compatible-test-suites>`_.
+speaks flux-core's protocols, so flux-core's tools, its Python bindings and MPI programs work with it. It is tested
+with `a selection of flux-core's own tests <#compatible-test-suites>`_.
 
 This page groups the known differences by their effect on a test (the classification is model-labelled). A difference
 is *lenient* if the embedded broker is more forgiving than flux-core, and *strict* if it is less so. Differences
@@ -244,8 +247,10 @@ A test that runs into one of these differences fails on the embedded broker, alt
 Compatible test suites
 ----------------------
 
-Most tests of flux-core 0.88's suite pass if its broker is replaced by the embedded one. They use flux-core's own
-commands, so this says nothing about our ``flux`` command.
+In a selection of 163 files from flux-core 0.88's suite, flux-core itself passes 5,524 tests, and the embedded broker
+passes 5,260 of those. This was measured with pytest-flux 1.0.0rc1, by running
+`these files <../tests/parity/selected_files.txt>`_ with the directory of our ``flux-broker`` first in
+``FLUX_EXEC_PATH_PREPEND``. They use flux-core's own commands, so this says nothing about our ``flux`` command.
 
 The following suites run unmodified on the embedded broker with the ``bindings`` extra. Every test has the same
 outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too.
@@ -349,6 +354,7 @@ def _versions() -> str:
     rows = "".join(
         f"   * - {each.title}\n     - {each.since}\n     - {each.otherwise}\n"
         for each in sorted(features, key=lambda each: parse_release(each.since))
+        if parse_release(each.since) >= parse_release(release_features.SUPPORT.since)
     )
     start, header, rest = (DOCS / "install.rst").read_text(encoding="utf-8").partition("- With older releases\n")
     return start + header + rows + rest[rest.index("\n\n") + 1 :]

@@ -582,7 +582,8 @@ DIFFERENCES = {
         LENIENT,
         "`flux bulksubmit` accepts `{0:>3}`, an empty `--sep`, `=` in the code of `--define`, and a file after "
         "`::::+`. `--resources-shape` and `--resources-json` work with it and with `--cc`, also in pedantic mode.",
-        "The first three are rejected, the file's name becomes the input, and 0.88 ignores the two options.",
+        "It rejects `{0:>3}`, the empty `--sep` and the `=`. After `::::+`, it takes the file's name as the input. "
+        "0.88 ignores `--resources-shape` and `--resources-json` in a bulk submission.",
     ),
     "more names of states": Difference(
         LENIENT,

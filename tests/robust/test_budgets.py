@@ -77,7 +77,7 @@ def refusal(client: Client, data: bytes) -> tuple[int, str | None]:
 def test_a_waiting_request_with_a_large_payload_is_rejected(
     client: Client, topic: str, payload: dict[str, object]
 ) -> None:
-    """Thousands of requests may wait. Each used to keep its whole payload: 600 of them needed 1.2 GB."""
+    """Thousands of requests may wait, so none may keep a large payload."""
     data = request(topic, {**payload, "pad": "x" * limits.MAX_WAITING})
     errnum, text = refusal(client, data)
     assert errnum == errno.E2BIG
@@ -137,7 +137,7 @@ def test_transactions_that_take_long(client: Client, ops: list[tuple[str, object
 
 @pytest.mark.slow
 def test_a_message_that_grows_beyond_the_limit_on_its_way() -> None:
-    """It fits when it comes, and not when its route is longer by one hop: that used to end the link, and rank 1."""
+    """It fits on arrival, but not when its route is one hop longer. The link and rank 1 must survive."""
     with pytest_flux.start(size=2, broker="embedded") as flux:
         client = Client(flux.uri.replace("local-0", "local-1"))
         frame = Message(REQUEST, "content.store", bytes(MAX_MESSAGE - 64), routes=[], aux1=NODEID_ANY, aux2=1)
@@ -331,7 +331,7 @@ print(answer.decode().strip(), ask(b"cmd=barrier_in").decode().strip())
 
 @pytest.mark.slow
 def test_a_job_that_puts_for_ever() -> None:
-    """It used to end the broker of its second shell: the message of the barrier was too long for the link."""
+    """The broker of its second shell must survive, although the barrier's message would not fit the link."""
     with pytest_flux.start(size=2, broker="embedded") as flux:
         pids = [broker.pid for broker in flux.brokers]
         result = flux.run(["flux", "run", "-N2", "-opmi=simple", sys.executable, "-c", _PUTS])
