@@ -10,6 +10,8 @@ from __future__ import annotations
 import difflib
 from collections.abc import Mapping
 
+from pytest_flux.protocol.release import FOLLOWED
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
@@ -113,7 +115,7 @@ _TABLES: dict[str, dict[str, Type]] = {
         "zmqdebug": _ANY,
     },
 }
-_QUEUE: dict[str, Type] = {"parent": _TEXT, "policy": _TABLE, "requires": _ARRAY}
+_QUEUE: dict[str, Type] = {"hosts": _TEXT, "parent": _TEXT, "policy": _TABLE, "requires": _ARRAY}
 # An unknown name that is at least this similar to a known one counts as a typing error.
 _NEAR = 0.75
 
@@ -132,6 +134,16 @@ def find_mistake(conf: Mapping[str, Any]) -> str:
         if mistake:
             return mistake
     return ""
+
+
+def explain_unknown_key(text: str) -> str:
+    """Add the remedy to a broker's error if that is about an unknown key, which a newer Flux may accept."""
+    if "left unpacked" not in text:
+        return text
+    return (
+        f"{text}; pytest-flux knows the keys of flux-core {FOLLOWED}: check the spelling; if the key is newer, "
+        "upgrade pytest-flux, or remove the key from your copy of the configuration if no test depends on it"
+    )
 
 
 def _in_queues(queues: Mapping[str, Any]) -> str:

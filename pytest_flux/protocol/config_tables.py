@@ -168,16 +168,32 @@ def _check_parent(name: str, entry: Config, queues: Config) -> None:
         raise ProtocolError(f"{prefix}parent queue '{parent}' is itself a virtual queue")
 
 
+def membership_property(queue: str) -> str:
+    """The property of the hosts that a queue names (RFC 33, "Queue Membership and Resource Properties")."""
+    return f"+{queue}"
+
+
+def queues_by_property(config: Config) -> Config:
+    """The table ``[queues]``, with ``requires`` instead of the key ``hosts`` of a newer Flux."""
+    return {name: _by_property(name, table) for name, table in config["queues"].items()}
+
+
+def _by_property(name: str, table: Config) -> Config:
+    if "hosts" not in table:
+        return table
+    return {"requires": [membership_property(name)]} | {key: value for key, value in table.items() if key != "hosts"}
+
+
 def queue_table(config: Config, name: str) -> Config:
-    """The settings of a queue: its table in ``[queues]``. A virtual queue inherits those of its parent."""
+    """The settings of a queue: its table, with ``hosts`` as ``requires``. A virtual queue inherits its parent's."""
     queues = config.get("queues") or {}
-    table: Config = queues.get(name) or {}
+    table = _by_property(name, queues.get(name) or {})
     parent = table.get("parent")
     if parent is None:
         return table
     if parent not in queues:
         raise ProtocolError(f"queue '{name}': parent queue '{parent}' is not configured")
-    return overlaid(queues[parent], table)
+    return overlaid(_by_property(parent, queues[parent]), table)
 
 
 def queue_tables(config: Config) -> Config:

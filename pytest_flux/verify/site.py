@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.launcher.cluster.site_only import dropped_plugins, without_site_only
+from pytest_flux.protocol.config_tables import queues_by_property
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.idset import decode_idset
@@ -54,6 +55,8 @@ def ask_site(flux: Flux) -> Site:
             raise
         policy = None
     usable = without_site_only(config)
+    if "queues" in usable:
+        usable["queues"] = queues_by_property(usable)
     return Site(
         {name: usable[name] for name in ADMISSION_TABLES if name in usable},
         ResourceSet(resources.nodes, resources.properties).encode(),

@@ -7,6 +7,7 @@ import random
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.protocol.config_tables import queue_table
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.record import NamedTuple
@@ -49,14 +50,13 @@ class QueuePolicy(NamedTuple):
 
 def read_policy(config: Mapping[str, Any], name: str | None, up: ResourceSet) -> QueuePolicy:
     """Find the nodes and limits of a queue. A virtual queue has the nodes of its parent."""
-    table = config["queues"][name] if name is not None else {}
-    parent = config["queues"][table["parent"]] if "parent" in table else {}
+    table = queue_table(dict(config), name) if name is not None else {}
 
     def size(bound: str, unit: str, default: int) -> int:
         count = _find_limit(config, name, "job-size", bound, unit)
         return count if isinstance(count, int) and count > 0 else default
 
-    for required in (parent or table).get("requires", ()):
+    for required in table.get("requires", ()):
         ranks = up.properties.get(required.removeprefix("^"), frozenset())
         up = up.without(ranks) if required.startswith("^") else up.select(ranks & set(up))
     longest = _longest_duration(config, name)

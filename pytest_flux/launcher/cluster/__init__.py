@@ -16,6 +16,7 @@ from pytest_flux.launcher.cluster.banks import has_only_users, missing_banks, wi
 from pytest_flux.launcher.cluster.files import Site, read_site
 from pytest_flux.launcher.cluster.mistakes import check, check_queues
 from pytest_flux.launcher.cluster.nodes import with_fake_nodes
+from pytest_flux.launcher.cluster.queue_hosts import with_queue_properties
 from pytest_flux.launcher.cluster.site_only import dropped_plugins, dropped_scripts, without_site_only
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.schedulers import FLUXION_MODULES
@@ -42,6 +43,7 @@ def _config_of(site: Site) -> dict[str, Any]:
         if not has_only_users(site):
             config = with_fake_nodes(site, config)
         check(site, config)
+        config = with_queue_properties(site, config)
         check_queues(site, config)
     except LaunchError as error:
         # A file that was not read may be the cause.

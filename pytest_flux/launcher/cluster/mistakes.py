@@ -18,7 +18,7 @@ from pytest_flux.embedded.broker.core.config import ConfigError, parse_toml
 from pytest_flux.embedded.broker.modules.config_check import check_start
 from pytest_flux.launcher.cluster.files import Document, Key, Site, has_key, time_limit
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.protocol.config_names import find_mistake
+from pytest_flux.protocol.config_names import explain_unknown_key, find_mistake
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.site_model import TABLE, check_model
@@ -42,13 +42,25 @@ _STATEMENT = re.compile(r"""\s*(\[|[\w"'][^=]*=)""")
 
 def check(site: Site, config: dict[str, Any]) -> None:
     """Raise LaunchError if a broker would reject ``config``, which was derived from ``site``."""
+    config = _without_queue_hosts(config)
     text = _describe_mistake(config)
     if text:
         key = _find_wrong_key(config, text)
         added = len(_resource_entries(config)) - len(_resource_entries(site.config))
         if key[:2] == ("resource", "config") and len(key) > 2 and isinstance(key[2], int):
             key = (*key[:2], key[2] - added, *key[3:])
-        raise error_at(site, key, text)
+        raise error_at(site, key, explain_unknown_key(text))
+
+
+def _without_queue_hosts(config: dict[str, Any]) -> dict[str, Any]:
+    """Brokers never see this key: ``queue_hosts.py`` checks and translates it."""
+    if not isinstance(config.get("queues"), dict):
+        return config
+    queues = dict(config["queues"])
+    for name, table in queues.items():
+        if has_key(table, ("hosts",)):
+            queues[name] = _without_key(table, ("hosts",))
+    return {**config, "queues": queues}
 
 
 def check_queues(site: Site, config: dict[str, Any]) -> None:
@@ -63,6 +75,8 @@ def check_queues(site: Site, config: dict[str, Any]) -> None:
     if len(unused) * sum(name not in present for names in required.values() for name in names) > _MAX_COMPARISONS:
         return
     for queue, names in required.items():
+        if has_key(site.config, ("queues", queue, "hosts")):
+            continue
         for name in names:
             if (
                 name not in present

@@ -151,6 +151,11 @@ def excluded_ranks(text: str, order: list[str]) -> list[int]:
     return [rank for rank, host in enumerate(order) if host in hosts]
 
 
+def placeholder(rank: int) -> str:
+    """The name for an excluded host whose real name is unknown."""
+    return f"excluded{rank}"
+
+
 def _guess_order(resources: ResourceSet, table: dict[str, Any]) -> list[str]:
     """The hosts by rank. The names of those that R omits come from ``[resource]``, if it has them."""
     nodes = resources.nodes
@@ -159,7 +164,7 @@ def _guess_order(resources: ResourceSet, table: dict[str, Any]) -> list[str]:
         if all(rank < len(hosts) and hosts[rank] == node.hostname for rank, node in nodes.items()):
             return hosts
     absent = [rank for rank in range(max(nodes)) if rank not in nodes]
-    names = [f"excluded{rank}" for rank in absent]
+    names = [placeholder(rank) for rank in absent]
     exclude = table.get("exclude")
     if isinstance(exclude, str) and exclude[:1].isalpha():
         with suppress(ProtocolError):

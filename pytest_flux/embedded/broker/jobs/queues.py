@@ -182,12 +182,17 @@ class Queues:
 
 
 def _settings(config: dict[str, Any]) -> dict[str, Any]:
-    """The effective settings of all queues: ``{queues: [{name, requires?, policy?}], policy?, default_queue?}``."""
+    """The effective settings: ``{queues: [{name, parent?, requires?, policy?}], policy?, default_queue?}``."""
     queues, policy = [], config.get("policy") or {}
     for name in config.get("queues") or {}:
         table = queue_table(config, name)
         effective = overlaid(policy, table.get("policy") or {})
-        queue = {"name": name, "requires": table.get("requires"), "policy": effective or None}
+        queue = {
+            "name": name,
+            "parent": table.get("parent"),
+            "requires": table.get("requires"),
+            "policy": effective or None,
+        }
         queues.append({key: value for key, value in queue.items() if value is not None})
     settings: dict[str, Any] = {"queues": queues}
     if policy:

@@ -1,0 +1,125 @@
+"""Sites that run a newer Flux: queues that name their hosts, and keys that we do not know."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+
+import pytest_flux
+from pytest_flux.client.nodes import ranks_of_queue
+from pytest_flux.client.resources import in_queue
+from pytest_flux.embedded.broker.resource.config import decode_config
+from pytest_flux.instance.other_users.load import read_policy
+from pytest_flux.launcher.cluster import cluster_config
+from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.protocol.resource_set import ResourceSet
+from pytest_flux.verify.site import ask_site
+
+NEWER = 'pytest-flux.flux-version = "0.89.0"'
+NODES = 'resource.config = [{hosts = "n[0-3]", cores = "0"}]'
+QUEUES = 'queues = {debug = {hosts = "n[2-3]"}, quick = {parent = "debug"}, whole = {hosts = "all"}}'
+
+
+@pytest.fixture
+def save(tmp_path):
+    def save(*texts):
+        paths = [tmp_path / f"file{index}" for index in range(len(texts))]
+        for path, text in zip(paths, texts, strict=True):
+            path.write_text(text)
+        return tuple(map(str, paths))
+
+    return save
+
+
+def capture(exclude, **tables):
+    """A site of n[0-4], without its first and last host."""
+    execution = {
+        "R_lite": [{"rank": "1-3", "children": {"core": "0"}}],
+        "nodelist": ["n[1-3]"],
+        "properties": {"+debug": "3", "debug": "1"},
+    }
+    config = {"resource": {"exclude": exclude}, **tables}
+    return f"commands: 0.92.0\n{json.dumps(config)}\n{json.dumps({'version': 1, 'execution': execution})}"
+
+
+def hosts_of(paths, queue):
+    config = cluster_config(paths)
+    return in_queue(decode_config(config).resources, config["queues"][queue]).nodelist
+
+
+@pytest.mark.parametrize("nodes", [NODES, 'fake-resources = {nnodes = 4, host-prefix = "n"}'])
+def test_hosts_become_a_property(save, nodes):
+    paths = save(NEWER, nodes, QUEUES)
+    assert cluster_config(paths)["queues"]["debug"] == {"requires": ["+debug"]}
+    assert (hosts_of(paths, "debug"), hosts_of(paths, "whole")) == ("n[2-3]", "n[0-3]")
+
+
+@pytest.mark.parametrize("exclude", ["0,4", "n[0,4]"])
+@pytest.mark.parametrize(("hosts", "expected"), [("n[0-4]", "n[1-3]"), ("n2", "n2"), ("n4", "")])
+def test_a_capture_lacks_its_excluded_hosts(save, exclude, hosts, expected):
+    assert hosts_of(save(capture(exclude), f'queues.debug.hosts = "{hosts}"'), "debug") == expected
+
+
+@pytest.mark.parametrize(
+    ("site", "hosts"),
+    [
+        (capture("0,4"), "n[0-5]"),
+        (capture("n[0,4]"), "n5"),
+        (capture("0,4", bootstrap={"hosts": [{"host": "n[0-4]"}]}), "n5"),
+    ],
+    ids=["ranks", "names", "bootstrap"],
+)
+def test_excluded_hosts_excuse_no_others(save, site, hosts):
+    with pytest.raises(LaunchError, match=r"file1:1: queues.debug.hosts: the site has no host"):
+        cluster_config(save(site, f'queues.debug.hosts = "{hosts}"'))
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ('queues.a.hosts = "n[3-4]"', "no host n4; valid hosts"),
+        ('queues.a.hosts = ""', 'expected "all" or hosts'),
+        ('queues.a.hosts = ["n1"]', 'expected "all" or hosts'),
+        ('queues.a.hosts = "n[1-99999999999]"', 'expected "all" or hosts'),
+        ('queues.a.host = "n1"', "did you mean 'hosts'"),
+        ('queues."a b".hosts = "n1"', "rename the queue"),
+        ('queues.a = {hosts = "n1", requires = []}', "'requires' are mutually exclusive"),
+        ('queues = {a = {}, b = {hosts = "n1", parent = "a"}}', "'parent' are mutually exclusive"),
+        ('queues.a = {hosts = "n1", novelty = 1}', "unpacked: novelty; .*flux-core 0.88.*upgrade pytest-flux"),
+    ],
+)
+def test_mistakes(save, line, message):
+    with pytest.raises(LaunchError, match=f"file2:1: queues.*{message}"):
+        cluster_config(save(NEWER, NODES, line))
+
+
+@pytest.mark.parametrize("version", ["", 'pytest-flux.flux-version = "0.88.1"'])
+def test_hosts_need_a_newer_version(save, version):
+    with pytest.raises(LaunchError, match=r"file2:1: queues.debug.hosts: .*flux-version"):
+        cluster_config(save(version, NODES, QUEUES))
+
+
+def test_missing_nodes_are_not_blamed_on_the_key(save):
+    with pytest.raises(LaunchError, match="has no nodes"):
+        cluster_config(save(NEWER, QUEUES))
+
+
+@pytest.mark.slow
+def test_clients_understand_an_instance_that_shows_the_key(save):
+    with pytest_flux.start(cluster=save(NEWER, NODES, QUEUES), broker="embedded", role="guest") as site:
+        config = json.loads(site.run("flux config get").stdout)
+        assert config["queues"]["debug"] == {"hosts": "n[2-3]"}
+        assert site.run("flux resource list -s all -q quick -no {nodelist}").stdout == "n[2-3]\n"
+        assert site.run("flux run -q quick hostname").stdout == "n2\n"
+        assert site.rpc("job-manager.queue-list")["conf"]["queues"][1]["parent"] == "debug"
+
+        def rpc(topic, *args, **kwargs):
+            if topic == "config.get":
+                return SimpleNamespace(get=lambda: config)
+            return site.client.rpc(topic, *args, **kwargs)
+
+        newer = SimpleNamespace(rpc=rpc, getattr=site.getattr)
+        assert ranks_of_queue(newer, "quick") == [2, 3]
+        actual = ask_site(newer)
+        assert actual == ask_site(site.client)
+        assert read_policy(config, "quick", ResourceSet.decode(actual.resources)).nodes.nodelist == "n[2-3]"
