@@ -319,7 +319,9 @@ def _check_tables(config: dict[str, Any], size: int, log: BrokerLog, *, is_new: 
     try:
         check_start(config, size, is_new=is_new)
     except TableError as error:
-        log.write(LOG_ERR, str(error), error.module)
+        from pytest_flux.protocol.config_names import explain_unknown_key
+
+        log.write(LOG_ERR, explain_unknown_key(str(error)), error.module)
         raise StartError(f"{error.module}: {os.strerror(errno.EINVAL)}") from None
 
 

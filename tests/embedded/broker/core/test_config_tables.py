@@ -147,6 +147,7 @@ def test_only_the_tables_of_one_module() -> None:
     ("conf", "line"),
     [
         ("policy.x=1", "job-manager.err[0]: error parsing [policy] config table: 1 object item(s) left unpacked: x"),
+        ("resource.x=1", "left unpacked: x; pytest-flux knows the keys of flux-core 0.88"),
         ('{"fake-resources": {}}', "resource.err[0]: [fake-resources] table requires the 'nnodes' key"),
         ("access=1", "connector-local.err[0]: error parsing [access] configuration: Expected object, got integer"),
     ],
