@@ -10,8 +10,8 @@ from pytest_flux.client.nodes import ranks_of_queue
 from pytest_flux.client.resources import in_queue
 from pytest_flux.embedded.broker.resource.config import decode_config
 from pytest_flux.instance.other_users.load import read_policy
-from pytest_flux.launcher.cluster import cluster_config
-from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.launcher.cluster import cluster_config, with_cluster
+from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.verify.site import ask_site
 
@@ -57,17 +57,18 @@ def test_hosts_become_a_property(save, nodes):
 @pytest.mark.parametrize("exclude", ["0,4", "n[0,4]"])
 @pytest.mark.parametrize(("hosts", "expected"), [("n[0-4]", "n[1-3]"), ("n2", "n2"), ("n4", "")])
 def test_a_capture_lacks_its_excluded_hosts(save, exclude, hosts, expected):
-    assert hosts_of(save(capture(exclude), f'queues.debug.hosts = "{hosts}"'), "debug") == expected
+    assert hosts_of(save(capture(exclude, queues={"debug": {"hosts": hosts}})), "debug") == expected
 
 
 @pytest.mark.parametrize(
     ("site", "hosts"),
     [
-        (capture("0,4"), "n[0-5]"),
+        (capture("0,4", queues={"debug": {"hosts": "n[0-5]"}}), "n[0-5]"),
+        (capture("0,4"), "nn3"),
         (capture("n[0,4]"), "n5"),
         (capture("0,4", bootstrap={"hosts": [{"host": "n[0-4]"}]}), "n5"),
     ],
-    ids=["ranks", "names", "bootstrap"],
+    ids=["ranks", "later-file", "names", "bootstrap"],
 )
 def test_excluded_hosts_excuse_no_others(save, site, hosts):
     with pytest.raises(LaunchError, match=r"file1:1: queues.debug.hosts: the site has no host"):
@@ -97,6 +98,20 @@ def test_mistakes(save, line, message):
 def test_hosts_need_a_newer_version(save, version):
     with pytest.raises(LaunchError, match=r"file2:1: queues.debug.hosts: .*flux-version"):
         cluster_config(save(version, NODES, QUEUES))
+
+
+def test_a_later_file_changes_the_hosts_of_a_capture(save):
+    assert hosts_of(save(capture("n[0,4]"), 'queues.debug.hosts = "n[0-1]"'), "debug") == "n1"
+
+
+@pytest.mark.parametrize(
+    "key", ["fake-resources.nnodes", "resource.config", "queues.debug.requires", "queues.debug.hosts"]
+)
+def test_conf_cannot_bypass_the_translation(save, key):
+    paths = save(NEWER, NODES, QUEUES)
+    assert with_cluster(LaunchSpec(conf=("queues.debug.policy.limits.duration=1h",)), paths).conf
+    with pytest.raises(LaunchError, match=f"conf cannot set {key.partition('.')[0]}"):
+        with_cluster(LaunchSpec(conf=(f"{key}=1",)), paths)
 
 
 def test_missing_nodes_are_not_blamed_on_the_key(save):

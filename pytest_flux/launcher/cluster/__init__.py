@@ -16,7 +16,7 @@ from pytest_flux.launcher.cluster.banks import has_only_users, missing_banks, wi
 from pytest_flux.launcher.cluster.files import Site, read_site
 from pytest_flux.launcher.cluster.mistakes import check, check_queues
 from pytest_flux.launcher.cluster.nodes import with_fake_nodes
-from pytest_flux.launcher.cluster.queue_hosts import with_queue_properties
+from pytest_flux.launcher.cluster.queue_hosts import check_overrides, with_queue_properties
 from pytest_flux.launcher.cluster.site_only import dropped_plugins, dropped_scripts, without_site_only
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.schedulers import FLUXION_MODULES
@@ -67,6 +67,7 @@ def with_cluster(spec: LaunchSpec, paths: Sequence[str]) -> LaunchSpec:
     """Make a launch spec model the site in these files or directories. Raises LaunchError."""
     site = read_site(paths)
     config, spec = _with_derived(site, _config_of(site), spec.role), with_access(spec, site)
+    check_overrides(site, spec)
     conf = (f"{name}={json.dumps(table, separators=_COMPACT)}" for name, table in config.items())
     setattrs, entries = spec.setattrs, config.get("resource", {}).get("config")
     if entries and not any(setting.startswith(("hostlist=", "resource.config=")) for setting in setattrs + spec.conf):

@@ -5,8 +5,11 @@ from __future__ import annotations
 from contextlib import suppress
 
 from pytest_flux.embedded.broker.resource.config import decode_config
+from pytest_flux.launcher.cluster.files import has_key
 from pytest_flux.launcher.cluster.mistakes import check, error_at
 from pytest_flux.launcher.cluster.nodes import entries_of, placeholder
+from pytest_flux.launcher.counts import read_sources
+from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.config_tables import membership_property, queues_by_property
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_host_ranges, encode_hostlist, expand
@@ -22,6 +25,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.launcher.cluster.files import Site
+    from pytest_flux.launcher.spec import LaunchSpec
 
 _LAST_WITHOUT_HOSTS = (0, 88)
 
@@ -41,7 +45,7 @@ def with_queue_properties(site: Site, config: dict[str, Any]) -> dict[str, Any]:
     for name, table in queues.items():
         try:
             _check_queue(name, table, value_at(config, TABLE, "flux-version") or FOLLOWED)
-            if members := hosts.select(table["hosts"]):
+            if members := hosts.select(name, table["hosts"]):
                 entries.append({"hosts": encode_hostlist(members), "properties": [membership_property(name)]})
         except ProtocolError as error:
             raise error_at(site, ("queues", name, "hosts"), str(error)) from None
@@ -49,6 +53,23 @@ def with_queue_properties(site: Site, config: dict[str, Any]) -> dict[str, Any]:
     # The new properties count towards the size limits.
     check(site, translated)
     return translated
+
+
+def check_overrides(site: Site, spec: LaunchSpec) -> None:
+    """Raise LaunchError for a ``conf`` that would undo the translation, or have no effect after it."""
+    names = [name for name in site.config.get("queues") or () if has_key(site.config, ("queues", name, "hosts"))]
+    sources = read_sources(spec._replace(config_path=None), {}) if names else None
+    if sources is None:
+        return
+    keys: list[tuple[str, ...]] = [("resource", "config"), ("resource", "path"), ("fake-resources",)]
+    keys += [("queues", name, "hosts") for name in site.config["queues"]]
+    keys += [("queues", name, key) for name in names for key in ("requires", "parent")]
+    for key in keys:
+        if has_key(sources.config, key):
+            raise LaunchError(
+                f"conf cannot set {'.'.join(key)} for a site whose queues name their hosts: change the site's files, "
+                "or add a later one"
+            )
 
 
 def _without(entry: dict[str, Any], properties: set[str]) -> dict[str, Any]:
@@ -73,15 +94,16 @@ def _check_queue(name: str, table: dict[str, Any], version: str) -> None:
 class _SiteHosts:
     """The hosts that queues may name, including the excluded ones that a captured R lacks.
 
-    If those are excluded by rank, we know only their number, and accept that many unknown names.
+    If those are excluded by rank, we know only their number, and accept that many unknown names in the capture.
     """
 
     def __init__(self, site: Site, hosts: list[str]) -> None:
         self._hosts, self._present = hosts, set(hosts)
         self._budget = Budget("hosts of all queues", MAX_IDS)
         # The first value is that of the capture. Later files do not change what its R lacks.
-        values = (value_at(document.value, "resource", "exclude") for document in site.documents)
-        exclude = next((value for value in values if isinstance(value, str)), "")
+        values = (document.value for document in site.documents)
+        self._capture = next((each for each in values if isinstance(value_at(each, "resource", "exclude"), str)), {})
+        exclude = value_at(self._capture, "resource", "exclude") or ""
         self._absent: set[str] = set()
         self._max_absent = sum(host == placeholder(rank) for rank, host in enumerate(hosts))
         try:
@@ -90,13 +112,15 @@ class _SiteHosts:
             with suppress(ProtocolError):
                 self._absent = set(expand(decode_host_ranges(exclude), limit=MAX_NODES)) - self._present
 
-    def select(self, value: object) -> list[str]:
+    def select(self, queue: str, value: object) -> list[str]:
         """The modelled hosts among those that a queue names. Raises ProtocolError."""
         named = self._hosts if value == "all" else _parse_hosts(value)
         self._budget.spend(len(named))
         unknown = [host for host in named if host not in self._present and host not in self._absent]
         self._absent.update(unknown)
-        if unknown and len(self._absent) > self._max_absent:
+        # The site's Flux has checked the names in the capture, but one in a later file may be misspelled.
+        is_captured = value == value_at(self._capture, "queues", queue, "hosts")
+        if unknown and (not is_captured or len(self._absent) > self._max_absent):
             valid = encode_hostlist(self._hosts)[:200]
             raise ProtocolError(f"the site has no host {encode_hostlist(unknown)[:200]}; valid hosts: {valid}")
         return [host for host in named if host in self._present]

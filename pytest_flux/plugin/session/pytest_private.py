@@ -36,7 +36,7 @@ def add_early_path(config: pytest.Config, path: str) -> None:
 
 def exit_status(session: pytest.Session, default: int = 0) -> int:
     """The status, including the changes of other plugins. Fallback, as for ``pytester.getitem()``: ``default``."""
-    return int(getattr(session, "exitstatus", default))
+    return getattr(session, "exitstatus", default)
 
 
 def set_exit_status(session: pytest.Session, status: int) -> None:

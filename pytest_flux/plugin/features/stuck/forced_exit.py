@@ -166,7 +166,7 @@ class _Guard:
 
     @property
     def _status(self) -> int:
-        return pytest_private.exit_status(self._item.session, default=1)
+        return int(pytest_private.exit_status(self._item.session, default=1))
 
     def _exit(self) -> NoReturn:
         os._exit(self._status & 0xFF)
