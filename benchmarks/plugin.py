@@ -92,10 +92,12 @@ def run_pytest(directory: Path, *arguments: str, path: str | None = None) -> flo
     return time.perf_counter() - before
 
 
-def each_test(directory: Path, tests: int, *arguments: str, path: str | None = None) -> list[float]:
+def each_test(
+    directory: Path, tests: int, *arguments: str, path: str | None = None, source: str = _USED
+) -> list[float]:
     """What each test of a run takes, the first left out: it pays for what all others use."""
     (directory / "conftest.py").write_text(_CONFTEST)
-    (directory / "test_it.py").write_text(_USED.replace("TESTS", str(tests)))
+    (directory / "test_it.py").write_text(source.replace("TESTS", str(tests)))
     run_pytest(directory, *arguments, path=path)
     took: dict[str, float] = json.loads((directory / "took.json").read_text())
     return list(took.values())[1:]

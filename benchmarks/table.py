@@ -28,7 +28,19 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest_flux
-from benchmarks import commands, large_site, pairs, plugin, polling, replay, scale, stand_ins, submitting, unused
+from benchmarks import (
+    commands,
+    large_site,
+    pairs,
+    plugin,
+    polling,
+    preset,
+    replay,
+    scale,
+    stand_ins,
+    submitting,
+    unused,
+)
 from pytest_flux.launcher import forkserver
 
 PAGE = Path(__file__).parent.parent / "docs" / "speed.rst"
@@ -161,6 +173,13 @@ def tool_rows(setup: Setup) -> Iterator[Row]:
     yield Row("a stand-in on 1,000 nodes of 96 cores, in a batch job", large, "on one core", small)
 
 
+def preset_rows(setup: Setup) -> Iterator[Row]:
+    """The cost of the recommended settings. ``benchmarks.preset`` has more rows."""
+    count = setup.size(preset.FEW)
+    ours, theirs, _ = preset.batch_jobs(count, "wait_all()", setup.size(5))
+    yield Row(f"{count} queued batch jobs with the recommended preset", ours, "default settings", theirs)
+
+
 def polling_rows(setup: Setup) -> Iterator[Row]:
     """A Python loop that runs ``flux jobs`` once a second. ``benchmarks.polling`` also measures one in bash."""
     seconds = setup.size(polling.SECONDS, 3)
@@ -207,7 +226,7 @@ MEASUREMENTS = {
     function.__name__.removesuffix("_rows"): function
     for function in (
         *(unused_rows, fixture_rows, start_rows, command_rows, coverage_rows, job_rows, data_rows),
-        *(tool_rows, polling_rows, site_rows, simulator_rows, replay_rows),
+        *(tool_rows, preset_rows, polling_rows, site_rows, simulator_rows, replay_rows),
     )
 }
 
