@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Sequence
 
 from pytest_flux.simtime import reports, thresholds
-from pytest_flux.simtime.holds import CHANGED, FIRM, WAITING, WORKING, Hold
+from pytest_flux.simtime.holds import CHANGED, FIRM, NESTED, WAITING, WORKING, Hold
 from pytest_flux.simtime.inspection import real_sleep
 from pytest_flux.simtime.inspection.descriptions import describe, explain
 from pytest_flux.simtime.inspection.thread_states import read_thread
@@ -63,6 +63,8 @@ class Arbiter:
         self._last_look: float | None = None
         self._was_waiting = False
         self._credit = 0.0
+        # The duration at the first of the latest looks that have found only nested instances.
+        self._nested_since = math.inf
         self._first_cpu: dict[tuple[object, ...], float] = {}
 
     def move(
@@ -90,6 +92,7 @@ class Arbiter:
         real, self.holds = time.monotonic(), holds
         elapsed, self._last_look = 0.0 if self._last_look is None else real - self._last_look, real
         self.duration += elapsed
+        self._nested_since = min(self._nested_since, self.duration) if list(holds) == [NESTED] else math.inf
         spent = [self._has_used_cpu(hold) for hold in holds if hold.kind == WORKING]
         kinds = {hold.kind for hold in holds}
         is_waiting = (
@@ -120,6 +123,11 @@ class Arbiter:
     def pause(self) -> float:
         """Real seconds until the next look. Most processes block soon after their start, so the first are short."""
         return min(thresholds.SHORTEST_PAUSE + self.duration * thresholds.PAUSE_GROWTH, thresholds.LONGEST_PAUSE)
+
+    @property
+    def awaits_only_nested(self) -> bool:
+        """Whether only nested instances have held time for a moment, so that their pedantic delays should end."""
+        return self.duration - self._nested_since >= thresholds.NESTED_PAUSE
 
     def _has_used_cpu(self, hold: Hold) -> bool:
         first = self._first_cpu[hold[:3]] = min(self._first_cpu.get(hold[:3], math.inf), hold.cpu)

@@ -32,3 +32,6 @@ class Hold(NamedTuple):
         if self.remedy:
             text += f"; {self.remedy}"
         return text
+
+
+NESTED = Hold(WORKING, in_job=True, owner="a nested instance", reason="is starting or ending itself or a job")

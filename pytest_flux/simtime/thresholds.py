@@ -40,6 +40,9 @@ PROGRAM_PAUSE = 0.006
 LEASE_PAUSE = 0.004
 """The time between two looks while a member moves time by itself."""
 
+NESTED_PAUSE = 0.005
+"""If only nested instances have held time for this long, no client is on its way to a race with them."""
+
 LONGEST_LOOK = 0.04
 """At most this much of the time between two looks counts as waiting."""
 

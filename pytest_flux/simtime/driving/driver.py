@@ -280,11 +280,17 @@ class Driver(Follower):
         is_deadline: bool = False,
         wakes: bool = False,
         keeps_delays: bool = False,
+        hurries: bool = False,
     ) -> tuple[float, list[Hold]]:
         """As ``Link.look``, but to our time if that is later. ``is_event``: something happens at the goal."""
         self.link.last_event = self.shared_event
         due, holds = self.link.look(
-            max(goal, self.now), self.list_programs, is_deadline=is_deadline, wakes=wakes, keeps_delays=keeps_delays
+            max(goal, self.now),
+            self.list_programs,
+            is_deadline=is_deadline,
+            wakes=wakes,
+            keeps_delays=keeps_delays,
+            hurries=hurries,
         )
         self.set_time(self.link.reached)
         self._see_shared_event(self.link.last_event)

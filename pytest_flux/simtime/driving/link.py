@@ -61,13 +61,20 @@ class Link:
         self._watch: ProcessWatch | None = None
 
     def look(
-        self, goal: int, list_programs: Callable[[], list[int]], *, is_deadline: bool, wakes: bool, keeps_delays: bool
+        self,
+        goal: int,
+        list_programs: Callable[[], list[int]],
+        *,
+        is_deadline: bool,
+        wakes: bool,
+        keeps_delays: bool,
+        hurries: bool,
     ) -> tuple[float, list[Hold]]:
         """Move the instance to ``goal``. Return its next timer, and the holds of its processes and the programs.
 
         ``is_deadline`` means that a thread wakes at the goal. The instance stops early if a fault happens on the way.
         With ``wakes``, the next process that is due takes its turn first. The delays of pedantic mode end first,
-        unless the look ``keeps_delays``.
+        unless the look ``keeps_delays``. Those of nested instances end only if it ``hurries``.
         """
         # This comes first: a member that blocks later may have started a program that the lists lack.
         blocked = {} if self.members is None else self.members.find_blocked()
@@ -81,6 +88,7 @@ class Link:
                 **blocked,
                 "wake": wakes,
                 "keep_delays": keeps_delays,
+                "hurry": hurries,
                 "event": self.last_event / MICROSECONDS,
                 "programs": programs,
                 "members": joined,

@@ -157,6 +157,7 @@ class Mover:
         self._looked_at = time.time_ns()
         progress, running = driver.progress(), [thread for thread in driver.threads[:] if thread.open_wait is None]
         has_jumped, step = driver.now != self._last_look[0], self._step
+        earlier_progress = self._last_look[2]
         threads = self._look_at_threads(running, progress)
         if self._is_paused(running):
             self._slow_time.note_pause()
@@ -183,7 +184,8 @@ class Mover:
             must_ask = due <= driver.now or self._members is not None or step is not self._no_step
             if must_ask or any(thread.asked for thread in driver.threads[:]):
                 driver.link.own_holds += threads
-                due, holds = driver.look(keeps_delays=True)
+                hurries = arbiter.awaits_only_nested and not (threads or self._has_news(earlier_progress))
+                due, holds = driver.look(keeps_delays=True, hurries=hurries)
             if running and not threads and not holds:
                 threads = self._look_at_threads(running, progress)
             return self._apply_rule(step, holds + threads, due, requests, progress)

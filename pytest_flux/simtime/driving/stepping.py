@@ -177,7 +177,8 @@ class Stepper:
         elif due == math.inf or due > self._last:
             goal, reason = now, NOTHING_DUE if due == math.inf else TOO_LATE
         self._passive = find_passive(self._passive, holds, sees_input=False)
-        self._state = self._look({"to": goal / MICROSECONDS, "passive": self._passive})
+        request = {"to": goal / MICROSECONDS, "passive": self._passive, "hurry": arbiter.awaits_only_nested}
+        self._state = self._look(request)
         # The holds that allow a jump, such as a long sleep in real time, may still be there.
         lasting = state["holds"] if how == JUMP else []
         self._is_at_rest = all(hold in lasting for hold in self._state["holds"])

@@ -383,6 +383,8 @@ class LeadingTimekeeper(RootTimekeeper):
         # An advance that is going to be rejected overrides nothing.
         may_jump = bool(self.outliving.holds()) or self._may_jump(holds, earliest(goal, self.next_timer()), over_all)
         advance.graced += self._arbiter.graced - graced
+        if self._arbiter.awaits_only_nested:
+            self.hurry_nested()
         return may_jump
 
     # -- waking processes
@@ -404,6 +406,8 @@ class LeadingTimekeeper(RootTimekeeper):
         else:
             now = self.clock.state[0]
             how, _ = self._turn_arbiter.move(self._look(self._own_look()), now, now, math.inf)
+            if self._advances and self._turn_arbiter.awaits_only_nested:
+                self.hurry_nested()
         if how == JUMP:
             self._sleepers.due.wake_next()
         elif how == RUN:

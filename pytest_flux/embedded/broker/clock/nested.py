@@ -4,6 +4,7 @@ Rank 0 of a nested instance connects to the clock socket of the outermost instan
 then on it is one more child in the surveys of ``timekeeper.py``. It receives ``{start, moment, base, survey}``,
 answers with ``{report}`` if ``survey`` is true, and sends ``{changed}`` when its last report is outdated. The clock
 of a nested instance starts when the instance does, so times are converted on the nested side.
+A state with ``hurry`` says that time waits only for nested instances, which ends the delays of pedantic mode.
 
 No survey takes place while the test is busy. So the instance sends ``{killed, slow, changing}`` as soon as these
 change: the jobs that it is killing, whether one is slow to exit and, while it starts or stops, its own job.
@@ -17,6 +18,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
+from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.clock.listener import Channel
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper
 from pytest_flux.feature_support import clock_socket
@@ -31,7 +33,7 @@ class NestedInstance:
     """A nested instance, as the outermost instance sees it."""
 
     def __init__(self, channel: Channel, on_change: Callable[[], None], on_close: Callable[[], None]) -> None:
-        self.has_timer = False
+        self.has_timer = self.must_hurry = False
         self.job_events = 0
         self.killed: list[int] = []
         self.has_slow_kill = False
@@ -46,7 +48,8 @@ class NestedInstance:
         """Send the state of the clock. With ``answered``, also survey the instance."""
         if answered is not None:
             self._surveys.append(answered)
-        self._channel.send({**state, "survey": answered is not None})
+        self._channel.send({**state, "survey": answered is not None, "hurry": self.must_hurry})
+        self.must_hurry = False
 
     def _receive(self, message: dict[str, Any]) -> None:
         if "report" in message and self._surveys:
@@ -100,6 +103,8 @@ class NestedTimekeeper(Timekeeper):
         if not self._is_released:
             self.clock.follow(state["moment"] + offset, state["base"])
             self._reactor.stir()
+        if state.get("hurry") and races.active is not None:
+            races.active.hurry()
         if not state["survey"]:
             self._send_state_to_all()
         elif self._is_released:

@@ -59,6 +59,11 @@ class RootTimekeeper(Timekeeper):
         self._send_state(number)
         self.note_change()
 
+    def hurry_nested(self) -> None:
+        """Tell the nested instances that time is being moved, and waits only for them."""
+        for each in self._nested.values():
+            each.must_hurry = True
+
     @property
     def has_nested_timer(self) -> bool:
         """Whether a nested instance may be waiting for a time."""

@@ -129,6 +129,7 @@ class ClockService(Service):
         With ``quiet``, only the clock moves, and the answer does not describe the processes.
         The answer's ``delaying`` says that pedantic mode is holding something back. A look ends these delays, unless
         it has ``keep_delays``. With ``step``, the client goes on moving time until it sends ``clock.rest``.
+        ``hurry`` says that the client waits for nothing but nested instances, which then end their delays.
         ``event`` and the answer's ``polling`` exchange the time of the last event for ``polling.py``.
         """
         if (event := request.field("event", float, None)) is not None:
@@ -149,6 +150,8 @@ class ClockService(Service):
         look = Look(
             programs, passive, members, driver, holds, is_first, blocked, is_quiet, wakes, keeps_delays, is_step
         )
+        if request.field("hurry", bool, False):
+            self._keeper.hurry_nested()
         return self._add(request, goal, look=look)
 
     @method("rest")

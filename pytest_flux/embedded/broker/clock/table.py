@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.reactor.virtual_clock import MICROSECONDS
 from pytest_flux.simtime import reports, thresholds
-from pytest_flux.simtime.holds import FIRM, WAITING, WORKING, Hold
+from pytest_flux.simtime.holds import FIRM, NESTED, WAITING, WORKING, Hold
 from pytest_flux.simtime.inspection.activity import ProcessWatch
 from pytest_flux.simtime.inspection.descriptions import describe, find_real_timer
 from pytest_flux.simtime.inspection.thread_states import LOCK, PASSIVE, POLLING, UNKNOWN, read_thread, state_of
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
 
 _SHELLS = {"sh", "ash", "bash", "csh", "dash", "ksh", "tcsh", "zsh"}
 
-_NESTED = Hold(WORKING, in_job=True, owner="a nested instance", reason="is starting or ending itself or a job")
 _OPEN_OUTPUT = Hold(
     WORKING, in_job=True, owner="a command of the site", reason="has exited with its output still open"
 )
@@ -151,7 +150,7 @@ class HoldTable:
             if each.pid not in callers or each.kind != WAITING
         ]
         holds += [_hold_of_stand_in(pid, *each) for pid, each in callers.items() if pid in watch.cpu]
-        return [*holds, _NESTED] if report.unsettled else holds
+        return [*holds, NESTED] if report.unsettled else holds
 
     def _of_scripts(self, report: Report) -> list[Hold]:
         if not self.scripts:

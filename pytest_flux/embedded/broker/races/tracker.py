@@ -129,6 +129,10 @@ class Races:
         if state != "init":
             self._windows.close_all()
 
+    def hurry(self) -> None:
+        """See ``Windows.hurry``."""
+        self._windows.hurry()
+
     # -- steps of the broker
 
     def delay(self, step: str, job_id: int, proceed: Callable[[], None], time_limit: float = 0.0) -> None:

@@ -12,6 +12,8 @@ and too long for correct code. So the clients decide. A window closes:
 * at its time limit, because a client may be waiting for something that we cannot see, such as a file. On an
   overloaded machine the racy command starts more slowly, so the limit grows with the load, as flux-core's windows do.
 * when a client moves a virtual clock. Merely looking at the clock or its holds does not count.
+* in a nested instance, when the clock is being moved and waits for nothing but nested instances. A mere movement is
+  not enough there: a job may be racing while the test is in ``wait_all()``.
 
 Under ``follow()``, a client that is asleep may only be waiting for the clock's driver to wake it. So the driver
 closes the windows when nothing is working (``simtime/driving/mover.py``), and we do not judge by sleeping processes.
@@ -46,6 +48,9 @@ _QUIET_TICKS = 4
 """The event that opens a window may take two ticks to reach a client. At the third, the client may be asleep only
 because it has sent its racy request, which we read before the fourth."""
 
+_HURRIES = 3
+"""The first request to hurry may rest on a look from before the window, and one look can miss a waking client."""
+
 
 def slowdown() -> float:
     """How many times longer than on an idle machine a program takes to start, judging by the load average."""
@@ -62,13 +67,14 @@ class Window:
     of them was waiting then, rather than polling.
     """
 
-    __slots__ = ("deadline", "looks", "opened", "quiet", "steps", "was_awaited", "witnesses")
+    __slots__ = ("deadline", "hurries", "looks", "opened", "quiet", "steps", "was_awaited", "witnesses")
 
     def __init__(self, opened: float, deadline: float, client: int, waiters: set[int]) -> None:
         self.opened = opened
         self.witnesses = {client, *waiters}
         self.was_awaited = bool(waiters)
         self.deadline = deadline
+        self.hurries = 0
         self.looks = 0
         self.quiet = 0
         self.steps: list[Callable[[], None]] = []
@@ -137,6 +143,13 @@ class Windows:
                 window.looks += 1
                 if window.looks > 1:
                     self.close(kind, own_id)
+
+    def hurry(self) -> None:
+        """Count a look of the enclosing clock that has found only nested instances holding time."""
+        for key, window in list(self._open.items()):
+            window.hurries += 1
+            if window.hurries >= _HURRIES:
+                self.close(*key)
 
     def note_activity(self, pid: int) -> None:
         """Record that a client has just sent a request or is getting a response, so it has not paused."""
