@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import errno
 
+from pytest_flux.feature_support.acting_for import acting_for
 from pytest_flux.protocol.containers import deque
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import (
     EVENT,
     FLAG_NORESPONSE,
+    FLAG_OWN,
     FLAG_PRIVATE,
     FLAG_STREAMING,
     FLAG_UPSTREAM,
@@ -107,6 +109,8 @@ class ClientCore:
         call.matchtag = self._next_matchtag()
         self._calls[call.matchtag] = call
         flags = FLAG_STREAMING if call.streaming else 0
+        if acting_for.plugin:
+            flags |= FLAG_OWN
         self._send_request(call.topic, payload, call.nodeid, flags, call.matchtag, own_rank)
 
     def post(

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.client.hints import nearest
 from pytest_flux.client.resources import ResourceStatus, in_queue
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.protocol.config_tables import queue_table
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.hostlist import HostSet, decode_host_ranges
@@ -37,7 +38,8 @@ def as_targets(nodes: Nodes) -> str:
 
 def read_status(flux: Flux) -> ResourceStatus:
     """The nodes of an instance, and which of them are drained or excluded."""
-    return ResourceStatus(flux.rpc("resource.status", nodeid=0).get(), (), ())
+    with own_requests():
+        return ResourceStatus(flux.rpc("resource.status", nodeid=0).get(), (), ())
 
 
 def ranks_of_targets(resources: ResourceSet, targets: str) -> list[int]:

@@ -1,4 +1,4 @@
-"""The waits of a thread that acts for another process: see ``instance/programs/waits.py``."""
+"""The state of a thread that acts for another process (``instance/programs/waits.py``), or for the plugin."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ class _ActingFor(_local):
     """Replaces the ``time.sleep`` of ``follow()`` in this thread."""
     hold: Callable[[bool], None] | None = None
     """Sets whether not even ``advance()`` may jump over this thread."""
+    plugin = False
+    """Whether the requests of this thread are ours: see ``own_requests.py``."""
 
 
 acting_for = _ActingFor()

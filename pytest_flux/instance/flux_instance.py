@@ -18,6 +18,7 @@ from pytest_flux.environment import environ_changes
 from pytest_flux.environment.launcher_variables import without_copied, without_inherited
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.feature_support.embedded_need import needs_embedded
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.instance import admin, overlay_status
 from pytest_flux.instance.brokers import BrokerHandle
 from pytest_flux.instance.errors import (
@@ -738,7 +739,7 @@ class FluxInstance(Hinting):
         from pytest_flux.instance.all_jobs import wait_all
 
         def wait() -> None:
-            with MovingClock():
+            with MovingClock(), own_requests():
                 wait_all(self.lifecycle.history, lambda: self.jobs, self.lifecycle.patience(timeout))
 
         try:

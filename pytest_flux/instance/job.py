@@ -14,6 +14,7 @@ from pytest_flux.client.job_follow import JobText
 from pytest_flux.client.story import ClockDetail, clock_state, tell
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.feature_support import waiting
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import named
 from pytest_flux.instance.history.details import JobDetails
@@ -250,7 +251,8 @@ class Job(JobDetails):
         if not isinstance(strict, bool):
             raise TypeError(f"check(): invalid strict={strict!r}: expected True or False")
         patterns = compile_patterns(ignore)
-        check(self, self.result(timeout), strict=strict, ignore=patterns)
+        with own_requests():
+            check(self, self.result(timeout), strict=strict, ignore=patterns)
 
     @overload
     def output(
@@ -320,10 +322,12 @@ class Job(JobDetails):
         """Return a readable summary of the job's state, command, exceptions, output and failed inner jobs."""
         return self._story("all")
 
+    @own_requests()
     def _story(self, clock: ClockDetail) -> str:
         flux = self._source.connection_for(self.id)
         return "its instance does not respond" if flux is None else tell(flux, self.id, clock=clock)
 
+    @own_requests()
     def _is_clock_stopped(self) -> bool:
         """Whether the job is active on a manual clock that nothing is moving."""
         with suppress(OSError):

@@ -19,6 +19,7 @@ from pytest_flux.client.job_follow import EXEC
 from pytest_flux.client.jobs import signal_number
 from pytest_flux.client.pending_reason import head_of_queue, must_wait
 from pytest_flux.feature_support import waiting
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import STATES, with_names
 from pytest_flux.system.unpatched import time
@@ -111,7 +112,7 @@ def begin_cancel(flux: Flux, jobids: Iterable[int], note: str | None = None) -> 
 def kill(flux: Flux, jobid: int, signum: int | str, timeout: float) -> None:
     """Signal the job's tasks once they exist. Raises FluxError EINVAL if the job is not running."""
     signum = signal_number(signum)
-    with waiting.real_time:
+    with waiting.real_time, own_requests():
         state = _state_after_scheduling(flux, jobid, timeout)
     if state in _PENDING:
         # The job manager may be ahead of the event log. It would then accept the request and lose the signal.

@@ -48,6 +48,7 @@ WITH_INSTANCES = (
     "features.environ.not_isolated",
     "features.environ.open_blocks",
     "features.fallback.hooks",
+    "features.own_requests",
     "features.saved_jobs",
     "features.stale_handles",
     "features.stuck.hooks",

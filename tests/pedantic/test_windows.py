@@ -40,7 +40,7 @@ def _hold(broker, step):
 
 
 def _visible_events(broker, job_id=1):
-    return broker.races.eventlog(job_id, LOG).count("\n")
+    return broker.races.eventlog(Message(REQUEST, "job-info.lookup"), job_id, LOG).count("\n")
 
 
 @pytest.mark.parametrize(

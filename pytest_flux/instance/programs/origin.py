@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.control_connection import connect
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import parse_fluid
@@ -75,6 +76,7 @@ class Origins:
             jobid, parent = parse_fluid(flux.getattr("jobid")), self._path_of(flux.getattr("parent-uri"))
         return None if parent is None else (*parent, jobid)
 
+    @own_requests()
     def _find_task(self, uri: str, pids: Collection[int]) -> Origin | None:
         """Search the running jobs at ``uri``, and their jobs, for the innermost task among ``pids``."""
         with connect(uri, self._timeout) as flux:

@@ -10,10 +10,13 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pytest_flux.feature_support.own_requests import own_requests
+
 if TYPE_CHECKING:
     import pluggy
 
 
+@own_requests()
 def call_each(hook: pluggy.HookCaller, **arguments: object) -> dict[str, str]:
     """Call the implementations of a hook in pluggy's order. Return the text of each exception, by its origin."""
     errors = {}

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.feature_support import waiting
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.simtime import reports, thresholds
 from pytest_flux.simtime.arbiter import JUMP, Arbiter
@@ -118,7 +119,10 @@ class StallWatch:
         # A program presumably waits for the jobs that it has submitted. Meanwhile, the clock runs at real speed.
         begin = state["now"] - (time.monotonic() - self._begun_at)
         attributes = ["t_submit", "expiration", "dependencies", "name", "userid"]
-        jobs = flux.jobs.list(attributes, constraint={"states": ["active"]}, timeout=thresholds.STALL_CHECK_TIMEOUT)
+        with own_requests():
+            jobs = flux.jobs.list(
+                attributes, constraint={"states": ["active"]}, timeout=thresholds.STALL_CHECK_TIMEOUT
+            )
         ending = {job["id"] for job in jobs if abs(job.get("expiration", 0.0) - state["next"]) < 1}
         awaited = {job["id"] for job in jobs if job["t_submit"] > begin} if self._job is None else {self._job}
         return bool(ending and awaited) and ending.isdisjoint(_with_dependencies(awaited, jobs))

@@ -226,7 +226,7 @@ class GuestFollower(Follower):
             return
         is_missing = error is not None and error.errnum == errno.ENOENT
         if is_missing and self.path in _OF_SHELLS and not self._is_complete and races.active is not None:
-            report_lost(races.steps.START, self.request.topic, self.job.id)
+            report_lost(races.steps.START, self.request.message, self.job.id)
         super()._ended(error)
 
     def _complete(self) -> None:

@@ -15,6 +15,7 @@ from pytest_flux.embedded.broker.races.steps import (
     START,
 )
 from pytest_flux.protocol.fluid import f58
+from pytest_flux.protocol.message import FLAG_OWN, Message
 
 _RACES = {
     SCHEDULE: ("{job} was not scheduled yet", "the event `alloc`"),
@@ -30,8 +31,10 @@ _RACES = {
 """For each race, what the racy request finds, and what correct code waits for, as in docs/pedantic.rst."""
 
 
-def report_lost(race: str, topic: str, job_id: int = 0, event: str = "") -> None:
+def report_lost(race: str, request: Message, job_id: int = 0, event: str = "") -> None:
     """Report that a request has come too early. ``event`` is the one that an outdated eventlog lacks."""
+    if request.flags & FLAG_OWN:
+        return
     state, awaited = (text.format(job=f"job {f58(job_id)}", event=event) for text in _RACES[race])
-    fact = f"pedantic mode made a {topic} request lose a race, as it can on flux-core: {state}"
+    fact = f"pedantic mode made a {request.topic} request lose a race, as it can on flux-core: {state}"
     findings.report(findings.Finding("race-lost", fact, f"wait for {awaited}", job_id or None))

@@ -45,7 +45,7 @@ class StaleKvs:
         elif payload.get("namespace") == self._namespace and message.rolemask & ROLE_OWNER:
             self._windows.look((KVS,))
             if self._windows.get(KVS) is not None:
-                report_lost(KVS, "kvs.lookup")
+                report_lost(KVS, message)
                 root = {"ver": 1, "type": "dirref", "data": [self._root]}
                 message.payload = encode_json({"rootdir": root, **payload})
 

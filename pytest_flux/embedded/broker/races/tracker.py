@@ -211,7 +211,7 @@ class Races:
         window.steps.append(resume)
         return True
 
-    def eventlog(self, job_id: int, text: str) -> str:
+    def eventlog(self, request: Message, job_id: int, text: str) -> str:
         """Return the part of a job's eventlog that flux-core would have committed by now."""
         window, lagging, name = self._lag
         if window is None or job_id != lagging or window not in map(self._windows.get, (SCHEDULE, EVENTLOG)):
@@ -220,7 +220,7 @@ class Races:
         if position < 0:
             return text
         if window is self._windows.get(EVENTLOG):
-            report_lost(EVENTLOG, "job-info.lookup", job_id, name)
+            report_lost(EVENTLOG, request, job_id, name)
         return text[: text.rfind("\n", 0, position) + 1]
 
     # -- requests of clients
@@ -244,7 +244,7 @@ class Races:
         if service in LOADED_BY_RC1:
             windows.look((SERVICES,))
             if self.refuse_if_early(message):
-                report_lost(SERVICES, topic)
+                report_lost(SERVICES, message)
                 return True
         if service in ABOUT_BROKERS:
             windows.look((LOSS,))
@@ -287,7 +287,7 @@ class Races:
             is_expected = step == RELEASE and not window.was_awaited
             is_other_job = step == SCHEDULE and job_id != self._latest
             if step in steps and not (is_expected or is_other_job):
-                report_lost(step, message.topic or "", held_id or job_id)
+                report_lost(step, message, held_id or job_id)
 
     def _release_overdue_steps(self, message: Message) -> float:
         """Close the windows that would help a request. Return the longest time for which one has held a step."""

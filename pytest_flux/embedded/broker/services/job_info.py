@@ -52,19 +52,19 @@ class JobInfoService(Service):
         job = self._table.find(request.field("id", int))
         if job is None:
             # Read the log, because the KVS may contain jobs that the job manager does not know.
-            self._events_of(request.field("id", int))
+            self._events_of(request, request.field("id", int))
             raise FluxError(errno.ENOENT, text)
         authorize(request, job, "access is restricted to job/instance owner")
         return job
 
-    def _events_of(self, job_id: int) -> list[Event]:
+    def _events_of(self, request: Request, job_id: int) -> list[Event]:
         """The events of a job; empty if it has no log. FluxError EINVAL if the log cannot be read."""
         try:
             text = self._kvs.lookup(kvs_key(job_id, "eventlog")).decode("utf-8", "surrogateescape")
         except FluxError:
             return []
         if races.active is not None:
-            text = races.active.eventlog(job_id, text)
+            text = races.active.eventlog(request.message, job_id, text)
         try:
             events = decode_eventlog(text)
             int(events[0]["context"]["userid"])
@@ -85,10 +85,10 @@ class JobInfoService(Service):
         job = self._job(request, "invalid job id")
         answer: dict[str, Any] = {"id": job.id}
         for key in keys:
-            answer[key] = self._value(job, key, flags)
+            answer[key] = self._value(request, job, key, flags)
         return answer
 
-    def _value(self, job: Job, key: str, flags: int) -> Any:  # noqa: ANN401
+    def _value(self, request: Request, job: Job, key: str, flags: int) -> Any:  # noqa: ANN401
         try:
             text = self._kvs.lookup(kvs_key(job.id, key)).decode("utf-8", "surrogateescape")
         except FluxError as error:
@@ -97,7 +97,7 @@ class JobInfoService(Service):
         if not text:
             raise FluxError(errno.EPROTO, f"{key}: value is unexpectedly empty")
         if key == "eventlog" and races.active is not None:
-            return races.active.eventlog(job.id, text)
+            return races.active.eventlog(request.message, job.id, text)
         if key not in UPDATES or not flags:
             return text
         try:
@@ -105,7 +105,7 @@ class JobInfoService(Service):
         except ValueError as error:
             raise FluxError(errno.EINVAL, f"{key}: {error}") from None
         if flags & _CURRENT:
-            for event in self._events_of(job.id):
+            for event in self._events_of(request, job.id):
                 apply_update(key, value, event)
         return value if flags & _JSON_DECODE else json.dumps(value, ensure_ascii=False)
 
@@ -118,7 +118,7 @@ class JobInfoService(Service):
         if key != "R":
             raise FluxError(errno.EINVAL, "update-lookup unsupported key specified")
         job = self._job(request, "invalid job id")
-        return {"id": job.id, key: self._value(job, key, _JSON_DECODE | _CURRENT)}
+        return {"id": job.id, key: self._value(request, job, key, _JSON_DECODE | _CURRENT)}
 
     # -- following
 
@@ -171,7 +171,9 @@ class JobInfoService(Service):
         if key not in UPDATES:
             raise FluxError(errno.EINVAL, "update-watch unsupported key specified")
         job = self._job(request)
-        follower = UpdateFollower(self._kvs, request, job, self._value(job, key, _JSON_DECODE), self._update_over)
+        follower = UpdateFollower(
+            self._kvs, request, job, self._value(request, job, key, _JSON_DECODE), self._update_over
+        )
         self._update_followers[request] = follower
         self.hold(request)
         follower.begin()

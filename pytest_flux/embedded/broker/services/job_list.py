@@ -22,6 +22,7 @@ from pytest_flux.embedded.broker.jobs.listing import (
 )
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, NEW, PENDING, RUNNING
+from pytest_flux.protocol.message import FLAG_OWN
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -74,7 +75,8 @@ class JobListService(Service):
             chosen_by = payload["constraint"] if "constraint" in payload else _legacy(request)
             limit_of_all = self._config.get("job-list", {}).get("max_comparisons", 0)
             nnodes = self._count_nodes()
-            match = compile_match(chosen_by, self._means_all, limit_of_all, self._queues.parents, nnodes)
+            means_all = partial(self._means_all, request)
+            match = compile_match(chosen_by, means_all, limit_of_all, self._queues.parents, nnodes)
         except ProtocolError as error:
             raise FluxError(errno.EPROTO, f"invalid payload: constraint object invalid: {error}") from None
         found = describe_all(islice(self._select(self._visible(request, match), since), limit or None), attributes)
@@ -225,11 +227,15 @@ class JobListService(Service):
         }
 
 
-def _shows_other_users(manager: JobManager, userid: int) -> bool:
+def _shows_other_users(manager: JobManager, request: Request, userid: int) -> bool:
     if not manager.is_recovery or userid != manager.owner:
         return False
     jobs = (*manager.table.active.values(), *manager.table.inactive.values())
-    return any(job.userid != manager.owner for job in jobs) and pedantic.tolerate("recovery shows all jobs")
+    if all(job.userid == manager.owner for job in jobs):
+        return False
+    if request.message.flags & FLAG_OWN:
+        return not pedantic.is_enabled()
+    return pedantic.tolerate("recovery shows all jobs")
 
 
 def _is_awaited(job: Job, state: int) -> bool:

@@ -15,6 +15,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 
@@ -132,7 +133,8 @@ class Attempt:
         with suppress(Exception):
             # Ignore errors, because the test may have ended the instance.
             stats = flux.owner.rpc("job-list.job-stats", {}, timeout=_TIMEOUT)
-            listed = flux.lifecycle.client.jobs.list(["userid"], timeout=_TIMEOUT)
+            with own_requests():
+                listed = flux.lifecycle.client.jobs.list(["userid"], timeout=_TIMEOUT)
             jobs = sum(job["userid"] not in SIMULATED_USERIDS for job in listed) + stats["inactive_purged"]
             self.jobs = max(self.jobs, jobs)
         self.is_hit = bool(flux.lifecycle.use.fault_history)

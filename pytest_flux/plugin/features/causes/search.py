@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from pytest_flux.client.job_follow import JobFailed
 from pytest_flux.environment.login_node import instance_uri
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.findings import Finding
 from pytest_flux.findings.text import is_notice
 from pytest_flux.instance.job import Job
@@ -82,6 +83,7 @@ class Scene(NamedTuple):
         return next((each.id for each in owners if isinstance(each, Job)), None)
 
 
+@own_requests()
 def find_causes(scene: Scene, reported: list[Finding]) -> list[Finding]:
     """Return the ``reported`` findings and those that the scene shows, for the report of a stall or failure."""
     found = [each._replace(is_blamed=True) for each in _guarded(errors.find(scene.error, scene.stderr))]

@@ -10,6 +10,7 @@ from textwrap import indent
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.story import tell
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.findings.text import shorten
 from pytest_flux.plugin.features.causes.clock import span, state_of
 from pytest_flux.plugin.features.stuck.progress import open_connection, own_jobs
@@ -28,6 +29,7 @@ _MOST_STORIES = 2
 _JOB_TIMES = ("t_submit", "t_run", "t_cleanup", "t_inactive")
 
 
+@own_requests()
 def describe(instance: FluxInstance, *, is_verbose: bool) -> list[str]:
     """Return paragraphs about an instance."""
     try:
