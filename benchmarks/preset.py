@@ -54,7 +54,7 @@ def compare(body: str, rounds: int, *, tests: int = 1, clock: str | None = None)
 
     def measure(preset: str) -> float:
         with tempfile.TemporaryDirectory() as directory:
-            options = "--flux-broker=embedded", f"--flux-preset={preset}"
+            options = "-pno:randomly", "--flux-broker=embedded", f"--flux-preset={preset}"
             return statistics.median(plugin.each_test(Path(directory), tests, *options, source=source))
 
     pairs = [(measure("recommended"), measure("none")) for _ in range(rounds)]
