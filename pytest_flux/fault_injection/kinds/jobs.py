@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from pytest_flux.client.jobs import signal_number
 from pytest_flux.fault_injection.base import REASON, STARTED, ImpossibleFault, Lasting, OfJob, TooLate
 from pytest_flux.fault_injection.target import Instance, time_of
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.job_state import NEW, RUN, URGENCY_HOLD
@@ -110,6 +111,7 @@ class hold(OfJob, Lasting):  # noqa: N801
         is_shared = any(other.job == self.job for other in others)
         return is_shared and self._read_urgencies(flux, self.job_id)[-1] == URGENCY_HOLD
 
+    @own_requests()
     def _read_urgencies(self, flux: Instance, job_id: int) -> list[int]:
         """All urgencies that the job has had, the present one last."""
         log = decode_eventlog(flux.client.jobs.lookup(job_id, "eventlog")["eventlog"])

@@ -27,6 +27,7 @@ from pytest_flux.client.job_archive import (
 from pytest_flux.client.releases import require_journal
 from pytest_flux.client.uri import local_uri
 from pytest_flux.feature_support import waiting
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.instance.history.purged import PurgedFile, PurgedJobs
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.protocol import job_archive, job_spool
@@ -188,8 +189,9 @@ class JobSource:
         totals = _Totals(stats["max_jobid"], stats["active_jobs"] + stats["inactive_jobs"])
         earlier, known = self._times
         if totals != earlier:
-            added = newest_submit_times(flux, known, totals.jobs - earlier.jobs)
-            self._times = (totals, submit_times(flux) if added is None else known | added)
+            with own_requests():
+                added = newest_submit_times(flux, known, totals.jobs - earlier.jobs)
+                self._times = (totals, submit_times(flux) if added is None else known | added)
         times = self._times[1]
         self._gone = {jobid: each for jobid, each in self._purged.records(set(times)).items() if jobid not in times}
         return _times_of(self._gone) | times

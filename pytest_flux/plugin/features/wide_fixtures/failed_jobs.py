@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pytest_flux.feature_support import waiting
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.findings import Finding
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.history.details import read_details
@@ -44,6 +45,7 @@ class FailedJobs:
         self._earlier: set[Job] = set()
         self._jobs: dict[pytest.FixtureRequest, dict[FluxInstance, list[Job]]] = {}
 
+    @own_requests()
     def _look(self, request: pytest.FixtureRequest | None) -> None:
         """Attribute the jobs since the last look to the fixture of ``request``, if that is a wide one."""
         item = current.current_item(self._config)

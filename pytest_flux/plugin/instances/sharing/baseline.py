@@ -33,6 +33,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.kvs import PRIMARY
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.plugin.instances.sharing.facts_query import FactsQuery
 from pytest_flux.plugin.instances.sharing.lost_jobs import find_lost_jobs
 from pytest_flux.plugin.instances.sharing.reloads import reloaded
@@ -160,6 +161,7 @@ class Baseline:
             json.dump({"facts": values, "entries": self.state.entries}, file)
         os.replace(f"{path}.new", path)
 
+    @own_requests()
     def check(self) -> Verdict:
         """Compare the state with the baseline, and restore the differences as far as possible."""
         # Usually, keys need no comparison if the root reference equals that of the baseline. But after a fixture has

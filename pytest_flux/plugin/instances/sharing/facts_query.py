@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.kvs import PRIMARY, Kvs
 from pytest_flux.client.releases import OTHER_NAMES
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.plugin.instances.sharing.reloads import read_loads, request_log
 from pytest_flux.plugin.instances.sharing.service_keys import is_service_directory, is_service_key
 from pytest_flux.plugin.instances.sharing.state import Entries, Facts
@@ -57,6 +58,7 @@ class FactsQuery:
         # Do not store the client: the instance replaces it if the time limit of a test has interrupted it.
         return self._instance.lifecycle.client
 
+    @own_requests()
     def ask(self) -> Facts:
         """Request the facts. Raises FluxError or OSError if rank 0 is not responding."""
         simple = {topic: self._send(topic, payload) for topic, payload in _QUESTIONS.items()}
