@@ -7,6 +7,7 @@ import errno
 from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.escaping import escape
 from pytest_flux.protocol.eventlog import decode_events
 from pytest_flux.protocol.job_state import (
     CANCELED,
@@ -248,6 +249,9 @@ class JobFailed(RuntimeError, PytestFluxError):
         self.result = result
         # Internal: the problems that the message lists, which reports need not repeat.
         self.findings: list[Finding] = []
+
+    def __str__(self) -> str:
+        return escape(super().__str__())
 
     def __reduce__(self) -> tuple[type[JobFailed], tuple[JobResult, str], dict[str, Any]]:
         return type(self), (self.result, str(self)), self.__dict__

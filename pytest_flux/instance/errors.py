@@ -13,6 +13,7 @@ from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.findings import Finding
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.escaping import escape
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.system.unpatched import os, subprocess
@@ -32,6 +33,9 @@ class InstanceError(PytestFluxError):
 
     __module__ = "pytest_flux"
 
+    def __str__(self) -> str:
+        return escape(super().__str__())
+
 
 class BindingsError(ImportError, PytestFluxError):
     """Flux's own Python bindings cannot be imported."""
@@ -43,7 +47,7 @@ class ProgramFailed(subprocess.CalledProcessError, PytestFluxError):
     __module__ = "pytest_flux"
 
     def __str__(self) -> str:
-        return super().__str__() + _written(self.stdout, self.stderr)
+        return escape(super().__str__() + _written(self.stdout, self.stderr))
 
 
 class ProgramTimeout(subprocess.TimeoutExpired, PytestFluxError):
@@ -56,7 +60,7 @@ class ProgramTimeout(subprocess.TimeoutExpired, PytestFluxError):
 
     def __str__(self) -> str:
         note = " of virtual time (under clock.follow(), allow for the jobs' run time)" if self.is_virtual else ""
-        return super().__str__() + note + _written(self.stdout, self.stderr)
+        return escape(super().__str__() + note + _written(self.stdout, self.stderr))
 
 
 class ProgramStalled(ProgramTimeout, ClockError):
@@ -65,7 +69,7 @@ class ProgramStalled(ProgramTimeout, ClockError):
     problem = ""
 
     def __str__(self) -> str:
-        return f"{super().__str__()}\nClockError: {self.problem}"
+        return f"{super().__str__()}\nClockError: {escape(self.problem)}"
 
 
 def of_failed_program(command: object, code: int, stderr: str | bytes | None) -> Finding:

@@ -21,6 +21,7 @@ from pytest_flux.instance.history.details import JobDetails
 from pytest_flux.instance.history.sources import JobSource, LostJobs, NestedJobs
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.escaping import escape
 from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError
 from pytest_flux.simtime.patching.debuggers import despite_pauses
 from pytest_flux.system.unpatched import time
@@ -46,6 +47,9 @@ class JobTimeout(TimeoutError, PytestFluxError):
 
     __module__ = "pytest_flux"
 
+    def __str__(self) -> str:
+        return escape(super().__str__())
+
 
 class StalledJobTimeout(JobTimeout, ClockError):
     """A job waits for a stopped clock."""
@@ -55,6 +59,9 @@ class JobLookupError(LookupError, PytestFluxError):
     """A job finished without the expected state or event. The message describes the job."""
 
     __module__ = "pytest_flux"
+
+    def __str__(self) -> str:
+        return escape(super().__str__())
 
 
 OTHER_NAMES = {

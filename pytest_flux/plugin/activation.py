@@ -28,6 +28,7 @@ WHEN_ACTIVE = (
     "features.planned_faults",
     "features.threads",
     "features.unused_marker",
+    "features.xdist.escaping",
     "features.xdist.flux_workers",
     "features.xdist.groups",
     "features.xdist.mpi_settings",

@@ -88,6 +88,14 @@ def test_results(tmp_path: Path) -> None:
     assert (tmp_path / "table").read_text() == file.getvalue()
 
 
+@pytest.mark.parametrize("text", ["a\r=1+1", "\r=1+1", "a\r\n=1+1", 'a"\r'])
+@pytest.mark.parametrize("field", ["name", "user"])
+def test_carriage_return_stays_in_its_cell(tmp_path, field, text):
+    job = TraceJob("1", 0.0, 5.0, 1, 60.0)._replace(**{field: text})
+    result = pytest_flux.replay([job], nodes=1, csv=tmp_path / "jobs.csv")
+    assert [getattr(each, field) for each in result.jobs] == [text]
+
+
 def test_jobs_that_ran_past_their_limit() -> None:
     (job,) = pytest_flux.replay([TraceJob("late", 0.0, 65.0, 1, 60.0)], nodes=1).jobs
     assert job.end == 65.0

@@ -27,6 +27,7 @@ from pytest_flux.plugin.settings import options
 from pytest_flux.plugin.verdict.collection import is_verbose
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase
+from pytest_flux.protocol.escaping import escape
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import ACTIVE, RUNNING
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
@@ -222,11 +223,11 @@ def _untold_story(instance: FluxInstance, job: dict[str, Any], phase: Phase | No
     clock: ClockDetail = "all"
     told = ""
     if phase is not None and phase.interruption:
-        clock, told = "none", phase.interruption
+        clock, told = "none", escape(phase.interruption)
     elif phase is not None and phase.error is not None:
         clock = "holds" if was_moving_clock(phase.error) else "all"
         told = "".join(format_exception_only(phase.error))
-    story, name = tell(instance.lifecycle.client, job["id"], job, clock=clock), f"job {f58(job['id'])}"
+    story, name = escape(tell(instance.lifecycle.client, job["id"], job, clock=clock)), f"job {f58(job['id'])}"
     is_told = f"{name}: {story.splitlines()[0]}" in told or (name in told and story in told)
     return "" if is_told else story
 

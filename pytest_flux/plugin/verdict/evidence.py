@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from pytest_flux.protocol.escaping import escape, escape_within
+
 
 class Position(IntEnum):
     """The order of the sections in a report."""
@@ -28,7 +30,7 @@ class Evidence:
 
     def add_section(self, position: Position, title: str, text: str) -> None:
         """Add a section. pytest shows those of a failed test."""
-        self._sections.append((position, title, text))
+        self._sections.append((position, escape(title), escape(text)))
 
     def add_to_summary(self, title: str, text: str) -> None:
         """Add an entry for this test to a section of the terminal summary, which appears for any outcome."""
@@ -36,7 +38,7 @@ class Evidence:
 
     def attach(self, name: str, *values: object) -> None:
         """Extend the list ``report.<name>``. Use plain data, because reports travel between processes."""
-        self._data.setdefault(name, []).extend(values)
+        self._data.setdefault(name, []).extend(map(escape_within, values))
 
     def write_to(self, report: pytest.TestReport) -> None:
         """Add everything to a report."""

@@ -18,6 +18,7 @@ from pytest_flux.plugin.verdict.collection import Register, register_of
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.isolation import call_each
 from pytest_flux.plugin.verdict.phase import Phase
+from pytest_flux.protocol.escaping import escape
 
 _RUNS_AGAIN = "the test runs again"
 _SKIPPED = "Skipped: "
@@ -70,7 +71,7 @@ def _replace_error(phase: Phase, call: pytest.CallInfo[None]) -> None:
     if phase.is_abandoned:
         end = partial(pytest.skip, _RUNS_AGAIN)
     elif phase.interruption:
-        end = partial(pytest.fail, phase.interruption, pytrace=False)
+        end = partial(pytest.fail, escape(phase.interruption), pytrace=False)
     elif errors is not None and isinstance(phase.error, errors.BindingsError):
         end = partial(skips.skip, str(phase.error), "install Flux's Python bindings, or 'pytest-flux[bindings]'")
     else:
@@ -142,7 +143,7 @@ def _skip(item: pytest.Item, report: pytest.TestReport, reason: str) -> None:
 
 def _fail(report: pytest.TestReport, text: str) -> None:
     path, line, _ = report.location
-    report.outcome, report.longrepr = "failed", pytest_private.failure_text(path, line or 0, text)
+    report.outcome, report.longrepr = "failed", pytest_private.failure_text(path, line or 0, escape(text))
     pytest_private.forget_xfail(report)
 
 

@@ -1,0 +1,19 @@
+"""Make text encodable. Python decodes arguments and paths that are not UTF-8 to surrogates, which UTF-8 rejects."""
+
+from __future__ import annotations
+
+
+def escape(text: str) -> str:
+    """Write surrogates as ``repr`` does."""
+    return text.encode(errors="backslashreplace").decode()
+
+
+def escape_within(data: object) -> object:
+    """Escape the strings among the values of plain data."""
+    if type(data) is str:
+        return escape(data)
+    if type(data) is dict:
+        return {key: escape_within(value) for key, value in data.items()}
+    if type(data) is list or type(data) is tuple:
+        return type(data)(map(escape_within, data))
+    return data
