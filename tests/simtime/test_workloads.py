@@ -133,7 +133,8 @@ def test_workload(seed, flux_instance_factory, tmp_path):
     cores, plans = generate(chance, is_crowded=seed % 5 == 2, has_python=follows == "processes")
     expected = simulate(cores, plans)
     awaited, last_end = chance.randrange(len(plans)), max(each.end for each in expected)
-    flux = flux_instance_factory(broker="embedded", clock="manual", cores=cores, timeout=200)
+    # The number of drivers is odd, so each runs in both modes.
+    flux = flux_instance_factory(broker="embedded", clock="manual", cores=cores, timeout=200, pedantic=seed % 2 == 1)
     for takes in {plan.takes for plan in plans}:
         flux.program(f"solver{takes}", takes=takes / 1000)
     begin = flux.clock.now().timestamp()
