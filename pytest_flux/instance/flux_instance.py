@@ -689,7 +689,9 @@ class FluxInstance(Hinting):
     def _is_of_other_user(self, jobid: int) -> bool:
         request = {"id": jobid, "attrs": ["userid"]}
         try:
-            return bool(self.lifecycle.client.rpc("job-list.list-id", request).get()["job"]["userid"] != os.getuid())
+            with own_requests():
+                job = self.lifecycle.client.rpc("job-list.list-id", request).get()["job"]
+            return bool(job["userid"] != os.getuid())
         except FluxError:
             # The job does not exist, or has been purged.
             return False

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.feature_support.stand_in_links import starts_stand_in
 from pytest_flux.instance.programs.call import Call
 from pytest_flux.instance.programs.origin import Origin
@@ -46,7 +47,7 @@ class Launch:
         """Whether Flux was ending the job when this was first asked, so that a signal handler runs. Hold ``lock``."""
         if self._is_being_killed is None:
             self._is_being_killed = False
-            with suppress(OSError):
+            with suppress(OSError), own_requests():
                 self._is_being_killed = self.call.job is not None and self.call.job.state == "CLEANUP"
         return self._is_being_killed
 
@@ -113,7 +114,7 @@ def _count_tasks(call: Call, rank: int) -> int:
     size = call.env.get("FLUX_JOB_SIZE", "")
     if size.isdecimal():
         return int(size)
-    with suppress(OSError):
+    with suppress(OSError), own_requests():
         if call.job is not None:
             return call.job.tasks or rank + 1
     return rank + 1
@@ -123,7 +124,7 @@ def _is_command_of_job(call: Call) -> bool:
     """Whether every task of the call's job runs the program, as opposed to a script that may run it."""
     if call.job is None:
         return False
-    with suppress(OSError):
+    with suppress(OSError), own_requests():
         command, cwd = call.job.command, call.job.cwd or call.cwd
         name, *arguments = call.argv
         if not command or os.path.basename(command[0]) != os.path.basename(name) or command[1:] != arguments:
