@@ -9,7 +9,7 @@ import pytest
 
 from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.reports import header, summary
-from pytest_flux.plugin.session import definitions, skips
+from pytest_flux.plugin.session import definitions, pytest_private, skips
 from pytest_flux.plugin.settings import options
 
 if TYPE_CHECKING:
@@ -82,13 +82,12 @@ def _count(config: pytest.Config, kind: str | None = None) -> int:
 def pytest_sessionfinish(session: pytest.Session) -> None:
     """Fail a run that requires a real Flux and has not used it. ``--flux-verify`` has a stricter rule."""
     config = session.config
-    # The sessions of pytester.getitem() and similar helpers have no exit status.
-    if hasattr(config, "workerinput") or config.getoption("setuponly", False) or getattr(session, "exitstatus", 0):
+    if hasattr(config, "workerinput") or config.getoption("setuponly", False) or pytest_private.exit_status(session):
         return
     is_required = options.value_of(config, "require") and config.option.flux_verify is None
     if is_required and _count(config) and not _count(config, "system"):
         config.stash[_IS_UNMET] = True
-        session.exitstatus = pytest.ExitCode.TESTS_FAILED
+        pytest_private.set_exit_status(session, pytest.ExitCode.TESTS_FAILED)
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401 - private before 8

@@ -76,7 +76,11 @@ def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> No
 def _is_cleaned_up(item: pytest.Item, name: str) -> bool:
     """Whether a test has fixtures that use the fixture ``name`` and have a teardown."""
     return any(
-        name in each.argnames and (inspect.isgeneratorfunction(each.func) or "request" in each.argnames)
+        name in pytest_private.arguments_of(each)
+        and (
+            inspect.isgeneratorfunction(pytest_private.function_of(each))
+            or "request" in pytest_private.arguments_of(each)
+        )
         for each in pytest_private.fixture_definitions(item)
     )
 

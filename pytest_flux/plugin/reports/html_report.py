@@ -40,6 +40,7 @@ from pytest_flux.plugin.instances import run, users
 from pytest_flux.plugin.instances.sharing.held import Held
 from pytest_flux.plugin.reports import summary
 from pytest_flux.plugin.reports.failure_report import facts
+from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
@@ -258,7 +259,8 @@ class Recorder:
             for held in filter(None, [*pool.everything(), pool.enclosing]):
                 self.pytest_flux_before_stop(held)
         if self._is_worker:
-            self._config.workeroutput["flux_instances"] = self._take_collected()  # type: ignore[attr-defined]
+            if (output := pytest_private.worker_output(self._config)) is not None:
+                output["flux_instances"] = self._take_collected()
             return
         self._add(self._take_collected())
         try:
@@ -266,12 +268,13 @@ class Recorder:
         except OSError as error:
             # Report the error in the summary: an exception here would replace the summary of the tests.
             self._problem = f"--flux-report={self._path}: not written: {error.strerror}"
-            session.exitstatus = session.exitstatus or pytest.ExitCode.USAGE_ERROR
+            if not pytest_private.exit_status(session):
+                pytest_private.set_exit_status(session, pytest.ExitCode.USAGE_ERROR)
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node: Any) -> None:  # noqa: ANN401 - of pytest-xdist
         """Add the data that a worker has collected after its last report."""
-        self._add(getattr(node, "workeroutput", {}).get("flux_instances", "[]"))
+        self._add((pytest_private.worker_output(node) or {}).get("flux_instances", "[]"))
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:  # noqa: ANN401 - private to pytest before 8
         """Print the path of the page."""

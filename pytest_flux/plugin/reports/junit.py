@@ -28,21 +28,7 @@ class JUnitSections:
         if not sections:
             return (yield)
 
-        from xml.etree import ElementTree as ET
-
         from pytest_flux.plugin.session import pytest_private
 
-        writer = pytest_private.junit_writer(self._config)
-        if writer is None:
+        with pytest_private.adding_junit_output(self._config, report, "\n\n".join(sections) + "\n"):
             return (yield)
-        xml, escape = writer
-        element = ET.Element("system-out")
-        element.text = escape("\n\n".join(sections) + "\n")
-        reporter, count = xml.node_reporter(report), len(xml.node_reporters_ordered)
-        if report.when != "teardown":
-            reporter.append(element)
-        yield
-        if report.when == "teardown":
-            others = xml.node_reporters_ordered[count:]
-            (others or [reporter])[-1].to_xml().append(element)
-        return None

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.tracebacks import chain_of, lacks_bindings
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase
@@ -56,7 +57,7 @@ def note_definition(caller: FrameType, argument: object, fixture: object) -> Non
 def pytest_flux_collect_name(collector: pytest.Module | pytest.Class, name: str, value: object) -> None:
     """Fail the collection if a bare decorator has turned a test into a fixture, so that it would never run."""
     has_replaced_argument = any(value is fixture for fixture in _by_argument.get(name, ()))
-    if has_replaced_argument and (collector.funcnamefilter(name) or collector.classnamefilter(name)):
+    if has_replaced_argument and pytest_private.is_test_name(collector, name):
         pytest.fail(f"flux: {collector.nodeid}::{name}: {_DECORATOR}", pytrace=False)
 
 
@@ -69,7 +70,7 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
 
 def explain_collection(report: pytest.CollectReport) -> None:
     """Add the right form to the failed report of a test module, or the way to import flux there."""
-    info = getattr(getattr(report, "call", None), "excinfo", None)
+    info = pytest_private.collection_error(report)
     if info is None:
         return
     if any(map(lacks_bindings, chain_of(info.value))):

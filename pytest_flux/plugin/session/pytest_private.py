@@ -221,13 +221,36 @@ def forget_xfail(report: pytest.TestReport) -> None:
     vars(report).pop("wasxfail", None)
 
 
-def junit_writer(config: pytest.Config) -> tuple[Any, Callable[[str], str]] | None:
-    """The JUnit writer and its escaping, since no hook adds output to it. Fallback: None, so it lacks our logs."""
-    with suppress(ImportError, KeyError):
+def is_test_name(collector: pytest.Module | pytest.Class, name: str) -> bool:
+    """Whether pytest would collect a function or class of this name. Fallback: by the default prefixes."""
+    with suppress(AttributeError):
+        return collector.funcnamefilter(name) or collector.classnamefilter(name)
+    return name.startswith(("test", "Test"))
+
+
+def collection_error(report: pytest.CollectReport) -> pytest.ExceptionInfo[BaseException] | None:
+    """The exception of a failed collection. Fallback: None, so we add no advice."""
+    return getattr(getattr(report, "call", None), "excinfo", None)
+
+
+@contextmanager
+def adding_junit_output(config: pytest.Config, report: pytest.TestReport, text: str) -> Iterator[None]:
+    """Add to a test's ``system-out`` while its report is logged, since no hook does. Fallback: it lacks the text."""
+    from xml.etree import ElementTree as ET
+
+    element, reporter = ET.Element("system-out"), None
+    with suppress(AttributeError, ImportError, KeyError):
         from _pytest.junitxml import bin_xml_escape, xml_key
 
-        return config.stash[xml_key], bin_xml_escape
-    return None
+        xml, element.text = config.stash[xml_key], bin_xml_escape(text)
+        reporter, count = xml.node_reporter(report), len(xml.node_reporters_ordered)
+        if report.when != "teardown":
+            reporter.append(element)
+    yield
+    if reporter is not None and report.when == "teardown":
+        with suppress(AttributeError):
+            others = xml.node_reporters_ordered[count:]
+            (others or [reporter])[-1].to_xml().append(element)
 
 
 def failed_subtests(config: pytest.Config) -> dict[Any, int]:

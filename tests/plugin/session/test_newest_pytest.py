@@ -188,11 +188,30 @@ def test_failure_text():
 
 
 @pytest.mark.slow
-def test_junit_writer(pytester):
-    writer, escape = private.junit_writer(pytester.parseconfigure("--junitxml=report.xml"))
-    assert "\0" not in escape("\0")
-    assert hasattr(writer, "node_reporter")
-    assert writer.node_reporters_ordered == []
+def test_adding_junit_output(pytester):
+    class Plugin:
+        def pytest_configure(self, config):
+            self.config = config
+
+        @pytest.hookimpl(wrapper=True)
+        def pytest_runtest_logreport(self, report):
+            with private.adding_junit_output(self.config, report, f"{report.when}\0"):
+                return (yield)
+
+    pytester.makepyfile("def test_it(): pass")
+    pytester.inline_run("--junitxml=report.xml", plugins=[Plugin()])
+    for when in ("call", "teardown"):
+        assert f"<system-out>{when}#x00" in (pytester.path / "report.xml").read_text()
+
+
+@pytest.mark.slow
+def test_collection(pytester):
+    pytester.makeini("[pytest]\npython_classes = Check")
+    module = pytester.getmodulecol("1 / 0")
+    assert private.is_test_name(module, "CheckIt")
+    assert (
+        private.collection_error(module.ihook.pytest_make_collect_report(collector=module)).type is ZeroDivisionError
+    )
 
 
 def test_failed_subtests(pytestconfig):

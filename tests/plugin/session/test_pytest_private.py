@@ -9,7 +9,8 @@ from pytest_flux.plugin.session import pytest_private
 
 UNDOCUMENTED = {
     *("argname", "argnames", "cached_result", "finish", "func", "params"),  # fixtures
-    *("callspec", "dtest", "funcargs"),  # nodes
+    *("callspec", "classnamefilter", "dtest", "funcargs", "funcnamefilter"),  # nodes
+    *("node_reporter", "node_reporters_ordered", "to_xml"),  # the JUnit writer
     *("Failed", "exitstatus", "gethookproxy", "shouldfail", "shouldstop", "testsfailed"),  # the session
     *("file_or_dir", "inicfg", "known_args_namespace"),  # the configuration
     *("extraline", "report_handler", "reprcrash", "reprtraceback", "verbosity", "wasxfail"),  # reports
@@ -48,7 +49,7 @@ def test_no_other_module_uses_private_names():
 
 def test_no_other_module_uses_undocumented_names():
     own = Path(pytest_private.__file__)
-    paths = [path for path in own.parents[1].rglob("*.py") if path != own and path.parent.name != "reports"]
+    paths = [path for path in own.parents[1].rglob("*.py") if path != own]
     found = {(path.name, name) for path in paths for name in re.findall(r'(?:\.|"(?=\w+"))(\w+)', path.read_text())}
     assert {(file, name) for file, name in found if name in UNDOCUMENTED} == ALLOWED
 
@@ -71,6 +72,7 @@ def test_the_fallbacks_for_missing_attributes():
     pytest_private.add_early_path(config, "tests")
     pytest_private.shorten_summary(object())
     pytest_private.remove_traceback_note(object())
+    assert pytest_private.is_test_name(object(), "test_it")
     assert pytest_private.is_set_up(item, object())
     assert pytest_private.requested_fixtures(item) == ["a"]
     assert pytest_private.fixture_definitions(item) == []
@@ -86,6 +88,7 @@ def test_the_fallbacks_for_missing_modules(pytestconfig, monkeypatch):
         for name in ("_code.code", "junitxml", "skipping", "subtests"):
             patch.setitem(sys.modules, f"_pytest.{name}", None)
         assert pytest_private.failure_text("test_it.py", 1, "text") == "text"
-        assert pytest_private.junit_writer(pytestconfig) is None
+        with pytest_private.adding_junit_output(pytestconfig, None, "text"):
+            pass
         assert pytest_private.failed_subtests(pytestconfig) == {}
         assert not pytest_private.is_condition_true(None, None, "True")
