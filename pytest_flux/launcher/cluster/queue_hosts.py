@@ -67,8 +67,7 @@ def check_overrides(site: Site, spec: LaunchSpec) -> None:
     for key in keys:
         if has_key(sources.config, key):
             raise LaunchError(
-                f"conf cannot set {'.'.join(key)} for a site whose queues name their hosts: change the site's files, "
-                "or add a later one"
+                f"conf cannot set {'.'.join(key)} for a site whose queues name their hosts: change the site's files"
             )
 
 
