@@ -258,8 +258,9 @@ class Job(JobDetails):
         if not isinstance(strict, bool):
             raise TypeError(f"check(): invalid strict={strict!r}: expected True or False")
         patterns = compile_patterns(ignore)
+        result = self.result(timeout)
         with own_requests():
-            check(self, self.result(timeout), strict=strict, ignore=patterns)
+            check(self, result, strict=strict, ignore=patterns)
 
     @overload
     def output(

@@ -9,11 +9,11 @@ def escape(text: str) -> str:
 
 
 def escape_within(data: object) -> object:
-    """Escape the strings among the values of plain data."""
+    """Escape the strings in plain data."""
     if type(data) is str:
         return escape(data)
     if type(data) is dict:
-        return {key: escape_within(value) for key, value in data.items()}
+        return {escape_within(key): escape_within(value) for key, value in data.items()}
     if type(data) is list or type(data) is tuple:
         return type(data)(map(escape_within, data))
     return data

@@ -313,3 +313,9 @@ def test_workers(pytester):
     result = pytester.runpytest_subprocess("-p", "xdist.plugin", "-n1", "--dist=loadgroup")
     assert result.ret == 0
     result.stdout.fnmatch_lines(["*grouping: True"])
+
+
+@pytest.mark.usefixtures("recwarn")
+def test_the_fixtures_that_a_test_names_itself(request, tmpdir):
+    assert list(private.argument_fixtures(request.node)) == ["request", "tmpdir"]
+    assert {"recwarn", "tmpdir"} <= set(private.direct_fixtures(request.node)) < set(request.fixturenames)

@@ -75,6 +75,7 @@ def test_the_fallbacks_for_missing_attributes():
     assert pytest_private.is_test_name(object(), "test_it")
     assert pytest_private.is_set_up(item, object())
     assert pytest_private.requested_fixtures(item) == ["a"]
+    assert pytest_private.direct_fixtures(item) == pytest_private.argument_fixtures(item) == ["a"]
     assert pytest_private.fixture_definitions(item) == []
     assert pytest_private.definition_of(item, "a") is None
     assert pytest_private.run_state(item) == [{}, []]

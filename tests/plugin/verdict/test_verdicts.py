@@ -140,7 +140,8 @@ def test_a_test_may_stop_an_instance_whose_files_are_wanted(run):
 
 
 def test_only_one_module_changes_an_outcome():
-    change = re.compile(r"\.(outcome|longrepr|excinfo)\b[\w., ]* = |wasxfail|TestReport\(")
+    # test_pytest_private.py keeps `wasxfail` itself in pytest_private.py.
+    change = re.compile(r"\.(outcome|longrepr|excinfo)\b[\w., ]* = |\.forget_xfail|TestReport\(")
     root = Path(pytest_flux.plugin.__file__).parent
     found = [path for path in root.rglob("*.py") if change.search(path.read_text(encoding="utf-8"))]
     assert found == [root / "verdict" / "outcome.py"]
