@@ -213,7 +213,8 @@ def shorten_summary(report: Any) -> None:  # noqa: ANN401
 def remove_traceback_note(report: Any) -> None:  # noqa: ANN401
     """Remove the line that says that all frames are hidden. Fallback: it stays."""
     with suppress(AttributeError):
-        report.longrepr.reprtraceback.extraline = None
+        traceback = report.longrepr.reprtraceback
+        traceback.extraline = None
 
 
 def forget_xfail(report: pytest.TestReport) -> None:
