@@ -71,6 +71,8 @@ def test_a_fixture_with_a_block_of_its_own(cluster, block, indent):
         ("cd / && flux kvs unlink key", 0),
         (["bash", "-ec", "LC_ALL=C timeout 60 flux kvs unlink key"], 0),
         ("flux jobs; test -e absent", 1),
+        ("flux jobs | grep -q absent", 1),
+        ("test -e absent && flux jobs", 1),
         ("grep flux absent", 1),
         (["flux2"], 1),
     ],

@@ -18,7 +18,7 @@ from pytest_flux.system.unpatched import os
 
 # All sockets of an instance are in one directory.
 _SOCKET_DIRECTORY = re.compile(r"(?:local|ssh)://.*/")
-_FLUX_COMMAND = re.compile(r"(?:(?:do|then|exec|env|\w+=\S*|timeout \S+|cd \S+ &&)\s+)*(?:\S*/)?flux\s")
+_FLUX_COMMAND = re.compile(r"(?:(?:do|then|exec|env|\w+=\S*|timeout \S+|xargs(?: -\w+)*)\s+)*(?:\S*/)?flux\s")
 _recording: list[Commands] = []
 
 
@@ -71,13 +71,15 @@ class Commands:
 
 
 def _runs_flux(words: list[str]) -> bool:
-    """Whether the exit status is that of `flux`. In a shell script, a later command may be a check."""
+    """Whether the exit status is that of `flux`. Any other command in the last line of a script may be a check."""
     match words:
         case [program, *_] if os.path.basename(program) == "flux":
             return True
         case [shell, flags, script, *_] if shell.endswith("sh") and flags.endswith("c"):
             lines = [line for line in map(str.strip, re.split("[;\n]", script)) if line not in ("", "done", "fi")]
-            words = lines[-1:]
+            commands = [each.strip() for line in lines[-1:] for each in re.split(r"&&|\|+", line)]
+            commands = [each for each in commands if not each.startswith("cd ")]
+            return bool(commands) and all(map(_FLUX_COMMAND.match, commands))
     return _FLUX_COMMAND.match(" ".join(words)) is not None
 
 

@@ -84,7 +84,7 @@ class Roles:
         taken = self._reached(item, [*pytest_private.direct_fixtures(item), *lookups])
         of_arguments = self._reached(item, [*arguments, *lookups])
         # Such a test may still take its own import, after its faults have been planned.
-        may_look_up = "request" in arguments
+        may_look_up = "request" in arguments or any(map(_can_look_up, of_arguments))
         candidates = [each for each in imports if each in of_arguments]
         if not may_look_up:
             candidates += [each for each in imports if each in taken]
@@ -113,3 +113,9 @@ class Roles:
                     found.add(definition)
                     pending += pytest_private.arguments_of(definition)
         return found
+
+
+def _can_look_up(definition: _Definition) -> bool:
+    """Whether a fixture may give the test a function that calls ``getfixturevalue()``."""
+    has_request = "request" in pytest_private.arguments_of(definition)
+    return has_request and definition.scope == "function" and not pytest_private.is_of_plugin(definition)

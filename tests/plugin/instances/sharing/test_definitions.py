@@ -140,8 +140,14 @@ def test_an_autouse_holder_leaves_tests_their_own_instances(run, pytester):
     def test_lookup(request):
         uri, own = os.environ["FLUX_URI"], request.getfixturevalue("cluster")
         assert own.uri == uri and own.faults.history
+
+    @pytest.fixture
+    def look_up(request): return request.getfixturevalue
+
+    @pytest.mark.flux_faults(refuse())
+    def test_lookup_by_a_fixture(look_up): assert look_up("cluster").faults.history
     """
-    run(HEAD + source, "-p", "no:randomly", "--flux-environ=test").assert_outcomes(passed=2)
+    run(HEAD + source, "-p", "no:randomly", "--flux-environ=test").assert_outcomes(passed=3)
 
 
 def test_a_held_import_does_not_become_the_first_instance(run, pytester):
