@@ -649,6 +649,11 @@ DIFFERENCES = {
         "Jobs run on the brokers that are up, even if the resources are not configured.",
         "Without configured resources, no job runs until all brokers have joined.",
     ),
+    "jobs lack the properties of queues": Difference(
+        COSMETIC,
+        "The R of a job omits properties that start with `+`, as RFC 20 specifies.",
+        "flux-core 0.88 keeps them.",
+    ),
     "a kill loses no jobs": Difference(
         UNDETECTED,
         "A statedir has every submitted job after rank 0 has been killed.",
