@@ -70,6 +70,8 @@ def test_signal_to_another_rank_ends_that_rank(engine: Engine) -> None:
     with engine.running("-s2", "-o,-v") as running:
         online = running.client().rpc("groups.get", {"name": "broker.online"}, streaming=True, timeout=WAIT)
         assert online.get() == {"members": "0-1"}
+        # A rank is online before it learns that the quorum is full.
+        running.wait_for(r"broker\.info\[1\]: quorum-full: quorum->run")
         running.kill(1, signal.SIGTERM)
         assert online.get() == {"members": "0"}
         for line in ("signal 15", "shutdown: run->cleanup", "rc3-none: finalize->goodbye"):

@@ -23,6 +23,12 @@ flux = pytest_flux.flux_instance(size=2, shared=True)
 
 def pytest_flux_instance_stopped(instance): pass
 """
+NOTE_REPORTS = """
+def pytest_runtest_logreport(report):
+    # Only the controller's reports have a node.
+    if hasattr(report, "node"):
+        open(f"seen-{report.nodeid.partition('::')[2]}", "w").close()
+"""
 
 
 @pytest.mark.slow
@@ -154,14 +160,17 @@ def test_late_errors_of_instances_that_make_room_for_others(run: Run) -> None:
 
 @pytest.mark.slow
 def test_workers_that_are_killed(run: Run, pytester: pytest.Pytester) -> None:
-    pytester.makeconftest(CONFTEST)
+    pytester.makeconftest(CONFTEST + NOTE_REPORTS)
     culprits = sorted(random.sample(range(200), 5))
     source = """
-        import os, pytest, signal, threading
+        import os, pytest, signal, threading, time
 
         @pytest.mark.parametrize("number", range(200))
         def test(flux, number):
             if number in CULPRITS:
+                # pytest-xdist crashes if it answers the end of the previous test after the worker has died.
+                while not os.path.exists(f"seen-test[{number}]"):
+                    time.sleep(0.01)
                 # At any moment of what follows, or after it.
                 threading.Timer(number / 5000, os.kill, (os.getpid(), signal.SIGKILL)).start()
             flux.kvs.put(f"test.{number}", str(number))
