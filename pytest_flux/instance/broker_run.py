@@ -174,7 +174,9 @@ class BrokerRun:
 
     def judge_stop(self, code: int) -> str:
         """Give up a session that has exited with ``code``. Return a description of its error, if any."""
-        failed = {rank: code for rank, code in self.failed_brokers().items() if code}
+        # During the start, our SIGTERM may reach a broker that has no handler for it yet.
+        normal = (0,) if self.has_started else (0, _STOPPED_BY_US)
+        failed = {rank: code for rank, code in self.failed_brokers().items() if code not in normal}
         self._session = None
         if failed:
             problem = "ended: " + ", ".join(f"rank {rank} with exit code {failed[rank]}" for rank in sorted(failed))

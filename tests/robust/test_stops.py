@@ -52,6 +52,18 @@ def test_stop_that_the_front_is_not_waiting_for() -> None:
 
 
 @pytest.mark.slow
+def test_stop_before_the_broker_handles_signals(tmp_path: Path) -> None:
+    os.mkfifo(fifo := tmp_path / "starting")
+    (wrapper := tmp_path / "wrapper").write_text(f"#!/bin/sh\necho >{fifo}\nexec sleep 1000\n")
+    wrapper.chmod(0o755)
+    lifecycle = pytest_flux.FluxInstance(pytest_flux.Settings(broker="embedded", wrap=str(wrapper))).lifecycle
+    lifecycle.begin()
+    fifo.read_text()
+    lifecycle.stop()
+    assert not lifecycle.is_running
+
+
+@pytest.mark.slow
 def test_stop_lets_an_exiting_rank_0_finish(engine: str, tmp_path: Path) -> None:
     # The wrapper prolongs the time between the removal of the socket and the exit.
     os.mkfifo(fifo := tmp_path / "exiting")
