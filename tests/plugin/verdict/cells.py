@@ -2,6 +2,7 @@
 
 import os
 import signal
+import threading
 
 import pytest
 
@@ -49,9 +50,9 @@ ENDINGS = {
 
 
 def break_condition(flux):
-    # The change alone triggers no check.
-    broken = []
-    flux.faults.always(lambda _: not broken)
+    # Only the last check may see the change. Otherwise the watcher's thread would race with the ending.
+    broken, thread = [], threading.current_thread()
+    flux.faults.always(lambda _: not broken or threading.current_thread() is not thread)
     broken.append(True)
     return broken.clear
 

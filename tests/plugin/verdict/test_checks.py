@@ -25,7 +25,9 @@ EVIDENCE = {
 """For each check, its trace in the failure or in a notice."""
 
 LATE, SILENT = "the last test of the fixture gets the report", "no test gets a report"
+REPEATED = "the right test gets the report, and the next one a notice"
 EXCEPTIONS = [
+    ("condition-(steps|wide_start)-shutdown", REPEATED, "start() first stops the lost run, and cannot check either"),
     ("fault-steps-.*|fault-wide_start-(teardown|shutdown)", LATE, "the fault may still happen in a later test"),
     ("crash-(steps|wide_start)-(teardown|shutdown)", LATE, "a broker may be restarted, so only the stop judges it"),
     ("crash-.*-kill", SILENT, "kill() promises to report no error"),
@@ -65,11 +67,13 @@ def run_cells(pytester, run_pytest, table, *options):
 
 
 def judge(evidence, wrong, correct):
+    is_reported = any(re.search(evidence, text) for _, text in wrong)
+    has_passed = [outcome for outcome, _ in correct] == ["passed"] * 3
     if any(re.search(evidence, text) for _, text in correct):
-        return LATE
-    if [outcome for outcome, _ in correct] != ["passed"] * 3:
+        return REPEATED if is_reported and has_passed else LATE
+    if not has_passed:
         return "the correct test has not passed"
-    return "right" if any(re.search(evidence, text) for _, text in wrong) else SILENT
+    return "right" if is_reported else SILENT
 
 
 @produces("not-examined")
