@@ -175,7 +175,7 @@ def test_a_wait_for_resources_is_reported_immediately(inside: pytest_flux.FluxIn
 
 
 SHARED = """
-import pytest, pytest_flux
+import glob, time, pytest, pytest_flux
 
 shared = pytest_flux.flux_instance(size=1, shared=True)
 
@@ -184,6 +184,11 @@ def test(shared, number, worker_id):
     shared.kvs.put(f"test.{worker_id}", "1")
     with open(f"seen-{worker_id}", "a") as file:
         file.write(f"{shared.uri} {shared.getattr('broker.pid')}\\n")
+    # A worker that finishes before its neighbour has begun is the last user, and stops the instance.
+    deadline = time.monotonic() + 60
+    while len(glob.glob("seen-*")) < 4:
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
 """
 
 
