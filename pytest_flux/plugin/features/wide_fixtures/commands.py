@@ -18,7 +18,8 @@ from pytest_flux.system.unpatched import os
 
 # All sockets of an instance are in one directory.
 _SOCKET_DIRECTORY = re.compile(r"(?:local|ssh)://.*/")
-_FLUX_COMMAND = re.compile(r"(?:(?:do|then|exec|env|\w+=\S*|timeout \S+|xargs(?: -\w+)*)\s+)*(?:\S*/)?flux\s")
+_FLUX_COMMAND = re.compile(r"(?:(?:do|exec|env|\w+=\S*|timeout \S+|xargs(?: -\w+)*)\s+)*(?:\S*/)?flux\s")
+_SHELL_SCAFFOLDING = re.compile(r"(?:cd|echo|export|for|set)\s|(?:do|done)?$")
 _recording: list[Commands] = []
 
 
@@ -71,14 +72,13 @@ class Commands:
 
 
 def _runs_flux(words: list[str]) -> bool:
-    """Whether the exit status is that of `flux`. Any other command in the last line of a script may be a check."""
+    """Whether the exit status is that of `flux`. Any other command of a script may be a check that has ended it."""
     match words:
         case [program, *_] if os.path.basename(program) == "flux":
             return True
         case [shell, flags, script, *_] if shell.endswith("sh") and flags.endswith("c"):
-            lines = [line for line in map(str.strip, re.split("[;\n]", script)) if line not in ("", "done", "fi")]
-            commands = [each.strip() for line in lines[-1:] for each in re.split(r"&&|\|+", line)]
-            commands = [each for each in commands if not each.startswith("cd ")]
+            commands = [each.strip() for each in re.split(r"&&|[;|\n]", script)]
+            commands = [each for each in commands if not _SHELL_SCAFFOLDING.match(each)]
             return bool(commands) and all(map(_FLUX_COMMAND.match, commands))
     return _FLUX_COMMAND.match(" ".join(words)) is not None
 
