@@ -168,7 +168,19 @@ class Faults:
             self._wait_for_effects()
             with self._lock:
                 self._raise_pending_error(caught_in)
-                self._plan.check_conditions()
+                self._check_unless_exited()
+
+    def _check_unless_exited(self) -> None:
+        """Check the conditions. Rank 0 may exit meanwhile, because `flux shutdown` returns before it does."""
+        conditions = list(self._plan.conditions)
+        try:
+            self._plan.check_conditions()
+        except (ConnectionError, FileNotFoundError):
+            if self._is_reachable():
+                raise
+            # The condition has not failed, so it still applies after a restart.
+            self._plan.conditions, self._plan.last_broken = conditions, None
+            self._report_unchecked("rank 0 does not respond")
 
     def _report_unchecked(self, reason: str) -> None:
         """Internal: say that the conditions have missed their last check, if there are any."""

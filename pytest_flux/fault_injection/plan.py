@@ -170,12 +170,18 @@ class Plan:
             condition = invariant.condition
             try:
                 if not is_true(condition(self._flux), "faults.always()"):
-                    name = getattr(condition, "__name__", repr(condition))
-                    raise Broken(f"{name} is false at {self._instance_time():%Y-%m-%d %H:%M:%S}")
+                    raise Broken(self._describe_broken(condition))
             except BaseException:
                 self.conditions.remove(invariant)
                 self.last_broken = invariant
                 raise
+
+    def _describe_broken(self, condition: Condition) -> str:
+        text = f"{getattr(condition, '__name__', repr(condition))} is false"
+        # The instance may have exited since the call, which must not hide the result.
+        with suppress(ConnectionError, FileNotFoundError):
+            text += f" at {self._instance_time():%Y-%m-%d %H:%M:%S}"
+        return text
 
     def end_all(self) -> None:
         """End the faults that are in effect."""

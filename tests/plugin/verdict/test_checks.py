@@ -61,7 +61,8 @@ def run_cells(pytester, run_pytest, table, *options):
         )
         result = judge(EVIDENCE[cell[0]], wrong, correct)
         expected = next((result for pattern, result, _ in EXCEPTIONS if re.fullmatch(pattern, name)), "right")
-        if result != expected:
+        # After `flux shutdown`, rank 0 may still answer the last check, and then there is no notice to repeat.
+        if result != expected and (result, expected) != ("right", REPEATED):
             problems.append(f"{name}: {result}: {wrong} {correct}")
     return problems
 

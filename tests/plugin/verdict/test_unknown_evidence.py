@@ -44,6 +44,47 @@ def test_only_a_filter_that_needs_the_instance_gets_a_notice(run):
     assert notices_of(result, "test_other_filter") + notices_of(result, "test_no_jobs") == []
 
 
+def test_rank_0_exits_during_the_last_check_of_a_condition(run, engine):
+    """That can happen after `flux shutdown`, which returns shortly before the exit."""
+    source = """
+        import threading, pytest
+
+        def in_last_check(flux, condition):
+            thread = threading.current_thread()
+            flux.faults.always(lambda _: threading.current_thread() is not thread or condition())
+
+        def shut_down(flux):
+            flux.run("flux shutdown", check=True)
+            flux.brokers[0].wait()
+
+        def test_interrupted(flux_instance):
+            def has_size():
+                shut_down(flux_instance)
+                return flux_instance.getattr("size")
+            in_last_check(flux_instance, has_size)
+
+        def test_false(flux_instance):
+            def is_fine():
+                shut_down(flux_instance)
+                return False
+            in_last_check(flux_instance, is_fine)
+
+        def test_other_connection(flux_instance):
+            def has_database():
+                raise ConnectionRefusedError("no database")
+            in_last_check(flux_instance, has_database)
+    """
+    result = run(source, f"--flux-broker={engine}")
+    result.assert_outcomes(passed=1, failed=2)
+    result.stdout.fnmatch_lines_random(
+        [
+            "*::test_interrupted: the conditions of faults.always() could not be checked once more, *",
+            "E *Broken: <lambda> is false",
+            "E *ConnectionRefusedError: no database",
+        ]
+    )
+
+
 @produces("rejections-not-recorded")
 @avoids("rejections-not-recorded")
 def test_a_job_with_unknown_steps_hides_nothing(run, engine):
