@@ -19,7 +19,10 @@ from pytest_flux.system.unpatched import os
 # All sockets of an instance are in one directory.
 _SOCKET_DIRECTORY = re.compile(r"(?:local|ssh)://.*/")
 _FLUX_COMMAND = re.compile(r"(?:(?:do|exec|env|\w+=\S*|timeout \S+|xargs(?: -\w+)*)\s+)*(?:\S*/)?flux\s")
-_SHELL_SCAFFOLDING = re.compile(r"(?:cd|echo|export|for|set)\s|(?:do|done)?$")
+# A redirection or ${NAME:?} can make these fail.
+_SHELL_SCAFFOLDING = re.compile(r"(?:cd|echo|export|for|set)\s[^<>?]*|do|done")
+_COMMENT_OR_CONTINUATION = re.compile(r"^\s*#.*|\\\n", re.MULTILINE)
+_SEPARATOR = re.compile(r"[;|\n]|(?<![<>])&(?!>)")
 _recording: list[Commands] = []
 
 
@@ -77,8 +80,8 @@ def _runs_flux(words: list[str]) -> bool:
         case [program, *_] if os.path.basename(program) == "flux":
             return True
         case [shell, flags, script, *_] if shell.endswith("sh") and flags.endswith("c"):
-            commands = [each.strip() for each in re.split(r"&&|[;|\n]", script)]
-            commands = [each for each in commands if not _SHELL_SCAFFOLDING.match(each)]
+            parts = map(str.strip, _SEPARATOR.split(_COMMENT_OR_CONTINUATION.sub("", script)))
+            commands = [each for each in parts if each and not _SHELL_SCAFFOLDING.fullmatch(each)]
             return bool(commands) and all(map(_FLUX_COMMAND.match, commands))
     return _FLUX_COMMAND.match(" ".join(words)) is not None
 
