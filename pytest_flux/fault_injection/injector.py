@@ -175,7 +175,7 @@ class Faults:
         conditions = list(self._plan.conditions)
         try:
             self._plan.check_conditions()
-        except (ConnectionError, FileNotFoundError):
+        except ConnectionError:
             if self._is_reachable():
                 raise
             # The condition has not failed, so it still applies after a restart.

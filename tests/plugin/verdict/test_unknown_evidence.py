@@ -69,13 +69,19 @@ def test_rank_0_exits_during_the_last_check_of_a_condition(run, engine):
                 return False
             in_last_check(flux_instance, is_fine)
 
+        def test_missing_file(flux_instance):
+            def has_result():
+                shut_down(flux_instance)
+                return open("absent")
+            in_last_check(flux_instance, has_result)
+
         def test_other_connection(flux_instance):
             def has_database():
                 raise ConnectionRefusedError("no database")
             in_last_check(flux_instance, has_database)
     """
     result = run(source, f"--flux-broker={engine}")
-    result.assert_outcomes(passed=1, failed=2)
+    result.assert_outcomes(passed=1, failed=3)
     result.stdout.fnmatch_lines_random(
         [
             "*::test_interrupted: the conditions of faults.always() could not be checked once more, *",
