@@ -19,10 +19,9 @@ from pytest_flux.system.unpatched import os
 # All sockets of an instance are in one directory.
 _SOCKET_DIRECTORY = re.compile(r"(?:local|ssh)://.*/")
 _FLUX_COMMAND = re.compile(r"(?:(?:do|exec|env|\w+=\S*|timeout \S+|xargs(?: -\w+)*)\s+)*(?:\S*/)?flux\s")
-# A redirection or ${NAME:?} can make these fail.
-_SHELL_SCAFFOLDING = re.compile(r"(?:cd|echo|export|for|set)\s[^<>?]*|do|done")
-_COMMENT_OR_CONTINUATION = re.compile(r"^\s*#.*|\\\n", re.MULTILINE)
-_SEPARATOR = re.compile(r"[;|\n]|(?<![<>])&(?!>)")
+# Comments, line continuations and redirections that cannot fail.
+_HARMLESS_SYNTAX = re.compile(r"^\s*#.*|\\\n|[&\d]?>\s*(?:/dev/null|&\d)", re.MULTILINE)
+_HARMLESS_COMMAND = re.compile(r"set -[ex]+|(?:echo|for)\s.*|do|done")
 _recording: list[Commands] = []
 
 
@@ -75,15 +74,28 @@ class Commands:
 
 
 def _runs_flux(words: list[str]) -> bool:
-    """Whether the exit status is that of `flux`. Any other command of a script may be a check that has ended it."""
+    """Whether the exit status is that of `flux`."""
     match words:
         case [program, *_] if os.path.basename(program) == "flux":
             return True
         case [shell, flags, script, *_] if shell.endswith("sh") and flags.endswith("c"):
-            parts = map(str.strip, _SEPARATOR.split(_COMMENT_OR_CONTINUATION.sub("", script)))
-            commands = [each for each in parts if each and not _SHELL_SCAFFOLDING.fullmatch(each)]
-            return bool(commands) and all(map(_FLUX_COMMAND.match, commands))
+            return _only_flux_can_fail(script)
     return _FLUX_COMMAND.match(" ".join(words)) is not None
+
+
+def _only_flux_can_fail(script: str) -> bool:
+    """Anything else in a shell script may be a check or a mistake, so when in doubt, its error stays an error."""
+    script = _HARMLESS_SYNTAX.sub("", script)
+    if any(text in script for text in ("<", ">", "${")):
+        return False
+    commands = [each for each in map(str.strip, re.split(r"[;|&\n]", script)) if each and not _is_harmless(each)]
+    return bool(commands) and all(map(_FLUX_COMMAND.match, commands))
+
+
+def _is_harmless(command: str) -> bool:
+    if command.startswith("cd /"):
+        return os.path.isdir(command.removeprefix("cd "))
+    return _HARMLESS_COMMAND.fullmatch(command) is not None
 
 
 def _directories_in(strings: Iterable[str]) -> set[str]:
