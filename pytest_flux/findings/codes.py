@@ -110,6 +110,12 @@ CODES = {
         " refers to the real program by its path or puts that program on ``PATH``. Create a stand-in for the "
         "path, or give the code the stand-in's ``path``.",
     ),
+    "stand-in-missed": Code(
+        NOTICE,
+        "stand-ins that came too late",
+        "The command of a job names a stand-in, but the job has ended without calling it, so the real program may "
+        "have run. Call ``program()`` before the job is submitted.",
+    ),
     "job-without-path": Code(
         NOTICE,
         "jobs that would not find their program",
@@ -145,6 +151,11 @@ CODES = {
         "empty job lists that omit saved jobs",
         "``jobs`` or ``wait_all()`` was empty, although the instance has jobs from a dump or a statedir. These lists "
         "contain only new jobs, so a loop over them has checked nothing.",
+    ),
+    "state-damaged": Code(
+        NOTICE,
+        "saved state that is damaged",
+        "The instance was recovered from an empty or truncated dump or database, so jobs and keys may be missing.",
     ),
     "marker-without-instance": Code(
         NOTICE,
@@ -442,6 +453,8 @@ CODES = {
     "no-job-services": _cause("The instance's ``personality`` setting leaves out the services that run jobs."),
     "no-jobs": _cause("No job has reached any of the test's instances."),
     "python-off-clock": _cause("A job runs Python outside ``follow(processes=True)``, so it sees real time."),
+    "command-failed": _cause("A ``flux`` command has failed with an error message during the test."),
+    "request-failed": _cause("A request through the Python bindings has failed during the test."),
     "stand-in-unused": _cause(
         "A stand-in was never called. Make this an error to catch every stand-in that is bypassed entirely."
     ),
