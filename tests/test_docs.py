@@ -98,6 +98,16 @@ def _problem(reference: str) -> str | None:
     return f"{reference}: {reason}; {wanted} is in {', '.join(moved) or 'no file'}"
 
 
+def _uses_release(source: str, release: str) -> bool:
+    """Whether a string in the code names a release. Comments and docstrings do not affect the behaviour."""
+    if release not in source:
+        return False
+    nodes = list(ast.walk(ast.parse(source)))
+    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    values = [node.value for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]
+    return any(isinstance(value, str) and re.search(rf"\b{re.escape(release)}\b", value) for value in values)
+
+
 @pytest.mark.parametrize("page", ["reference.rst", "embedded.rst", "install.rst"])
 def test_written_pages_are_current(page: str) -> None:
     pages = runpy.run_path(str(DOCS / "reference.py"))["render"]()
@@ -131,17 +141,29 @@ def test_each_setting_has_one_row_in_the_reference() -> None:
 
 
 def test_the_followed_release_is_named_in_one_place() -> None:
-    """Other files may name it only for a fact about that very release, which stays true after the next one."""
-    package = ROOT / "pytest_flux"
+    """Other code may name it only for a fact about that very release, which stays true after the next one."""
     release = FOLLOWED.removesuffix(".0")
-    naming = {str(path.relative_to(package)) for path in package.rglob("*.py") if release in path.read_text("utf-8")}
-    facts = {
-        "embedded/broker/services/job_manager.py",
-        "embedded/commands/submit/request.py",
-        "plugin/instances/sharing/facts_query.py",
-        "protocol/release_features.py",
+    naming = {
+        str(path.relative_to(PACKAGE))
+        for path in PACKAGE.rglob("*.py")
+        if _uses_release(path.read_text(encoding="utf-8"), release)
     }
+    facts = {"embedded/commands/submit/request.py", "protocol/release_features.py"}
     assert naming - facts == {"protocol/release.py"}
+
+
+@pytest.mark.parametrize(
+    ("source", "is_used"),
+    [
+        ('VERSION = "0.88.0"', True),
+        ('print(f"{name} follows 0.88.")', True),
+        ("size = 1  # as in 0.88", False),
+        ('def run():\n    """As in 0.88."""', False),
+        ('ratio = "10.88 or 0.885"', False),
+    ],
+)
+def test_only_code_counts_as_naming_a_release(source: str, is_used: bool) -> None:
+    assert _uses_release(source, "0.88") == is_used
 
 
 @pytest.mark.parametrize("index", [DOCS / "index.rst", MAP / "index.rst"], ids=["docs", "architecture"])

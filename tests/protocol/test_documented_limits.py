@@ -11,13 +11,69 @@ from pytest_flux.protocol import limits
 
 UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 NEVER_REJECT = {"UNREAD_IN_MEMORY", "UNREAD_OF_PEER"}
+# The words with which docs/sizes.rst states each limit. Many limits have the same value, so that alone proves nothing.
+STATEMENTS = {
+    "MAX_IDS": "can contain {} ids",
+    "MAX_HOSTS": "A hostlist can contain {} names",
+    "MAX_NODES": "An instance can have {} nodes",
+    "MAX_CORES": "A node can have {} cores",
+    "MAX_RESOURCE_BITS": "All nodes together can have {} cores",
+    "MAX_RESOURCE_DEPTH": "{} levels of resources",
+    "MAX_TREE_DEPTH": "KVS can be nested {} levels",
+    "MAX_STEPS": "KVS transaction can have {} components",
+    "MAX_TASKS": "A job can have {} tasks",
+    "MAX_CONDENSED_TASKS": "on fake nodes can have {} tasks",
+    "MAX_FAKE_TASKS": "{} task processes",
+    "MAX_FAKE_BROKERS": "{} brokers for batch jobs",
+    "MAX_SHELLS": "{} tasks, and as many job shells",
+    "MAX_PMI": "{} of keys and values through PMI",
+    "LEAST_PMI": "each node can use at least {}",
+    "MAX_DEPENDENCIES": "{} dependencies",
+    "MAX_FILES": "{} attached files",
+    "MAX_CONSTRAINT_DEPTH": "operators in {} levels",
+    "MAX_CONSTRAINT_TERMS": "{} operators",
+    "MAX_CONSTRAINT_VALUES": "levels, {} values",
+    "MAX_PARENTHESES": "{} levels of parentheses",
+    "MAX_PARTS": "long and have {} parts",
+    "MAX_JSON": "JSON document can take {}",
+    "MAX_CONFIG_FILE": "``resource.path``, can be {}",
+    "MAX_SITE_BYTES": "All files together can be {}",
+    "MAX_SITE_GRAPH": "this graph can be {}",
+    "MAX_SITE_TOML": "TOML files can contain {} characters",
+    "MAX_SITE_VALUES": "configuration can have {} values",
+    "MAX_SITE_KEYS": "{} keys in one table",
+    "MAX_CONFIG_DEPTH": "{} levels of nesting",
+    "MAX_SITE_DOCUMENTS": "{} documents",
+    "MAX_BANKS": "You can have {} `banks",
+    "MAX_SITE_BANKS": "The whole site can have {} banks",
+    "MAX_TRACE_LINE": "`job trace <replay.rst>`_ can be {}",
+    "MAX_TRACE_JOB_LIST": "a single line, can be {}",
+    "MAX_TEMPLATE": "can expand to {} characters",
+    "MAX_FIELD_WIDTH": "{} characters wide",
+    "UNREAD_ON_FULL_DISK": "({} while the disk is full)",
+    "UNREAD_OF_CLIENT": "{} of messages that it has not read",
+    "UNREAD_OF_CLIENTS": "{} of unread messages",
+    "UNFINISHED_OF_CLIENTS": "{} of messages that they have only partly sent",
+    "OPEN_REQUESTS_OF_CLIENT": "One client can have {} unanswered requests",
+    "OPEN_REQUESTS_OF_CLIENTS": "together can have {} unanswered requests",
+    "FEW_OPEN_REQUESTS": "each client can still have {}",
+    "MAX_WAITING": "only {} bytes if the broker has to keep",
+    "MAX_NAME": "route can be {} bytes",
+    "NAMES_OF_CLIENT": "{} of subscribed topics",
+    "SUBSCRIPTIONS_OF_CLIENT": "{} event subscriptions",
+}
 
 
-def test_every_limit_is_in_the_manual():
-    page = (Path(__file__).parents[2] / "docs/sizes.rst").read_text(encoding="utf-8").replace(",", "")
-    stated = {int(number) * UNITS[unit] for number, unit in re.findall(r"(\d+)\s*([KMG]iB)?", page)}
-    missing = {name for name, value in vars(limits).items() if type(value) is int and value not in stated}
-    assert missing <= NEVER_REJECT
+def test_every_limit_has_a_statement():
+    assert {name for name, value in vars(limits).items() if type(value) is int} - NEVER_REJECT == set(STATEMENTS)
+
+
+@pytest.mark.parametrize("name", STATEMENTS)
+def test_the_manual_states_the_limit(name):
+    page = " ".join((Path(__file__).parents[2] / "docs/sizes.rst").read_text(encoding="utf-8").split())
+    before, after = map(re.escape, STATEMENTS[name].split("{}"))
+    found = re.findall(rf"{before}(\d+(?:,\d+)*)(?: ([KMG]iB))?{after}", page)
+    assert [int(number.replace(",", "")) * UNITS[unit] for number, unit in found] == [getattr(limits, name)]
 
 
 @pytest.mark.parametrize(
