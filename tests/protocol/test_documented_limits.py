@@ -11,7 +11,7 @@ from pytest_flux.protocol import limits
 
 UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 NEVER_REJECT = {"UNREAD_IN_MEMORY", "UNREAD_OF_PEER"}
-# The words with which docs/sizes.rst states each limit. Many limits have the same value, so that alone proves nothing.
+# The words with which docs/sizes.rst states each limit. Many share a value, so the value alone proves nothing.
 STATEMENTS = {
     "MAX_IDS": "can contain {} ids",
     "MAX_HOSTS": "A hostlist can contain {} names",
