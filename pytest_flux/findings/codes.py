@@ -96,6 +96,12 @@ CODES = {
         _NOT_PORTABLE,
         "A file or setting that was passed with ``cluster=`` is ignored, or is only partly simulated.",
     ),
+    "site-count": Code(
+        NOTICE,
+        "ids in a site's files that look like counts",
+        'A value such as ``cores = "96"`` gives a node only one core, as in flux-core. '
+        'For 96 cores, write ``"0-95"``.',
+    ),
     "needs-owner": Code(
         NOTICE,
         "needs owner rights, which users of this site lack",
@@ -409,6 +415,7 @@ CODES = {
     ),
     "mpi-mismatch": _cause("A job's Open MPI cannot use the PMI that the instance offers."),
     "outside-environ": _cause("The test has used ``flux`` or ``FLUX_URI`` outside ``run()`` and ``environ()``."),
+    "no-flux-uri": _cause("A guest's code has read ``FLUX_URI``, which is not set on a login node."),
     "isolated": _cause("The test seems to need your own instance, which `flux_isolate <real-jobs.rst>`_ hides."),
     "stale-handle": _cause(
         "The test has used a ``flux.Flux`` handle that is connected to an earlier test's instance."

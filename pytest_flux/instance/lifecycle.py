@@ -161,6 +161,8 @@ class Lifecycle:
         assert self.run.preparation is not None
         for note in self.run.preparation.spec.notes:
             findings.report(findings.Finding("site-setting", f"cluster: {note}"))
+        for note in self.run.preparation.spec.count_notes:
+            findings.report(findings.Finding("site-count", f"cluster: {note}"))
 
     def _begin_epoch(self) -> None:
         # The first run needs no request, because no Job is older than it.

@@ -191,6 +191,8 @@ def announcement(spec: LaunchSpec, argv: list[str], rank: int | None) -> str:
         from pytest_flux.pedantic import PREFIX
 
         lines += "".join(f"{PREFIX}cluster: {note}\n" for note in spec.notes)
+    if not rank:
+        lines += "".join(f"flux-start: cluster: {note}\n" for note in spec.count_notes)
     if spec.verbose >= 1:
         prefix = "" if rank is None else f"{rank}: "
         lines += f"flux-start: {prefix}{' '.join(argv)}\n"

@@ -41,6 +41,7 @@ class LaunchSpec(NamedTuple):
     ``pedantic`` makes embedded brokers as unforgiving as flux-core; real brokers need no such option.
     ``role`` is one of ROLES. ``admits_guests`` says that the users of the modelled site are guests.
     ``notes`` name the parts of the site's files that the instance does not use.
+    ``count_notes`` name the ids in these files that look like counts.
     ``sandbox`` has the fields of a ``sandbox/policy.py:Policy``. It is empty until the launch has been prepared.
     ``cores`` and ``gpus`` are the counts that each broker offers. If both are None, it offers those of the machine.
     ``resources`` is an R (RFC 20) in JSON, which the brokers use instead of discovering theirs.
@@ -90,6 +91,7 @@ class LaunchSpec(NamedTuple):
     wants_named_nodes: bool = False
     has_named_nodes: bool = False
     named_resources: str | None = None
+    count_notes: tuple[str, ...] = ()
 
     @property
     def has_custom_socket(self) -> bool:
