@@ -83,8 +83,8 @@ def preload_clock() -> None:
 
 def preload() -> None:
     """Import the modules that sessions and brokers use, so that all of them share the memory."""
-    import ctypes
     import gc
+    from contextlib import suppress
     from importlib import import_module
 
     from pytest_flux.embedded.broker import main
@@ -96,7 +96,9 @@ def preload() -> None:
     except ImportError:
         # Ignore the error: the session that needs the module reports it.
         pass
-    ctypes.CDLL(None)
+    # For prctl(2), in optional_features.py. Python can be built without this module.
+    with suppress(ImportError):
+        import_module("_ctypes")
     # The program has disabled the collector, because imports create many objects and little garbage.
     gc.freeze()
     gc.enable()
