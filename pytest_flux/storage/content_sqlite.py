@@ -153,7 +153,7 @@ _PRUNE = "DELETE FROM checkpt_v2 WHERE id NOT IN (SELECT id FROM checkpt_v2 ORDE
 _CREATE_OLD = "CREATE TABLE IF NOT EXISTS checkpt (key TEXT UNIQUE, value TEXT)"
 _NEWEST = "SELECT value FROM checkpt_v2 ORDER BY id DESC LIMIT 1"
 _NEWEST_OLD = "SELECT value FROM checkpt WHERE key = 'kvs-primary' LIMIT 1"
-_MARK = "UPDATE objects SET epoch = MAX(epoch, ?1) WHERE hash = CAST(?2 AS TEXT)"
+_MARK = "UPDATE objects SET epoch = MAX(epoch, ?) WHERE hash = CAST(? AS TEXT)"
 
 
 class SqliteBacking:
