@@ -130,7 +130,10 @@ def _wait_with_function(test: _socket.socket, descriptors: list[int]) -> None:
     try:
         if not connection.connect_ex(clock):
             connection.sendall(alarm)
-        select.select([test.fileno(), *descriptors], [], [])
+        poll = select.poll()
+        for descriptor in (test.fileno(), *descriptors):
+            poll.register(descriptor, select.POLLIN)
+        poll.poll()
     finally:
         connection.close()
         for descriptor in descriptors:

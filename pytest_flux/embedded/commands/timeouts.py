@@ -18,8 +18,11 @@ def wait_for_response(flux: Flux, rpc: Rpc, timeout: float | None) -> None:
         if (alarm := start_alarm(timeout, or_real=True)) is not None:
             try:
                 flux.flush()
+                poll = select.poll()
+                for each in (flux, alarm):
+                    poll.register(each.fileno(), select.POLLIN)
                 while not rpc.is_ready():
-                    if flux.fileno() in select.select([flux.fileno(), alarm.fileno()], [], [])[0]:
+                    if flux.fileno() in dict(poll.poll()):
                         flux.dispatch()
                     elif alarm.recv(1):
                         raise TimeoutError
