@@ -73,7 +73,16 @@ def add_connector_path(environ: MutableMapping[str, str], libexec: str) -> None:
 
 def instance_uri(environ: Mapping[str, str]) -> str:
     """The URI of the instance that a process runs in, or on whose login node; '' if there is none."""
-    return environ.get("FLUX_URI") or environ.get(SYSTEM_URI, "")
+    return trim_uri(environ.get("FLUX_URI", "")) or environ.get(SYSTEM_URI, "")
+
+
+def trim_uri(uri: str) -> str:
+    """Remove the white space that flux-core ignores at the end of a URI."""
+    if uri.startswith("ssh://"):
+        # The path is the last word of a command for the remote shell, so a newline does no harm either.
+        return uri.rstrip(" \t\n")
+    # A value that is only white space must stay invalid: an empty one would select the system instance.
+    return uri.rstrip(" \t") or uri
 
 
 def is_blocked(environ: Mapping[str, str]) -> bool:

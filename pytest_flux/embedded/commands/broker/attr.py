@@ -6,6 +6,7 @@ import os
 
 from pytest_flux.embedded.commands.command import Command, Context, explaining, naming
 from pytest_flux.environment import fake_node
+from pytest_flux.environment.login_node import trim_uri
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
 
@@ -26,7 +27,7 @@ def get_attribute(options: Options, context: Context) -> int:
 def _of_fake_node(name: str, flux: Flux) -> str | None:
     """The rank or host name of a task's fake node. The broker would answer with its own."""
     variable = {"rank": fake_node.RANK, "hostname": fake_node.HOST}.get(name)
-    if variable is None or fake_node.RANK not in os.environ or flux.uri != os.environ.get("FLUX_URI"):
+    if variable is None or fake_node.RANK not in os.environ or flux.uri != trim_uri(os.environ.get("FLUX_URI", "")):
         return None
     return os.environ.get(variable)
 
