@@ -37,23 +37,22 @@ this moment.
 
 from __future__ import annotations
 
-import _signal  # type: ignore[import-not-found]  # saves memory: see launcher/spawn.py
+import _signal  # type: ignore[import-not-found]  # `signal` would slow down `flux run`, and cost memory
 import math
-from collections import deque
-from collections.abc import Callable
 
+from pytest_flux.protocol.containers import deque
 from pytest_flux.reactor.clock import Clock, Timer
 from pytest_flux.system.optional_features import epoll
-from pytest_flux.system.unpatched import os, select, signal, time
+from pytest_flux.system.unpatched import os, select, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
-
-Callback = Callable[[], None]
-StatusCallback = Callable[[int], None]
-ErrorCallback = Callable[[Exception, object], None]
+    Callback = Callable[[], None]
+    StatusCallback = Callable[[int], None]
+    ErrorCallback = Callable[[Exception, object], None]
 
 # Do not import `selectors`: that would cost 0.1 MiB in each broker.
 # poll and epoll have the same numbers for readable and writable. Both also report errors and hangups, which callbacks
@@ -186,7 +185,7 @@ class Reactor:
     def close(self) -> None:
         """Release our descriptors and signal handlers. Watched descriptors belong to others and stay open."""
         if self._wakeup is not None:
-            signal.set_wakeup_fd(-1)
+            _signal.set_wakeup_fd(-1)
             for signum, handler in self._previous.items():
                 _signal.signal(signum, handler)
             for fd in self._wakeup:
@@ -317,13 +316,13 @@ class Reactor:
             for fd in self._wakeup:
                 os.set_blocking(fd, False)
             self.on_readable(self._wakeup[0], self._read_signals)
-            signal.set_wakeup_fd(self._wakeup[1], warn_on_full_buffer=False)
+            _signal.set_wakeup_fd(self._wakeup[1], warn_on_full_buffer=False)
         if signum not in self._previous:
             self._previous[signum] = _signal.signal(signum, self._note_signal)
         self._signals[signum] = callback
 
     def _note_signal(self, signum: int, _frame: object) -> None:
-        if signum != signal.SIGCHLD:
+        if signum != _signal.SIGCHLD:
             self._is_signalled = True
 
     def _read_signals(self) -> None:
@@ -345,8 +344,8 @@ class Reactor:
         reaped silently.
         """
         self._children[pid] = (ended, stopped)
-        if signal.SIGCHLD not in self._signals:
-            self.on_signal(signal.SIGCHLD, lambda _: self.reap())
+        if _signal.SIGCHLD not in self._signals:
+            self.on_signal(_signal.SIGCHLD, lambda _: self.reap())
             self.call_soon(self.reap)
 
     def reap(self) -> None:

@@ -12,10 +12,10 @@ process of an instance imports it.
 
 from __future__ import annotations
 
+import _signal  # type: ignore[import-not-found]  # `signal` imports `enum`, which is slow
 import sys
-from functools import cache
 
-from pytest_flux.system.unpatched import open, os, select, signal
+from pytest_flux.system.unpatched import open, os, select
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ def become_subreaper() -> bool:
 
 def wake_with_parent() -> None:
     """Get SIGCONT when our parent dies, if the system supports it. Children do not inherit this."""
-    _prctl(_PR_SET_PDEATHSIG, signal.SIGCONT)
+    _prctl(_PR_SET_PDEATHSIG, _signal.SIGCONT)
 
 
 def _prctl(option: int, value: int | bytes) -> bool:
@@ -86,9 +86,9 @@ def wait_for_signal(signals: Iterable[int]) -> tuple[int, bool]:
     ``signals`` need not include SIGTSTP (^Z). The terminal sends it to the whole group, so the kernel stops each
     process without our help.
     """
-    if not hasattr(signal, "sigwaitinfo"):
-        return signal.sigwait(signals), False
-    received = signal.sigwaitinfo(signals)
+    if not hasattr(_signal, "sigwaitinfo"):
+        return _signal.sigwait(signals), False
+    received = _signal.sigwaitinfo(signals)
     return received.si_signo, received.si_code == _SI_KERNEL
 
 
@@ -122,7 +122,6 @@ def room_for_writing(descriptor: int) -> int:
     return max(1, min(select.PIPE_BUF, size - waiting))
 
 
-@cache
 def terminals_hang_up() -> bool:
     """Whether the reader of a pseudo-terminal is told when no process has the other end open any more."""
     leader, follower = os.openpty()
@@ -221,4 +220,4 @@ def read_umask() -> int:
 
 def has_timed_signal_waits() -> bool:
     """Whether the system has ``sigtimedwait`` and real-time signals. macOS has neither."""
-    return hasattr(signal, "sigtimedwait") and hasattr(signal, "SIGRTMAX")
+    return hasattr(_signal, "sigtimedwait") and hasattr(_signal, "SIGRTMAX")

@@ -15,6 +15,7 @@ import os
 import struct
 import termios
 from collections.abc import Callable
+from functools import cache
 
 from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec.options import ShellFailure
@@ -24,7 +25,7 @@ from pytest_flux.protocol.ioencode import decode_data, encode_data
 from pytest_flux.protocol.limits import MAX_TASKS, limit_note
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.reactor.pipe import PipeWriter
-from pytest_flux.system.optional_features import terminals_hang_up
+from pytest_flux.system import optional_features
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -42,6 +43,8 @@ LIST = "terminus.list"
 _CHUNK = 4096
 _SIZE = (25, 80)
 _MODES = {"rw": (True, True), "ro": (True, False), "wo": (False, True)}
+
+terminals_hang_up = cache(optional_features.terminals_hang_up)
 
 
 class TerminalOptions(NamedTuple):

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
-import shlex
 import sys
 import time
 
@@ -349,9 +347,10 @@ COMMANDS = (
 
 
 # Batch scripts can contain options: the directives of RFC 36, lines such as ``# flux: -N4 --queue=debug``.
+# Only unusual lines need `re` and `shlex`, whose import would take a fifth of the time of the command.
 
-_LINE = re.compile(r"([^\w]*)((?:flux|FLUX):)(.*)")
-_MISSPELT = re.compile(r"\s*[^\w\s]+\s*((?i:flux):\s*|FLUX\s+)--?\w")
+_TAGS = ("flux:", "FLUX:")
+_MISSPELT = r"\s*[^\w\s]+\s*((?i:flux):\s*|FLUX\s+)--?\w"
 """Comments that look like directives, but flux-core ignores them: ``#Flux: -n1``, ``#FLUX -n1``."""
 _TRIPLE = ('"""', "'''")
 
@@ -396,11 +395,14 @@ class _Parser:
         self._indent = ""
 
     def take(self, number: int, line: str) -> None:
-        match = _LINE.match(line)
-        if match is None:
+        prefix = _prefix_of_flux(line)
+        if prefix is None or not line.startswith(_TAGS, len(prefix)):
+            if prefix and not prefix.isspace():
+                _reject_misspelt(number, line)
             self._other_line(number, line)
             return
-        prefix, tag, value = match.groups()
+        name, colon, value = line.removeprefix(prefix).partition(":")
+        tag = name + colon
         if self._over_since:
             raise ValueError(
                 f"line {number}: orphan '{tag}' detected: directives disabled after line {self._over_since}"
@@ -420,8 +422,6 @@ class _Parser:
             self._add(number, value)
 
     def _other_line(self, number: int, line: str) -> None:
-        if _MISSPELT.match(line):
-            raise ValueError(f"line {number}: not a directive, which begins with 'flux:' or 'FLUX:': {line.strip()}")
         if self._quote:
             where = f"line {self._quote_line}: `{self._quoted[0]}{self._quote}'"
             raise ValueError(f"line {number}: unterminated multi-line quote at {where}")
@@ -435,6 +435,8 @@ class _Parser:
         self._quoted = [value[:-3].lstrip()]
 
     def _continue_quote(self, value: str) -> None:
+        import shlex
+
         closes = value.endswith(self._quote)
         self._quoted.append((value[:-3] if closes else value).removeprefix(self._indent))
         if closes:
@@ -452,8 +454,29 @@ class _Parser:
         self.directives.append(Directive(number, words))
 
 
+def _prefix_of_flux(line: str) -> str | None:
+    """The text before the first word of a line, if that word starts with "flux" in any case."""
+    if "flux" in line.lower():
+        for start, character in enumerate(line):
+            if character.isalnum() or character == "_":
+                return line[:start] if line[start : start + 4].lower() == "flux" else None
+    return None
+
+
+def _reject_misspelt(number: int, line: str) -> None:
+    import re
+
+    if re.match(_MISSPELT, line):
+        raise ValueError(f"line {number}: not a directive, which begins with 'flux:' or 'FLUX:': {line.strip()}")
+
+
 def _escape_quotes(number: int, value: str) -> str:
     """Replace triple-quoted texts by the same texts in shell quotes. Raises ValueError if a quote is not closed."""
+    if value.count('"') + value.count("'") < 3:
+        return value
+    import re
+    import shlex
+
     if any((count := value.count(quote)) and count % 2 == 0 for quote in _TRIPLE):
         return re.sub(r"([\"']{3})(.*)\1", lambda match: shlex.quote(match[2]), value)
     if re.search(r"[\"']{3}.", value):
