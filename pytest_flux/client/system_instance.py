@@ -13,6 +13,7 @@ from pytest_flux.environment import login_node, scratch
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import SUBMISSION_FLAGS
+from pytest_flux.system import pipes
 from pytest_flux.system.unpatched import open, os, shutil, subprocess
 
 _UNSIGNED = ("sign-type=none", "mechanism=none")
@@ -65,7 +66,7 @@ def submit_signed(uri: str, jobspec: bytes, urgency: int, flags: int) -> int:
     environ = {**os.environ, "FLUX_URI": uri, "FLUX_F58_FORCE_ASCII": "1"}
     login_node.unblock(environ)
     try:
-        done = subprocess.run(argv, input=jobspec, env=environ, capture_output=True, timeout=_TIMEOUT, check=False)
+        done = pipes.run(argv, input=jobspec, env=environ, capture_output=True, timeout=_TIMEOUT)
     except subprocess.TimeoutExpired:
         raise TimeoutError(f"{command} job submit: no response within {_TIMEOUT:g} s") from None
     if done.returncode:

@@ -42,6 +42,7 @@ from pytest_flux.protocol.literals import OverlayStatus
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime.errors import MovingClock
 from pytest_flux.simtime.patching.debuggers import despite_pauses
+from pytest_flux.system import pipes
 from pytest_flux.system.unpatched import os, subprocess
 
 if TYPE_CHECKING:
@@ -438,7 +439,7 @@ class FluxInstance(Hinting):
         text, with invalid UTF-8 replaced by U+FFFD; pass ``text=False`` for bytes. ``env=`` replaces the
         environment, except for the instance's ``FLUX_URI`` and `flux` command. Exceptions raised for ``check=True``
         and ``timeout=`` include the output. There is no timeout by default. A timeout also kills the
-        descendants of the program, unless they have cleared their environment; its jobs keep running.
+        descendants of the program, unless they have cleared or overwritten their environment; its jobs keep running.
 
         Two keywords differ from those of :meth:`submit`: there, ``env=`` adds to the environment, and ``input=`` is a
         path instead of the data. ``env={**os.environ, "NAME": "value"}`` means the same in both.
@@ -503,7 +504,7 @@ class FluxInstance(Hinting):
             if options["timeout"] is not None:
                 options["env"] = stack.enter_context(ending_descendants(options["env"]))
             if self._stall_watch() is None:
-                return subprocess.run(argv, **options)
+                return pipes.run(argv, **options)
             return run_unless_stalled(argv, options, self.uri, self.settings.timeout)
 
     def _stall_watch(self) -> StallWatch | None:

@@ -8,7 +8,7 @@ So they are found by a mark in the environment that they inherit.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 from pytest_flux.environment.login_node import instance_uri
@@ -17,6 +17,7 @@ from pytest_flux.instance.started_by import end_and_report, kill_reason, report_
 from pytest_flux.ownership.process import Process, kill_each, with_descendants
 from pytest_flux.ownership.rule import BESIDE, Owner
 from pytest_flux.simtime.driving.stalls import StallWatch
+from pytest_flux.system import pipes
 from pytest_flux.system.unpatched import os, subprocess
 
 _REASON = kill_reason("because run() stopped waiting for its program")
@@ -45,13 +46,7 @@ def run_unless_stalled(
     argv: Sequence[str] | str, options: dict[str, Any], uri: str, stall_timeout: float
 ) -> subprocess.CompletedProcess[str]:
     """Like ``subprocess.run``, but without a timeout, wait for a stopped clock for only ``stall_timeout`` seconds."""
-    data, timeout = options.pop("input", None), options.pop("timeout")
-    pipes = [] if data is None else ["stdin"]
-    if options.pop("capture_output", False):
-        pipes += ["stdout", "stderr"]
-    if given := [name for name in pipes if options.get(name) is not None]:
-        raise ValueError(f"{given[0]} may not be used with {'input' if given[0] == 'stdin' else 'capture_output'}")
-    options.update(dict.fromkeys(pipes, subprocess.PIPE))
+    data, timeout = pipes.request_pipes(options), options.pop("timeout")
     stalls = []
 
     def give_up(error: Exception) -> None:
@@ -63,7 +58,8 @@ def run_unless_stalled(
             kill_each(tree)
             process.kill()
 
-    with subprocess.Popen(argv, **options) as process:
+    process = subprocess.Popen(argv, **options)
+    with pipes.NoSigpipe() if data else nullcontext(), process:
         try:
             watch = StallWatch(uri, stall_timeout, lambda: [process.pid])
             watch.note_call(timeout)

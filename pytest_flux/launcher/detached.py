@@ -14,6 +14,7 @@ from pytest_flux.launcher import forkserver
 from pytest_flux.launcher.rundir import link_target
 from pytest_flux.launcher.signal_pipe import OWNER_HAS_DEADLINE
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.system import pipes
 from pytest_flux.system.current_process import is_readable
 from pytest_flux.system.unpatched import _thread, os, signal, time
 
@@ -116,7 +117,7 @@ class DetachedSession:
         """
         if has_deadline and self._lifeline >= 0 and self.poll() is None:
             with suppress(BrokenPipeError):
-                os.write(self._lifeline, OWNER_HAS_DEADLINE)
+                pipes.write(self._lifeline, OWNER_HAS_DEADLINE)
         self._signal(signal.SIGTERM)
 
     def _signal(self, signum: int) -> None:

@@ -30,6 +30,7 @@ import sys
 
 from pytest_flux.launcher.leftovers import is_superseded
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
+from pytest_flux.system import pipes
 from pytest_flux.system.posix_spawn import posix_spawn
 from pytest_flux.system.unpatched import os
 
@@ -116,7 +117,7 @@ class Sweeper:
     def _write(self, line: bytes) -> None:
         try:
             if self._pipe >= 0:
-                os.write(self._pipe, line)
+                pipes.write(self._pipe, line)
         except BrokenPipeError:
             return
 

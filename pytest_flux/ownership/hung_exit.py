@@ -7,7 +7,8 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from pytest_flux.ownership.process import Process, kill_each
-from pytest_flux.system.unpatched import _thread, os, time
+from pytest_flux.system import pipes
+from pytest_flux.system.unpatched import _thread, time
 
 _GRACE_PERIOD = 2.0
 
@@ -22,8 +23,9 @@ def kill_if_exit_hangs(find: Callable[[], list[Process]], origin: str) -> None:
         time.sleep(_GRACE_PERIOD)
         found = find()
         for process in found:
+            line = f"pytest-flux: killing process {process.pid} {origin}, which blocks the exit\n"
             with suppress(OSError):
-                os.write(2, f"pytest-flux: killing process {process.pid} {origin}, which blocks the exit\n".encode())
+                pipes.write(2, line.encode())
         kill_each(found)
 
     # The functions of atexit run only after those joins, and Python 3.12 starts no thread during its exit.

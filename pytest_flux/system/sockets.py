@@ -26,6 +26,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from typing_extensions import Buffer
+
 __all__ = [
     "AF_UNIX",
     "MSG_DONTWAIT",
@@ -51,14 +53,23 @@ _PEER_CREDENTIALS: int = getattr(_socket, "SO_PEERCRED", 0)
 TCP_KEEPIDLE: int = getattr(_socket, "TCP_KEEPIDLE", 0) or getattr(_socket, "TCP_KEEPALIVE", 0)
 """Seconds until the kernel probes a silent peer. macOS has another name for the option."""
 
+_NO_SIGNAL: int = getattr(_socket, "MSG_NOSIGNAL", 0)
+"""The flag with which a write to a closed connection raises no SIGPIPE. Old versions of macOS lack it."""
+
 _NO_SOCKETS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOTSUP, errno.ENOSYS)
 """The answers of file systems without special files, such as FAT, SMB and the shared folders of virtual machines."""
 
 _INT = struct.calcsize("i")
 
+# Brokers send for each message, and this is faster than super().
+_send, _sendall = _socket.socket.send, _socket.socket.sendall
+
 
 class socket(_socket.socket):  # noqa: N801 - named like its base class
-    """A socket that starts out blocking, whatever a test has passed to ``socket.setdefaulttimeout()``."""
+    """A socket that does not depend on the settings of the process, which tests change.
+
+    It starts out blocking despite ``socket.setdefaulttimeout()``, and never causes SIGPIPE (see ``pipes.py``).
+    """
 
     __slots__ = ()
 
@@ -66,6 +77,14 @@ class socket(_socket.socket):  # noqa: N801 - named like its base class
         super().__init__(family, type, -1, fileno)
         if getdefaulttimeout() is not None:
             self.setblocking(True)
+
+    def send(self, data: Buffer, flags: int = 0, /) -> int:
+        """Send some of the data, and return the number of bytes."""
+        return _send(self, data, flags | _NO_SIGNAL)
+
+    def sendall(self, data: Buffer, flags: int = 0, /) -> None:
+        """Send all of the data."""
+        _sendall(self, data, flags | _NO_SIGNAL)
 
 
 def socketpair(family: int = AF_UNIX, type: int = SOCK_STREAM) -> tuple[socket, socket]:
@@ -134,7 +153,7 @@ def peer_credentials(connection: socket) -> tuple[int, int]:
 def send_descriptors(connection: socket, data: bytes | memoryview, descriptors: Sequence[int]) -> int:
     """Send data, and descriptors along with its first byte. Return how many bytes were sent."""
     rights = struct.pack(f"{len(descriptors)}i", *descriptors)
-    return connection.sendmsg([data], [(SOL_SOCKET, SCM_RIGHTS, rights)])
+    return connection.sendmsg([data], [(SOL_SOCKET, SCM_RIGHTS, rights)], _NO_SIGNAL)
 
 
 def receive_descriptors(connection: socket, size: int, count: int) -> tuple[bytes, list[int]]:

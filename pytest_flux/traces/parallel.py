@@ -22,6 +22,7 @@ from multiprocessing.connection import wait
 from typing import Any, TypeVar
 
 from pytest_flux.system.optional_features import allowed_cpus
+from pytest_flux.system.pipes import NoSigpipe
 
 _Argument = TypeVar("_Argument")
 _Result = TypeVar("_Result")
@@ -98,7 +99,7 @@ def _start() -> subprocess.Popen[bytes] | None:
 
 def _send(process: subprocess.Popen[bytes], task: bytes) -> None:
     assert process.stdin is not None
-    with contextlib.suppress(BrokenPipeError):
+    with NoSigpipe(), contextlib.suppress(BrokenPipeError):
         process.stdin.write(task)
         process.stdin.flush()
 
@@ -119,7 +120,7 @@ def _receive(process: subprocess.Popen[bytes]) -> Any:  # noqa: ANN401 - of the 
 def _close(process: subprocess.Popen[bytes]) -> None:
     for stream in (process.stdin, process.stdout):
         assert stream is not None
-        with contextlib.suppress(BrokenPipeError):
+        with NoSigpipe(), contextlib.suppress(BrokenPipeError):
             stream.close()
 
 

@@ -62,7 +62,9 @@ class State:
 
     def print_now(self, text: str) -> None:
         """Write past pytest's capture, for text that cannot wait for the test's report."""
-        with suppress(OSError):
+        from pytest_flux.system.pipes import NoSigpipe
+
+        with NoSigpipe(), suppress(OSError):
             posix.write(2 if self.terminal is None else self.terminal, f"\n{text}\n".encode(errors="replace"))
 
 

@@ -16,7 +16,7 @@ from pytest_flux.simtime.following.current import (
     current,
 )
 from pytest_flux.simtime.patching.saved_environ import on_clock
-from pytest_flux.system import process_table, unpatched
+from pytest_flux.system import pipes, process_table, unpatched
 from pytest_flux.system.unpatched import os, select
 
 TYPE_CHECKING = False
@@ -64,6 +64,7 @@ def _subprocess_places(subprocess: Any) -> Iterator[Place]:  # noqa: ANN401
         run = FunctionType(private.run.__code__, {**vars(private), "Popen": popen})
         run.__kwdefaults__ = private.run.__kwdefaults__
         yield private, "run", run
+        yield pipes, "start_program", popen
 
 
 def _starting_places(module: Any) -> Iterator[Place]:  # noqa: ANN401

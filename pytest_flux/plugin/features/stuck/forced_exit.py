@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, NoReturn
 from pytest_flux.plugin.features.stuck import location, waits
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.simtime.following.collector import paused_collector
+from pytest_flux.system import pipes
 from pytest_flux.system.program_exit import flush_output
 from pytest_flux.system.unpatched import _thread, os, signal, time
 
@@ -182,4 +183,4 @@ def _say_where(item: pytest.Item, thread: threading.Thread) -> None:
 
 def _write(text: str) -> None:
     with suppress(OSError):
-        os.write(2, text.encode(errors="replace"))
+        pipes.write(2, text.encode(errors="replace"))

@@ -18,6 +18,7 @@ from pytest_flux.launcher import forkserver
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.current import is_forked
 from pytest_flux.protocol.job_request import counted
+from pytest_flux.system.pipes import NoSigpipe
 from pytest_flux.system.unpatched import time
 from pytest_flux.verify.submissions import Recording
 from pytest_flux.verify.verdict import Verdict
@@ -56,7 +57,10 @@ class Service:
         channel.setcallback(partial(self._answer, channel))
 
     def _answer(self, channel: Any, question: str) -> None:  # noqa: ANN401 - of execnet
-        channel.send(dumps(self.verify(*loads(question))))
+        answer = dumps(self.verify(*loads(question)))
+        # The worker may have crashed meanwhile.
+        with NoSigpipe():
+            channel.send(answer)
 
     def verify(self, test: str, recording: Recording) -> Result:
         """Wait for the verdicts on the submissions of a test."""

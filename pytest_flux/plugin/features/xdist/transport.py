@@ -32,6 +32,7 @@ from typing import Any, NamedTuple
 
 from pytest_flux import _host
 from pytest_flux.system.directories import discard_tree, make_socket_directory
+from pytest_flux.system.pipes import NoSigpipe
 from pytest_flux.system.sockets import TCP_KEEPIDLE, bind, is_served
 from pytest_flux.system.unpatched import fcntl, os, select, tempfile, time
 
@@ -266,7 +267,8 @@ def _as_messages(connection: socket.socket) -> Iterator[Connection]:
     _limit(connection, _HANDSHAKE_TIMEOUT)
     messages = Connection(os.dup(connection.fileno()))
     try:
-        yield messages
+        with NoSigpipe():
+            yield messages
     finally:
         messages.close()
         _limit(connection, 0.0)

@@ -43,7 +43,8 @@ from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.ioencode import decode_io
-from pytest_flux.system.unpatched import os, shutil, subprocess, time
+from pytest_flux.system import pipes
+from pytest_flux.system.unpatched import shutil, subprocess, time
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -160,7 +161,7 @@ class Job:
 def _say(line: str) -> None:
     """Print a line to the real standard error, as local workers do, even while output is captured."""
     with contextlib.suppress(OSError):
-        os.write(2, f"{line}\n".encode(errors="replace"))
+        pipes.write(2, f"{line}\n".encode(errors="replace"))
 
 
 class FluxWorkers:
@@ -350,8 +351,12 @@ def _carrier(connection: socket.socket, execmodel: Any) -> Any:  # noqa: ANN401 
         def __init__(self) -> None:
             super().__init__(connection.makefile("wb"), connection.makefile("rb"), execmodel)
 
+        def write(self, data: bytes) -> None:
+            with pipes.NoSigpipe():
+                super().write(data)
+
         def close_write(self) -> None:
-            with contextlib.suppress(OSError):
+            with pipes.NoSigpipe(), contextlib.suppress(OSError):
                 self.outfile.close()
             with contextlib.suppress(OSError):
                 connection.shutdown(socket.SHUT_WR)
