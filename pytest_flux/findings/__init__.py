@@ -4,6 +4,7 @@ A finding is created where the fact is known, crosses processes as data, and bec
 record, and the way to report one in pytest's process or in a broker.
 
 * ``codes``: the table of codes.
+* ``failed_calls``: the table in which commands and the bindings record their errors.
 * ``log``: the file through which brokers, job shells and commands report.
 * ``text``: their order, and their text in each place.
 * ``plugin/verdict/`` filters them, and ``plugin/features/causes/`` searches for causes.

@@ -12,6 +12,7 @@ from contextlib import suppress
 from pytest_flux.environment import scratch
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.findings import Finding, report
+from pytest_flux.findings.failed_calls import FailedCalls
 from pytest_flux.system import line_log
 from pytest_flux.system.unpatched import _thread, os
 
@@ -87,6 +88,7 @@ class FindingLog:
         """The codes that ``stop()`` raises, so that they must not fail the test as well."""
         self.remedies: Mapping[str, str] = {}
         """The remedies, by code, that depend on how the instance was started."""
+        self.failed_calls = FailedCalls()
         self._path = ""
         self._reader = line_log.LineReader("")
         self._is_exclusive = False
@@ -107,6 +109,7 @@ class FindingLog:
             self._reader = line_log.LineReader(self._path)
             if not exclusive:
                 self._reader.read()
+            self.failed_calls.open(directory, exclusive=exclusive)
             _open_logs.append(self)
 
     def read(self) -> None:
@@ -127,6 +130,7 @@ class FindingLog:
         """Report the remaining findings, and remove the file if it is ours."""
         if self in _open_logs:
             _open_logs.remove(self)
+            self.failed_calls.close()
             self.read()
             if self._is_exclusive:
                 with suppress(OSError):

@@ -10,6 +10,8 @@ from pytest_flux.findings import Finding
 from pytest_flux.findings.codes import CODES, ERROR, NOTICE, OBSERVED
 
 _MOST_OF_A_CODE = 3
+_OF_CALLS = ("command-failed", "request-failed")
+_LATEST_CALLS = 4
 _MOST_LINES_OF_A_FACT = 7
 _MOST_LINES_OF_A_NOTICE = 12
 _MOST_TESTS = 5
@@ -73,16 +75,24 @@ def line(finding: Finding, *, is_verbose: bool = True) -> str:
 
 def lines(findings: list[Finding], *, is_verbose: bool = True) -> list[str]:
     """The :func:`line` of each finding. Unless ``is_verbose``, a code gets only a few, and a count of the rest."""
+    totals = Counter(each.code for each in findings)
     counts: Counter[str] = Counter()
     omitted: Counter[str] = Counter()
     shown = []
     for each in findings:
         counts[each.code] += 1
-        if is_verbose or each.is_blamed or counts[each.code] <= _MOST_OF_A_CODE:
+        if is_verbose or each.is_blamed or _is_in_short_list(each.code, counts[each.code], totals[each.code]):
             shown.append(line(each, is_verbose=is_verbose))
         else:
             omitted[each.code] += 1
     return shown + [f"[{code}] and {count} more (-v lists them)" for code, count in omitted.items()]
+
+
+def _is_in_short_list(code: str, number: int, total: int) -> bool:
+    if code in _OF_CALLS:
+        # The first error often causes the others, but a tool may also start with harmless probes.
+        return number == 1 or number > total - _LATEST_CALLS
+    return number <= _MOST_OF_A_CODE
 
 
 def report_sections(

@@ -50,6 +50,10 @@ class Call:
         """Ignore further responses."""
         raise NotImplementedError
 
+    def note_error(self, error: Result) -> None:
+        """Note that the caller has read an error from the future."""
+        raise NotImplementedError
+
 
 class Now:
     """The context of a blocking call on a future: its own reactor and cloned handle."""
@@ -288,7 +292,11 @@ class Future:
             return None
         outcome = self.fatal or self.result
         assert outcome is not None
-        return fail(outcome[0], None) if outcome[0] else outcome[2]
+        if not outcome[0]:
+            return outcome[2]
+        if self.rpc is not None:
+            self.rpc.note_error(outcome)
+        return fail(outcome[0], None)
 
     # -- destruction
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from pytest_flux.embedded.bindings.constants import FLUX_NODEID_ANY, FLUX_NODEID_UPSTREAM
 from pytest_flux.embedded.bindings.dispatch import Dispatch, dispatch_of
 from pytest_flux.embedded.bindings.ffi import NULL, chars, fail, put
-from pytest_flux.embedded.bindings.future import Call, Future
+from pytest_flux.embedded.bindings.future import Call, Future, Result
 from pytest_flux.embedded.bindings.handle import Handle, send
 from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.message import as_payload, flux_msg_get_string, raw_payload, request
@@ -32,15 +33,17 @@ _IMMUTABLE = 1
 class Rpc(Call):
     """Connects a request with its future: passes the responses on to the future."""
 
-    __slots__ = ("dispatch", "finished", "future", "streaming")
+    __slots__ = ("dispatch", "finished", "future", "streaming", "topic", "unread_error")
 
-    def __init__(self, future: Future, matchtag: int, nodeid: int, *, streaming: bool) -> None:
+    def __init__(self, future: Future, topic: str, matchtag: int, nodeid: int, *, streaming: bool) -> None:
         self.future = future
+        self.topic = topic
         self.matchtag = matchtag
         self.nodeid = nodeid
         self.streaming = streaming
         self.finished = False
         self.dispatch: Dispatch | None = None
+        self.unread_error: Result | None = None
 
     def initialize(self, future: Future) -> None:
         """Let the dispatcher of the future's handle deliver the responses."""
@@ -57,11 +60,25 @@ class Rpc(Call):
             self.finish()
         if errnum:
             # Pass on an empty error text as "", not as None: for None, callers would show the message for the errno.
-            self.future.fulfill((errnum, (message.text() or "") if message.payload else None, NULL))
+            self.unread_error = (errnum, (message.text() or "") if message.payload else None, NULL)
+            self.future.fulfill(self.unread_error)
         elif message.topic is None:
             self.future.fulfill((errno.EPROTO, None, NULL))
         else:
             self.future.fulfill((0, None, message))
+
+    def note_error(self, error: Result) -> None:
+        """Record the failure of the request once. A timeout of ``then()`` and the end of a stream are no failures."""
+        errnum, text, _ = error
+        handle = self.future.handle
+        if error is not self.unread_error or handle is None or (self.streaming and errnum == errno.ENODATA):
+            return
+        self.unread_error = None
+        # Whatever the program has patched or exhausted, it must get its own error.
+        with suppress(Exception):
+            from pytest_flux.embedded.bindings import failed_requests
+
+            failed_requests.record(handle.wire.uri, self.topic, errnum, text)
 
     def abandon(self) -> None:
         """Ignore further responses."""
@@ -101,7 +118,8 @@ class Rpc(Call):
                 position += 1
             if wire.error:
                 self.finish()
-                self.future.fail_for_good((wire.error, None, NULL))
+                self.unread_error = (wire.error, None, NULL)
+                self.future.fail_for_good(self.unread_error)
                 return 0
             remaining = None if deadline is None else max(deadline - followed_time().monotonic(), 0.0)
             # Read at least once, or a loop with a tiny timeout would never get its response.
@@ -142,7 +160,7 @@ def call(handle: Any, message: Any, nodeid: int, flags: int) -> Any:
     else:
         message.flags |= FLAG_STREAMING if flags & STREAMING else 0
         message.aux2 = handle.wire.matchtag()
-        rpc = Rpc(future, message.aux2, nodeid, streaming=bool(flags & STREAMING))
+        rpc = Rpc(future, message.topic or "", message.aux2, nodeid, streaming=bool(flags & STREAMING))
         future.rpc, future.init = rpc, rpc.initialize
     if send(handle, message) < 0:
         future.destroy()

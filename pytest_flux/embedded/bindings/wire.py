@@ -54,7 +54,7 @@ class Wire:
 
     def __init__(self, uri: str) -> None:
         self._init_state()
-        self._uri, self._opened = uri, time.time()
+        self.uri, self._opened = uri, time.time()
         self._decoder = FrameDecoder()
         self._userid = int(os.environ.get("FLUX_HANDLE_USERID", USERID_UNKNOWN))
         self._rolemask = int(os.environ.get("FLUX_HANDLE_ROLEMASK", str(ROLE_NONE)), 0)
@@ -176,7 +176,7 @@ class Wire:
             message = message.copy()
             message.userid, message.rolemask = self._userid, self._rolemask
         data = encode_frame(message)
-        last_uses[self._uri] = time.time(), self._opened
+        last_uses[self.uri] = time.time(), self._opened
         waiting.before_request(message.topic or "")
         while data:
             try:
@@ -227,6 +227,7 @@ class LoopWire(Wire):
 
     def __init__(self) -> None:
         self._init_state()
+        self.uri = "loop://"
 
     def fileno(self) -> int:
         """Return -1, because there is no socket."""

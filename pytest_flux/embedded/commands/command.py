@@ -25,6 +25,9 @@ COLOR = Option(
     usage="Use color: 'always' (if WHEN is omitted), 'never' or 'auto' (default)",
 )
 
+last_error = ""
+"""The latest error message of this process. If the command then fails, ``flux.py`` records the message."""
+
 
 class CommandError(Exception):
     """Ends a command with an error. The text goes to stderr after the command's name; ``status`` is the exit code."""
@@ -157,8 +160,25 @@ class Context:
             raise CommandError(f"{error_message}: {error}") from None
 
     def log(self, text: str) -> None:
-        """Write a message to stderr, after the command's name."""
+        """Write a message to stderr, after the command's name. It is the reason if the command then fails."""
+        print_error(f"{self.command.prefix}: {text}\n")
+
+    def inform(self, text: str) -> None:
+        """Like :meth:`log`, for a message that is no error of the command, such as the result of a job."""
         sys.stderr.write(f"{self.command.prefix}: {text}\n")
+
+
+def print_error(text: str) -> None:
+    """Write an error of the command itself to stderr."""
+    if text:
+        note_error(text)
+        sys.stderr.write(text)
+
+
+def note_error(text: str) -> None:
+    """Set the error to record. Pass "" after a rejected submission, which has a record of its own."""
+    global last_error  # noqa: PLW0603 - a process runs one command
+    last_error = text
 
 
 def run_command(command: Command, argv: Sequence[str], parent: Options | None = None) -> int:
@@ -173,7 +193,7 @@ def run_command(command: Command, argv: Sequence[str], parent: Options | None = 
             raise command.usage_error()
         return command.run(options, context)
     except OptionExit as end:
-        sys.stderr.write(end.text)
+        print_error(end.text)
         if end.status:
             _note_rejection(context, argv, end.text)
         return end.status
@@ -184,6 +204,9 @@ def run_command(command: Command, argv: Sequence[str], parent: Options | None = 
     except FluxError as error:
         context.log(reason(error))
         _note_rejection(context, argv, reason(error))
+        if context.has_submitted and error.errnum != errno.ENOSYS:
+            # The broker has recorded its rejection.
+            note_error("")
     except ProtocolError as error:
         # The response has an unexpected form, for example because a key holds no eventlog.
         context.log(str(error))
@@ -205,6 +228,8 @@ def _note_rejection(context: Context, argv: Sequence[str], message: str) -> None
         from pytest_flux.feature_support.rejection_log import record_command
 
         record_command(name, argv, message)
+        if "--dry-run" not in argv:
+            note_error("")
 
 
 def _choose(command: Command, options: Options) -> Command:

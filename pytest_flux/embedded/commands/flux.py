@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import sys
 
-from pytest_flux.embedded.commands import LACKING, find_entry
-from pytest_flux.embedded.commands.command import Command, run_command
+from pytest_flux.embedded.commands import LACKING, command, find_entry
+from pytest_flux.embedded.commands.command import Command, print_error, run_command
 from pytest_flux.embedded.commands.help import FluxParser, similar_commands
 from pytest_flux.embedded.commands.stdio import ClosedInput, await_readers
 from pytest_flux.environment import login_node
@@ -40,6 +40,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     _behave_as_program()
     try:
         status = _dispatch(sys.argv[1:])
+        if status and command.last_error:
+            _record_failure(status, command.last_error)
         _flush()
     except KeyboardInterrupt:
         end_by_signal("SIGINT", _flush)
@@ -56,16 +58,32 @@ def main(argv: Sequence[str] | None = None) -> int:
     return end_program(status)
 
 
+def _record_failure(status: int, text: str) -> None:
+    """Record the error for the report of a failed test, because the caller may hide it."""
+    # The command must fail in its own way, even if it has run out of descriptors or memory.
+    try:
+        import shlex
+
+        from pytest_flux.findings.failed_calls import COMMAND, FailedCall, record
+
+        # argparse prints the usage before the error.
+        lines = [line for line in text.splitlines() if line and not line.startswith(("usage: ", " "))]
+        call = FailedCall(COMMAND, shlex.join(["flux", *sys.argv[1:]]), status, lines[0] if lines else text.strip())
+        record(call, login_node.instance_uri(os.environ))
+    except Exception:  # noqa: BLE001
+        pass
+
+
 def _dispatch(argv: Sequence[str]) -> int:
     try:
         options = FluxParser().parse(argv)
     except OptionExit as end:
-        sys.stderr.write(end.text)
+        print_error(end.text)
         return end.status
     if options.has("version"):
         return _run("version", [], verbose=False)
     if not options.arguments:
-        sys.stderr.write(FluxParser().help())
+        print_error(FluxParser().help())
         return 1
     status = _enter_instance(options)
     if status:
@@ -221,7 +239,7 @@ def _search_path() -> list[str]:
 
 
 def _print_error(*lines: str) -> int:
-    sys.stderr.writelines(f"flux: {line}\n" for line in lines)
+    print_error("".join(f"flux: {line}\n" for line in lines))
     return 1
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from pytest_flux.embedded.commands import Entry, find_entry
-from pytest_flux.embedded.commands.command import Command, Context, run_command
+from pytest_flux.embedded.commands.command import Command, Context, print_error, run_command
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -48,10 +48,10 @@ def job(options: Options, context: Context) -> int:
     if entry is not None:
         return run_command(entry.load(), words)
     if name.startswith("-") and name not in ("-h", "--help"):
-        sys.stderr.write(f"flux-job: unrecognized option '{name}'\n")
+        print_error(f"flux-job: unrecognized option '{name}'\n")
         sys.stderr.write("Try `flux-job --help' for more information.\n")
         return 1
-    sys.stderr.write("Usage: flux-job [OPTIONS] COMMAND ARGS\n  -h, --help             Display this message.\n")
+    print_error("Usage: flux-job [OPTIONS] COMMAND ARGS\n  -h, --help             Display this message.\n")
     sys.stderr.write("\nCommon commands from flux-job:\n")
     sys.stderr.writelines(f"   {entry.name:<15} {entry.summary}\n" for entry in TABLE if entry.summary)
     return 1

@@ -7,7 +7,7 @@ import os
 import sys
 
 from pytest_flux.client.handle import instance_time
-from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, reason
+from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, print_error, reason
 from pytest_flux.embedded.commands.jobs.common import ANY_USER, parse_id, parse_states, user_option
 from pytest_flux.embedded.text_file import read_stdin
 from pytest_flux.protocol.errors import FluxError
@@ -140,7 +140,7 @@ def convert(options: Options, context: Context) -> int:
 def info(options: Options, context: Context) -> int:
     """Print a value from the job's directory."""
     if len(options.arguments) != 2:
-        sys.stderr.write(_INFO_USAGE)
+        print_error(_INFO_USAGE)
         return 1
     name, key = options.arguments
     jobid = parse_id(name)

@@ -58,12 +58,12 @@ def status(options: Options, context: Context) -> int:
     names = options.arguments
     verbose, code = options.count("verbose"), 0
     if verbose and len(names) > 1:
-        context.log(f"fetching status for {len(names)} jobs")
+        context.inform(f"fetching status for {len(names)} jobs")
     with context.open() as flux:
         watches = [(name, jobid, watch_log(flux, jobid)) for name, jobid in ((n, parse_id(n)) for n in names)]
         results = [(name, _result(name, jobid, rpc, options)) for name, jobid, rpc in watches]
     if verbose and len(names) > 1:
-        context.log("all done.")
+        context.inform("all done.")
     for name, result in results:
         if options.has("json"):
             print(compact(result.json()))
@@ -91,12 +91,12 @@ def _result(name: str, jobid: int, rpc: Rpc, options: Options) -> JobResult:
 
 def _describe(context: Context, name: str, result: JobResult, code: int, verbose: int) -> None:
     if result.waitstatus is not None and os.WIFSIGNALED(result.waitstatus):
-        context.log(f"{name}: job shell died by signal {os.WTERMSIG(result.waitstatus)}")
+        context.inform(f"{name}: job shell died by signal {os.WTERMSIG(result.waitstatus)}")
     elif verbose > 1 or code:
         if result.values.get("exception_severity") == 0:
-            context.log(f"{name}: exception type={result.values['exception_type']}")
+            context.inform(f"{name}: exception type={result.values['exception_type']}")
         else:
-            context.log(f"{name}: exited with exit code {code}")
+            context.inform(f"{name}: exited with exit code {code}")
 
 
 def wait(options: Options, context: Context) -> int:
@@ -128,12 +128,17 @@ def _wait_one(flux: Flux, jobid: int, context: Context) -> int:
     try:
         answer = flux.jobs.wait(jobid)
     except FluxError as error:
-        context.log(reason(error))
+        if jobid == ANY_JOB and error.errnum == errno.ECHILD:
+            # This is how a loop over all jobs ends.
+            context.inform(reason(error))
+        else:
+            context.log(reason(error))
         return 2 if error.errnum == errno.ECHILD else 1
     if jobid == ANY_JOB:
         print(f58(answer["id"]))
     if not answer["success"]:
-        raise CommandError(answer["errstr"])
+        context.inform(answer["errstr"])
+        return 1
     return 0
 
 

@@ -8,7 +8,7 @@ import sys
 
 from pytest_flux.client import kvs as client
 from pytest_flux.client.kvs import NO_MERGE, READDIR, SYNC, Kvs, value_of
-from pytest_flux.embedded.commands.command import Command, CommandError, Context, naming
+from pytest_flux.embedded.commands.command import Command, CommandError, Context, naming, print_error
 from pytest_flux.embedded.commands.kvs.namespace import NAMESPACE, open_kvs
 from pytest_flux.embedded.commands.stdio import encode, write
 from pytest_flux.protocol import treeobj
@@ -290,7 +290,7 @@ def _sort(kvs: Kvs, key: str, singles: list[str], directories: list[str], option
     try:
         entry = kvs.entry(name)
     except FluxError as error:
-        sys.stderr.write(f"{name}: {os.strerror(error.errnum)}\n")
+        print_error(f"{name}: {os.strerror(error.errnum)}\n")
         return False
     if entry.type in _DIRECTORIES:
         if options.has("directory"):
@@ -298,7 +298,7 @@ def _sort(kvs: Kvs, key: str, singles: list[str], directories: list[str], option
         else:
             directories.append(name)
     elif name != key:
-        sys.stderr.write(f"{name}: Not a directory\n")
+        print_error(f"{name}: Not a directory\n")
         return False
     elif entry.type == SYMLINK and options.has("classify"):
         singles.append(f"{name}@")

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 
 from pytest_flux import pedantic
 from pytest_flux.client.jobs import signed_request, submit_again
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
-from pytest_flux.embedded.commands.command import CommandError
+from pytest_flux.embedded.commands.command import CommandError, note_error, print_error, reason
 from pytest_flux.embedded.commands.lost_broker import LostBroker
 from pytest_flux.embedded.commands.stdio import buffer_stderr, outlive_readers
 from pytest_flux.embedded.commands.submit.request import (
@@ -190,6 +191,9 @@ class SubmitSession:
             jobid = int(rpc.get()["id"])
         except FluxError as error:
             destination.error(f"{label}[Errno {error.errnum}] {error.text or os.strerror(error.errnum)}\n")
+            if error.errnum == errno.ENOSYS:
+                # The service that records rejections is not loaded.
+                note_error(reason(error))
             self._watch.exit_code = max(self._watch.exit_code, 1)
             self._watch.progress.failed_to_submit()
             return
@@ -396,7 +400,7 @@ def attach(flux: Flux, jobid: int, request: Request, *, unbuffered: bool = False
         return AttachSession(flux, jobid, how).run()
     except CommandError as error:
         # Begin the error with `flux-job`: in Flux, `flux run` executes `flux job attach` at this point.
-        sys.stderr.write(f"flux-job: {error}\n")
+        print_error(f"flux-job: {error}\n")
         return error.status
 
 

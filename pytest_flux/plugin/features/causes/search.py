@@ -18,6 +18,7 @@ from pytest_flux.instance.job import Job
 from pytest_flux.plugin.features.causes import (
     clock,
     errors,
+    failed_calls,
     idle,
     jobs,
     objects,
@@ -98,6 +99,7 @@ def find_causes(scene: Scene, reported: list[Finding]) -> list[Finding]:
     if scene.error is not None:
         found = [each for each in found if not stand_ins.repeats_failure(each, found)]
     found = [*reported, *remedies.advise(found, scene.job(), is_waiting=scene.is_waiting)]
+    found += list(_guarded(failed_calls.find(scene.instances, scene.error, found)))
     # Real times cannot be compared with virtual ones. A dead thread or an invalid command is rarely an effect.
     clocks = map(clock.state_of, scene.instances)
     present = max((state["now"] for state in clocks if state), default=math.inf)

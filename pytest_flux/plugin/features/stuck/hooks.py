@@ -8,9 +8,11 @@ from functools import partial
 
 import pytest
 
+from pytest_flux.findings.failed_calls import clear_all
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.plugin.features.causes.errors import has_ended_wait, listed_by
 from pytest_flux.plugin.features.causes.examination import Examination
+from pytest_flux.plugin.features.causes.failed_calls import HINT, needs_hint
 from pytest_flux.plugin.features.causes.search import Scene, find_causes
 from pytest_flux.plugin.features.stuck import location
 from pytest_flux.plugin.features.stuck.threads import StalledThreads
@@ -21,6 +23,7 @@ from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.ticker import ticker
 from pytest_flux.plugin.settings import resolve_settings
 from pytest_flux.plugin.verdict.collection import register_of
+from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.simtime.errors import was_moving_clock
 
@@ -48,8 +51,9 @@ class StuckTests:
         return self._examination
 
     def pytest_flux_before_setup(self) -> None:
-        """Forget the instances of a run that has ended before its call."""
+        """Forget the instances of a run that has ended before its call, and the errors of earlier tests."""
         self._examination = None
+        clear_all()
 
     def pytest_flux_before_orderly_stop(self, instance: FluxInstance, error: BaseException | None) -> None:
         """Examine an instance while it still responds."""
@@ -123,6 +127,11 @@ class StuckTests:
                 phase.findings += examination.of_passed_test(partial(self._scene_of, phase))
             elif phase.failed:
                 phase.findings += examination.of_ended_instances(phase.error)
+
+    def pytest_flux_add_evidence(self, phase: Phase, evidence: Evidence) -> None:
+        """Say that real brokers may have hidden the cause of a failure."""
+        if needs_hint(phase):
+            evidence.add_section(Position.FINDINGS, "flux: hint", HINT)
 
     def _scene_of(self, phase: Phase) -> Scene:
         item, error, watch = phase.item, phase.error, self._ended

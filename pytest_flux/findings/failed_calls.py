@@ -1,0 +1,186 @@
+"""The table of the `flux` commands and the requests through the bindings that have failed during a test.
+
+Clients write it, because brokers see no usage errors, and cannot tell a mistake from a routine probe. The table lies
+beside the file of ``log.py``. A loop may fail without end, so the table is rewritten under a lock instead of growing:
+it counts repeats, and keeps only the first and latest calls. Its space is reserved before a test can fill the disk.
+
+The first line of the file is the table in JSON. It only explains failures, so every error here is ignored.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import contextmanager, suppress
+
+from pytest_flux import _host
+from pytest_flux.environment import scratch
+from pytest_flux.feature_support.acting_for import acting_for
+from pytest_flux.feature_support.rejection_log import job_of
+from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.system.unpatched import fcntl, open, os, time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from typing import BinaryIO
+
+COMMAND, REQUEST = "command-failed", "request-failed"
+
+_FILE = "pytest-flux-failed-calls"
+_EMPTY = b"[]\n"
+_RESERVED = 16_384
+_MOST_OF_A_CODE = 12
+_LONGEST = 300
+_LOCK_TIMEOUT = 1.0
+
+
+class FailedCall(NamedTuple):
+    """A command line and its exit code, or a topic, its errno, and the ``FILE:LINE`` that has read the response.
+
+    An entry without a ``name`` counts the calls that were dropped.
+    """
+
+    code: str
+    name: str = ""
+    status: int = 0
+    message: str = ""
+    caller: str = ""
+    job: int | None = None
+    repeats: int = 1
+    when: float = 0.0
+
+    def _identity(self) -> tuple[object, ...]:
+        return self.code, self.name, self.status, self.message, self.caller, self.job
+
+
+def record(call: FailedCall, uri: str) -> None:
+    """Add a call that this process has made to the instance at ``uri``, if that belongs to a test."""
+    name, message = _shorten(call.name), _shorten(call.message)
+    call = call._replace(name=name, message=message, job=job_of(os.environ), when=time.time())
+    starter = os.environ.get("PYTEST_FLUX_STARTED_BY", "").partition("-")[0] or os.getpid()
+    # The environment leads from a nested instance to that of the test.
+    for spools in (scratch.find_spools({}, uri), scratch.find_spools(os.environ, uri)):
+        for name in (f"{_FILE}-{starter}", _FILE):
+            with suppress(OSError, ValueError), _locked(f"{os.path.dirname(spools)}/{name}") as file:
+                calls = _merge(_load(file), call)
+                file.seek(0)
+                file.write(json.dumps(calls).encode() + b"\n")
+                return
+
+
+def _shorten(text: str) -> str:
+    return text if len(text) <= _LONGEST else f"{text[:_LONGEST]}..."
+
+
+def _merge(calls: list[FailedCall], new: FailedCall) -> list[FailedCall]:
+    """Add a call. The first one of its code stays in front, and the others are ordered by their last repeat."""
+    others = [each for each in calls if each.code != new.code]
+    own = [each for each in calls if each.code == new.code]
+    index = next((index for index, each in enumerate(own) if each._identity() == new._identity()), None)
+    if index is None:
+        own.append(new)
+    elif index == 0:
+        own[0] = own[0]._replace(repeats=own[0].repeats + 1)
+    else:
+        own.append(new._replace(repeats=own.pop(index).repeats + 1))
+    if len(own) > _MOST_OF_A_CODE:
+        own[1:3] = [FailedCall(new.code, repeats=own[1].repeats + own[2].repeats, when=own[2].when)]
+    return others + own
+
+
+def _load(file: BinaryIO) -> list[FailedCall]:
+    return [FailedCall(*fields) for fields in json.loads(file.readline())]
+
+
+@contextmanager
+def _locked(path: str) -> Iterator[BinaryIO]:
+    """Open a table that exists. Raises OSError."""
+    # The socket of an instance may lie in a directory in which other users can create files.
+    with open(os.open(path, os.O_RDWR | os.O_NOFOLLOW), "r+b") as file:
+        if os.fstat(file.fileno()).st_uid != os.geteuid():
+            raise PermissionError(path)
+        _lock(file)
+        try:
+            yield file
+            file.flush()
+        finally:
+            # Closing is not enough if another thread has forked meanwhile.
+            with suppress(OSError):
+                fcntl.flock(file, fcntl.LOCK_UN)
+
+
+def _lock(file: BinaryIO) -> None:
+    """Raise TimeoutError instead of hanging, because the test may have suspended the holder of the lock."""
+    deadline = time.monotonic() + _LOCK_TIMEOUT
+    while time.monotonic() < deadline:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return
+        except BlockingIOError:
+            time.sleep(0.001)
+        except OSError:
+            # The file system has no locks, so simultaneous failures may overwrite each other.
+            return
+    raise TimeoutError
+
+
+class FailedCalls:
+    """Owns the table of one instance."""
+
+    def __init__(self) -> None:
+        self.has_clients = False
+        """Whether the current test has handed out the environment of the instance."""
+        self._path = ""
+        self._enclosing_job: int | None = None
+
+    def open(self, directory: str, *, exclusive: bool) -> None:
+        """Create the table. Unless the instance is ``exclusive`` to this process, each worker has its own."""
+        self._path = f"{directory}/{_FILE}" if exclusive else f"{directory}/{_FILE}-{os.getpid()}"
+        self._enclosing_job = job_of(os.environ)
+        with suppress(OSError), open(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
+            file.write(_EMPTY.ljust(_RESERVED))
+        _open_tables.append(self)
+
+    def note_client(self) -> None:
+        """Note that the environment of the instance is being handed out, unless that is for our own use."""
+        if not acting_for.plugin:
+            self.has_clients = True
+
+    def read(self) -> list[FailedCall]:
+        """Return the calls of the current test."""
+        with suppress(OSError, ValueError), _locked(self._path) as file:
+            # If pytest itself runs in a job, the test's programs have the variables of that job.
+            return [each._replace(job=None) if each.job == self._enclosing_job else each for each in _load(file)]
+        return []
+
+    def clear(self) -> None:
+        """Empty the table, but keep its space."""
+        self.has_clients = False
+        with suppress(OSError), _locked(self._path) as file:
+            if file.readline() != _EMPTY:
+                file.seek(0)
+                file.write(_EMPTY)
+
+    def close(self) -> None:
+        """Remove the table. Its calls are kept for the report of the current test."""
+        _open_tables.remove(self)
+        if _host.current().takes_findings:
+            _of_closed_tables.extend((self, each) for each in self.read())
+        with suppress(OSError):
+            os.unlink(self._path)
+
+
+_open_tables: list[FailedCalls] = []
+_of_closed_tables: list[tuple[FailedCalls, FailedCall]] = []
+
+
+def read_all() -> list[tuple[FailedCalls, FailedCall]]:
+    """Return the calls of the current test, each with its table."""
+    return _of_closed_tables + [(table, each) for table in _open_tables[:] for each in table.read()]
+
+
+def clear_all() -> None:
+    """Forget all calls, because another test starts."""
+    _of_closed_tables.clear()
+    for table in _open_tables[:]:
+        table.clear()
