@@ -83,6 +83,9 @@ def split_words(line: str) -> list[str]:
     flux-core lets ``#`` begin a comment even within a word, and reads a typographic quote as a letter. No author
     wants that, so both are refused outside of quotes.
     """
+    if line.isascii() and line.isprintable() and set(line).isdisjoint("#\"'\\();<>|&"):
+        # Most lines have no syntax but spaces, and the imports below would slow down `flux batch`.
+        return line.split()
     import re
     import shlex
 
