@@ -354,6 +354,7 @@ class FluxInstance(Hinting):
         """Add the variables of the instance to ``environ``."""
         from pytest_flux.client.environment import enter
 
+        self.lifecycle.findings.failed_calls.note_client()
         # `wrap` may contain `env NAME=VALUE`. Then NAME has that value in the brokers, so programs get it as well.
         wrapped = [word.partition("=")[0] for word in wrap_words(self.settings) if "=" in word]
         return self.lifecycle.job_environ(enter(environ, self._endpoint, self.lifecycle.run.variables(), wrapped))
@@ -525,7 +526,9 @@ class FluxInstance(Hinting):
         # The archive is the test's own file, so this command does not run in the sandbox.
         argv = ["flux", "dump", "--quiet", target]
         options = {"stdin": subprocess.DEVNULL, "capture_output": True, "errors": "replace", "timeout": None}
-        done = self._run_program(argv, {**options, "env": self.owner.env})
+        with own_requests():
+            environ = self.owner.env
+        done = self._run_program(argv, {**options, "env": environ})
         if done.returncode:
             raise ProgramFailed(done.returncode, argv, done.stdout, done.stderr)
 

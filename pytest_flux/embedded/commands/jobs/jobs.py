@@ -9,7 +9,7 @@ from pytest_flux.client import Flux
 from pytest_flux.client.job_record import JobRecord
 from pytest_flux.embedded.commands.argument_values import color_is_on, integer, job_ids, positional, queue_names
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
-from pytest_flux.embedded.commands.command import CommandError, reason
+from pytest_flux.embedded.commands.command import CommandError, print_error, reason
 from pytest_flux.embedded.commands.format import Format, find_format
 from pytest_flux.embedded.commands.jobs.query import FILTERS, Query, count_pending, count_running, fetch, query_of
 from pytest_flux.embedded.commands.lost_broker import LostBroker
@@ -271,7 +271,7 @@ class _Listing:
         records, errors = fetch(flux, self._query, ids, self._names)
         truncated = self._query.truncate(records) if not ids else False
         add_instances(records, self._format.fields)
-        sys.stderr.writelines(f"{line}\n" for line in errors)
+        print_error("".join(f"{line}\n" for line in errors))
         return self.show(records, ids, truncated=truncated)
 
     def show(self, records: list[JobRecord], ids: list[int], *, truncated: bool = False) -> int:
