@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import _signal  # type: ignore[import-not-found]  # `signal` imports `enum`, which is slow
 import errno
 import os
-import signal
 import sys
 import time
 
@@ -14,7 +14,6 @@ from pytest_flux.client.job_follow import INITIAL_SENTINEL, MAIN, JobFollower
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
 from pytest_flux.embedded.commands.jobs.common import format_shell_log, parse_id
 from pytest_flux.embedded.commands.jobs.piped_input import BUFFER_SIZE, PipedInput, is_buffered
-from pytest_flux.embedded.commands.jobs.terminal import PtyClient
 from pytest_flux.embedded.commands.stdio import Stdin, write_to
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import decode_idset, encode_idset
@@ -32,6 +31,7 @@ if TYPE_CHECKING:
     from typing import Any, TextIO
 
     from pytest_flux.client import Flux, Rpc
+    from pytest_flux.embedded.commands.jobs.terminal import PtyClient
     from pytest_flux.protocol.eventlog import Event
     from pytest_flux.protocol.options import Options
     from pytest_flux.reactor.clock import Timer
@@ -247,7 +247,7 @@ class StatusLine:
             return
 
 
-_FORWARDED = (signal.SIGTERM, signal.SIGHUP, signal.SIGALRM, signal.SIGUSR1, signal.SIGUSR2)
+_FORWARDED = (_signal.SIGTERM, _signal.SIGHUP, _signal.SIGALRM, _signal.SIGUSR1, _signal.SIGUSR2)
 _INTERRUPT_WINDOW = 2.0
 
 
@@ -286,7 +286,7 @@ class AttachSession:
         """Follow the job until the end, and return the exit code. Raises CommandError."""
         self._follower.start()
         if not self._options.read_only:
-            self._reactor.on_signal(signal.SIGINT, self._interrupt)
+            self._reactor.on_signal(_signal.SIGINT, self._interrupt)
             for signum in _FORWARDED:
                 self._reactor.on_signal(signum, self._forward)
         self._status.start(shown=self._options.show_status, allowed=not self._options.show_events)
@@ -389,6 +389,8 @@ class AttachSession:
         if self._options.read_only:
             self._failure = CommandError("Cannot connect to pty in readonly mode")
         elif not self._is_finished:
+            from pytest_flux.embedded.commands.jobs.terminal import PtyClient
+
             topic = f"{self._service}.{context['pty']}"
             self._output.is_captured_too = bool(context.get("capture"))
             self._pty = self._output.pty = PtyClient(
@@ -501,7 +503,7 @@ class AttachSession:
         if now - self._interrupted > _INTERRUPT_WINDOW:
             self._interrupted = now
             _log(f"one more ctrl-C within {_INTERRUPT_WINDOW:.0f}s to cancel or ctrl-Z to detach")
-            self._reactor.on_signal(signal.SIGTSTP, self._suspend)
+            self._reactor.on_signal(_signal.SIGTSTP, self._suspend)
         else:
             self._control(self._flux.jobs.begin_raise(self._jobid, note="interrupted by ctrl-C"), "cancel")
 
@@ -510,7 +512,7 @@ class AttachSession:
             _log("detaching...")
             self._follower.detach()
         else:
-            signal.signal(signal.SIGTSTP, signal.SIG_DFL)
+            _signal.signal(_signal.SIGTSTP, _signal.SIG_DFL)
             _log("one more ctrl-Z to suspend")
 
     def _forward(self, signum: int) -> None:
