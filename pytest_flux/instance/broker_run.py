@@ -24,7 +24,8 @@ from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.rundir import link_target
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.system.unpatched import os, select, time
+from pytest_flux.system.current_process import is_readable
+from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
@@ -124,7 +125,10 @@ class BrokerRun:
             except OSError:
                 if time.monotonic() >= deadline:
                     raise TimeoutError from None
-            select.select([session] if session.fileno() >= 0 else [], [], [], _INTERVAL)
+            if session.fileno() >= 0:
+                is_readable(session.fileno(), _INTERVAL)
+            else:
+                time.sleep(_INTERVAL)
 
     def _mark_directories(self, session: DetachedSession, *, keep: bool) -> None:
         made = self.long_rundir if self._get_settings().rundir is None else self.directory
