@@ -88,6 +88,7 @@ def connect(uri: str, *, is_relay: bool = False) -> socket:
     creates its socket a moment before it listens. Raises OSError, whose text has the URI, and ValueError for a
     malformed URI or retry count.
     """
+    uri = login_node.trim_uri(uri)
     needs_same_node = uri.startswith(_LOCAL) and not is_relay
     if uri.startswith(_SSH):
         if not _is_here(uri):
