@@ -13,6 +13,7 @@ import json
 from pytest_flux.embedded.broker.resource.config import configured_resources
 from pytest_flux.launcher.cluster.access import with_access
 from pytest_flux.launcher.cluster.banks import has_only_users, missing_banks, with_banks
+from pytest_flux.launcher.cluster.counts import find_single_ids
 from pytest_flux.launcher.cluster.files import Site, read_site
 from pytest_flux.launcher.cluster.mistakes import check, check_queues
 from pytest_flux.launcher.cluster.nodes import with_fake_nodes
@@ -78,6 +79,7 @@ def with_cluster(spec: LaunchSpec, paths: Sequence[str]) -> LaunchSpec:
         conf=(*conf, *spec.conf),
         setattrs=setattrs,
         notes=site.notes() + missing_banks(site, spec.conf),
+        count_notes=find_single_ids(site),
         # An empty table counts too, but ``config`` lacks those.
         scheduler=spec.scheduler or ("fluxion" if site.config.keys() & FLUXION_MODULES else None),
     )

@@ -46,7 +46,7 @@ def check(site: Site, config: dict[str, Any]) -> None:
     text = _describe_mistake(config)
     if text:
         key = _find_wrong_key(config, text)
-        added = len(_resource_entries(config)) - len(_resource_entries(site.config))
+        added = len(resource_entries(config)) - len(resource_entries(site.config))
         if key[:2] == ("resource", "config") and len(key) > 2 and isinstance(key[2], int):
             key = (*key[:2], key[2] - added, *key[3:])
         raise error_at(site, key, explain_unknown_key(text))
@@ -69,7 +69,7 @@ def check_queues(site: Site, config: dict[str, Any]) -> None:
     Flux accepts that, and then rejects every job. But a queue may also be empty on purpose, so we only object if the
     nodes have a similar property that no queue requires.
     """
-    present = {name for entry in _resource_entries(config) for name in entry.get("properties", ())}
+    present = {name for entry in resource_entries(config) for name in entry.get("properties", ())}
     required = {queue: table.get("requires", ()) for queue, table in config.get("queues", {}).items()}
     unused = {name.casefold(): name for name in present.difference(*required.values())}
     if len(unused) * sum(name not in present for names in required.values() for name in names) > _MAX_COMPARISONS:
@@ -87,7 +87,8 @@ def check_queues(site: Site, config: dict[str, Any]) -> None:
                 raise error_at(site, ("queues", queue, "requires"), text)
 
 
-def _resource_entries(config: dict[str, Any]) -> list[Any]:
+def resource_entries(config: dict[str, Any]) -> list[Any]:
+    """The entries of ``[[resource.config]]``, which may be malformed."""
     entries = value_at(config, "resource", "config")
     return entries if isinstance(entries, list) else []
 

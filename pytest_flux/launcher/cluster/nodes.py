@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from pytest_flux.embedded.broker.resource.config import configured_resources
+from pytest_flux.launcher.cluster.counts import check_counts
 from pytest_flux.launcher.cluster.files import Document, Site, read_documents
 from pytest_flux.launcher.cluster.mistakes import check, error_at
 from pytest_flux.launcher.spec import LaunchError
@@ -34,6 +35,7 @@ def with_fake_nodes(site: Site, config: dict[str, Any]) -> dict[str, Any]:
         try:
             hosts = configured_resources(table["config"]).hosts
         except ProtocolError:
+            check_counts(site)
             check(site, config)
             raise
         if order and order != hosts:
