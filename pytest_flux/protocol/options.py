@@ -289,6 +289,9 @@ def _describe(option: Option, width: int, columns: int) -> list[str]:
     """The lines of help for one option: its forms on the left, its usage on the right."""
     short = f"-{option.key}, " if option.key else "    "
     forms = f"{'':{LEFT_MARGIN}}{short}--{option.name}" + ("=" + option.argument if option.argument else "")
+    if option.name == option.key:
+        # flux-core has no long form for it.
+        forms = f"{'':{LEFT_MARGIN}}-{option.key} {option.argument}".rstrip()
     texts = _wrap(option.usage, max(columns - width, 10))
     lines = [f"{'':{width}}{text}" for text in texts]
     if len(forms) < width:

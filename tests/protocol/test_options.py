@@ -247,6 +247,10 @@ def test_strange_widths_are_80(columns: str, monkeypatch: pytest.MonkeyPatch) ->
     assert OptionParser("flux-try", TABLE).help() == HELP
 
 
+def test_help_invents_no_long_form() -> None:
+    assert OptionParser("p", [Option("a", "a", usage="All")]).help().split()[-2:] == ["-a", "All"]
+
+
 def test_help_is_wrapped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "40")
     table = (
