@@ -19,7 +19,7 @@ import sys
 from contextlib import aclosing, suppress
 from functools import partial
 
-from pytest_flux.client.connection import connect, core_from_environ, default_uri, encode_payload
+from pytest_flux.client.connection import connect, core_from_environ, default_uri, describe_hang_up, encode_payload
 from pytest_flux.client.core import NODEID_UPSTREAM, Call
 from pytest_flux.client.job_follow import (
     CANCEL_TOPIC,
@@ -386,7 +386,8 @@ class AsyncFlux:
             if data:
                 self._core.feed(data)
             else:
-                self._fail(ConnectionResetError(errno.ECONNRESET, "the broker closed the connection", self.uri))
+                text = describe_hang_up(self.uri, has_greeting=self._core.ready)
+                self._fail(ConnectionResetError(errno.ECONNRESET, text, self.uri))
         except BlockingIOError:
             pass
         except OSError as error:

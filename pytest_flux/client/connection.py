@@ -219,6 +219,14 @@ _MAX_WRITE = 1 << 20
 _HUNG_UP = "the broker closed the connection"
 
 
+def describe_hang_up(uri: str, *, has_greeting: bool) -> str:
+    """The reason for the end of a connection. Before the broker's greeting, we have only talked to ssh."""
+    if not has_greeting and uri.startswith(_SSH) and not _is_here(uri):
+        program = os.environ.get(SSH_VARIABLE)
+        return "ssh failed before it reached the broker" + (f" ({SSH_VARIABLE}={program})" if program else "")
+    return _HUNG_UP
+
+
 def core_from_environ() -> ClientCore:
     """The state of a new connection, with the credentials in ``FLUX_HANDLE_USERID`` and ``FLUX_HANDLE_ROLEMASK``."""
     return ClientCore(
@@ -432,8 +440,10 @@ class Connection:
             raise error
         self.interrupted = False
         if not isinstance(error, BlockingIOError):
-            hung_up = error.errno in (errno.EPIPE, errno.ECONNRESET)
-            raise OSError(error.errno, _HUNG_UP if hung_up else error.strerror, self.uri) from None
+            text = error.strerror
+            if error.errno in (errno.EPIPE, errno.ECONNRESET):
+                text = describe_hang_up(self.uri, has_greeting=self._core.ready)
+            raise OSError(error.errno, text, self.uri) from None
 
     def _rank_if_upstream(self, nodeid: int) -> int:
         """The rank of our broker, which a request to the parent must contain; 0 for other requests."""

@@ -1,11 +1,14 @@
 """What the login shell on another host makes of our command. tests/integration/test_ssh.py uses a real sshd."""
 
+import asyncio
 import os
 import shutil
 import subprocess
 
 import pytest
 
+from pytest_flux.client import Flux
+from pytest_flux.client.aio import AsyncFlux
 from pytest_flux.client.environment import enter
 from pytest_flux.client.ssh import ssh_command
 
@@ -55,3 +58,10 @@ def test_a_machine_without_flux_gets_ours():
 def test_a_local_flux_keeps_its_own_directories(tmp_path):
     local = {"PATH": os.path.dirname(write_flux(tmp_path / "bin"))}
     assert enter(local, "ssh://node/local", REMOTE) == {**local, "FLUX_URI": "ssh://node/local"}
+
+
+def test_a_failed_ssh_is_not_blamed_on_the_broker(monkeypatch):
+    monkeypatch.setenv("FLUX_SSH", "false")
+    for connect in (Flux, lambda uri: asyncio.run(AsyncFlux(uri).open())):
+        with pytest.raises(ConnectionResetError, match=r"ssh failed before it reached the broker \(FLUX_SSH=false\)"):
+            connect("ssh://localhost/run/local-0")
