@@ -14,6 +14,8 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 
 _PATHS = ("PATH", "PYTHONPATH")
+_NO_BINDINGS = os.path.normpath(f"{python_path.STAND_IN}/../../libexec/no-bindings")
+"""The directory with a ``sitecustomize`` that explains a failed ``import flux``."""
 
 
 def env(options: Options, context: Context) -> int:
@@ -50,6 +52,8 @@ def python(options: Options, context: Context) -> int:
 def become_python(words: list[str]) -> str:
     """Run the instance's Python interpreter, which can import the package flux. Return the error if that fails."""
     _add_python_path()
+    if python_path.own_package() is None and python_path.find_files(os.environ) is None:
+        child_environment.contribute(os.environ, "bindings", _NO_BINDINGS)
     program = os.environ.get("PYTEST_FLUX_PYTHON") or sys.executable
     return f"execvp ({program}): {become(program, [program, *words])}"
 
