@@ -26,6 +26,20 @@ _CSH_WORDS = frozenset({"@", "end", "endif", "foreach", "limit", "setenv", "unli
 _PROGRAM = re.compile(r"(?![A-Z\d_]+$)\w[\w.+-]*|(?!-)[^\s=]*/\S+")
 """A plausible program. An option, a number or a variable in that place comes from a mistake in the script."""
 
+_BASH_SYNTAX = re.compile(r'\d: (?:Bad substitution|Syntax error: (?:"\("|redirection) unexpected|set: .* pipefail)')
+"""The messages of dash for the commonest features of bash."""
+
+
+def remedy_for_dash(error: ShellError, interpreter: str) -> str:
+    """The remedy if ``sh`` has failed because it is dash here. ``interpreter`` is how the job names its shell."""
+    if "dash" in interpreter or os.path.basename(os.path.realpath("/bin/sh")) != "dash":
+        return ""
+    lacks_builtin = error.missing in _BASH_WORDS and error.line.endswith(": not found")
+    if not (lacks_builtin or _BASH_SYNTAX.search(error.line)):
+        return ""
+    fact = f"`{error.missing}` is part of bash, not a program; " if error.missing else ""
+    return f"{fact}sh is bash at most sites, but dash on this machine: run these lines with bash, as with #!/bin/bash"
+
 
 def remedy_for(
     error: ShellError, stand_ins: Collection[str], sandbox: Sandbox | None = None, *, is_sourced: bool = False
@@ -39,6 +53,8 @@ def remedy_for(
     if "/jobtmp-" in error.absolute_path:
         # Flux runs a copy of a batch script in this temporary directory, so no test can put a file beside $0.
         return ""
+    if os.path.basename(error.missing) == "flux":
+        return _link_to_flux(error.missing)
     if sandbox is not None and _may_be_inside(error, sandbox):
         remedy = "if the site has this file, create it by its full path with flux_instance."
         if is_sourced:
@@ -57,6 +73,18 @@ def remedy_for(
         how = "path() or program()" if error.missing else "path()"
         return f"a path of the site needs a directory in sandbox=, which the test fills with flux_instance.{how}"
     return remedy_in_script(error.missing, stand_ins)
+
+
+def _link_to_flux(path: str) -> str:
+    """The remedy for a missing path of `flux`, for which program() makes no stand-in."""
+    if not os.path.isabs(path):
+        return ""
+    directory = os.path.dirname(path)
+    return (
+        f"call `flux` without a path, or name {directory!r} in sandbox= and add a link: "
+        f"(flux_instance.path({directory!r}) / 'flux')"
+        ".symlink_to(shutil.which('flux', path=flux_instance.env['PATH']))"
+    )
 
 
 def _may_be_inside(error: ShellError, sandbox: Sandbox) -> bool:
@@ -85,6 +113,8 @@ def remedy_for_task(name: str, stand_ins: Collection[str]) -> str:
         return ""
     if name == "flux":
         return "PATH was replaced, as by a login shell's profile: add the directory of `flux` there"
+    if os.path.basename(name) == "flux":
+        return _link_to_flux(name)
     if name in stand_ins:
         return "it has a stand-in, but PATH was replaced, as by a login shell's profile: use the stand-in's .path"
     if name in _BASH_WORDS | {"cd"} or re.search(r"[\s=]", name):

@@ -11,13 +11,19 @@ import errno
 import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
+from datetime import timedelta
 from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.job_follow import JobFailed, JobResult
 from pytest_flux.client.story import tell
 from pytest_flux.findings import Finding, log, report
-from pytest_flux.instance.history.missing_programs import describe_existing, remedy_for, remedy_for_task
+from pytest_flux.instance.history.missing_programs import (
+    describe_existing,
+    remedy_for,
+    remedy_for_dash,
+    remedy_for_task,
+)
 from pytest_flux.instance.history.scripts.job_scripts import JobScripts
 from pytest_flux.instance.history.scripts.languages import languages_of, translate
 from pytest_flux.instance.history.scripts.records import Records
@@ -43,6 +49,8 @@ if TYPE_CHECKING:
 _MAX_LINES = 20
 _MAX_STORIES = 5
 _NOT_FOUND = 127
+_ROUNDING = timedelta(seconds=2)
+"""Fluxion counts whole seconds, in an allocation and again in its step."""
 _READ_ONLY = "Read-only file system"
 _KEEP_FILE = "send it to a file that stays in place, with --error=PATH"
 _END_DOCUMENT = "any later commands did not run: put the end marker alone on a line, without spaces"
@@ -291,6 +299,8 @@ class _Search:
         exists = "/" in error.missing and describe_existing(error.missing, job.cwd or "", "", sandbox)
         is_sourced = "/" in error.missing and self._scripts_of(job).sources(error)
         remedy = "" if exists else remedy_for(error, self._stand_ins, sandbox, is_sourced=is_sourced)
+        interpreter = job.command[0] if job.script is None else job.script.partition("\n")[0]
+        remedy = remedy_for_dash(error, interpreter) or remedy
         return Finding("shell-error", f"job {job} printed `{error.line}`", remedy)
 
     def _failed_commands(self, job: JobDetails) -> Iterator[Finding]:
@@ -350,7 +360,7 @@ class _Search:
 
 def _outcome(job: JobDetails, result: JobResult) -> str:
     if result.status == "TIMEOUT":
-        return "exceeded its time limit" + (f" of {job.time_limit}" if job.time_limit else "")
+        return _describe_timeout(job)
     if result.status != "FAILED":
         return "was canceled" if result.status == "CANCELED" else f"did not finish ({result.state})"
     if result.exception is None or result.fatal_exception is None:
@@ -360,6 +370,18 @@ def _outcome(job: JobDetails, result: JobResult) -> str:
         # Fluxion does not say which resource is lacking.
         text += f"; it requests {_size(job)}, in a job of {_size(job._enclosing)}"
     return text
+
+
+def _describe_timeout(job: JobDetails) -> str:
+    """A step also times out when its allocation does, whatever its own limit is."""
+    limit, runtime, end = job.time_limit, job.runtime, job._current().t_cleanup
+    if runtime is not None and end is not None and (limit is None or runtime + _ROUNDING < limit):
+        for enclosing in lineage(job)[:-1]:
+            start, allowed = enclosing._current().t_run, enclosing.time_limit
+            if start is not None and allowed is not None and timedelta(seconds=end - start) + _ROUNDING >= allowed:
+                rounded = timedelta(seconds=round(runtime.total_seconds()))
+                return f"was cut off after {rounded}, when job {enclosing} exceeded its time limit"
+    return "exceeded its time limit" + (f" of {limit}" if limit else "")
 
 
 def _size(job: JobDetails) -> str:
