@@ -40,7 +40,7 @@ def name_of(jobspec: Jobspec) -> str:
 
 def script_of(jobspec: Jobspec) -> str | None:
     """Return the script of a batch job, which travels in the jobspec as a file (RFC 37)."""
-    script = system_attributes(jobspec).get("files", {}).get("script")
+    script = (system_attributes(jobspec).get("files") or {}).get("script")
     if script is None or "{{tmpdir}}/script" not in command_of(jobspec):
         return None
     if script.get("encoding") == "base64":

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 
+import pytest_flux
 from pytest_flux.client.timeouts import suggest_duration
+from pytest_flux.instance.job import Job
+from pytest_flux.plugin.features.causes.search import find_failed_jobs
 
 SOURCE = """
 import subprocess, pytest
@@ -110,3 +115,15 @@ def test_the_report_names_an_instance_as_the_test_has_started_it(run, pytester):
     assert 'name="flux: flux_instance_factory"' in (pytester.path / "out.xml").read_text()
     result.stdout.fnmatch_lines(["*- flux: submitted (flux_instance()) -*"])
     result.stdout.no_fnmatch_line("*flux_instance_factory*")
+
+
+@pytest.mark.slow
+def test_the_search_for_retries_reads_each_pending_job_once(monkeypatch):
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.run("flux submit --cc=1-12 false; flux queue drain; flux submit --cc=1-12 --urgency=0 true", check=True)
+        flux.run("flux submit --urgency=0 --setattr=files=null true", check=True)
+        lookups, lookup = Counter(), Job._lookup
+        monkeypatch.setattr(Job, "_lookup", lambda job, *keys: lookups.update([job.id]) or lookup(job, *keys))
+        codes = [each.code for each in find_failed_jobs(flux)]
+        assert (codes.count("job-failed"), codes.count("internal-error")) == (12, 0)
+        assert lookups[flux.jobs[-2].id] < 12

@@ -7,6 +7,7 @@ import shlex
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from functools import cache
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.mpi_mismatch import find_mismatch
@@ -130,7 +131,7 @@ def find(instance: FluxInstance, *, has_clock: bool, is_complete: bool) -> Itera
 
     history = instance.lifecycle.history
     jobs = unjudged_jobs(instance) if is_complete else some_jobs(instance)
-    read_details(jobs)
+    retries = _Retries(jobs)
     yield Unknown(history.judged.unseen, "a failure in this instance belongs to an earlier test without the filter")
     recorded = history.rejections()
     if recorded is None:
@@ -139,11 +140,9 @@ def find(instance: FluxInstance, *, has_clock: bool, is_complete: bool) -> Itera
     else:
         yield from _rejections(instance, recorded[history.judged.rejections if is_complete else 0 :], jobs)
     records = Records(history.spools)
-    for number, job in enumerate(jobs, 1):
-        # A retry follows its job soon, or after all other jobs.
-        later = jobs[number : number + _MOST_JOBS] + jobs[max(number + _MOST_JOBS, len(jobs) - _MOST_JOBS // 2) :]
+    for job in jobs:
         try:
-            for each in _problems(instance, job, later, records):
+            for each in _problems(instance, job, retries, records):
                 if isinstance(each, Unknown) or not (recorded and each.code == "rejected-submission"):
                     yield each
         except OSError as error:
@@ -176,8 +175,8 @@ def _rejections(
             yield Finding("rejected-submission", str(each), remedy, each.jobid, when, is_guess=is_retried)
 
 
-def _problems(instance: FluxInstance, job: Job, later: list[Job], records: Records) -> Iterator[Finding | Unknown]:
-    """What has gone wrong in a job. It is only a guess at the cause if one of the ``later`` jobs is its retry."""
+def _problems(instance: FluxInstance, job: Job, retries: _Retries, records: Records) -> Iterator[Finding | Unknown]:
+    """What has gone wrong in a job. It is only a guess at the cause if the job was retried."""
     from pytest_flux.instance.history.problems import examine
 
     if job._final is not None and job.status == "COMPLETED" and is_mock(job):
@@ -187,7 +186,7 @@ def _problems(instance: FluxInstance, job: Job, later: list[Job], records: Recor
     yield from (Unknown(OF_STDERR, reason) for reason in unknown_stderr)
     current = job._current()
     when = current.t_cleanup or current.t_run or current.t_submit
-    is_retried = bool(problems) and any(_is_retry(other, job, when) for other in later)
+    is_retried = bool(problems) and retries.has_retry(job, when)
     if job.status == "TIMEOUT" and not _was_working(instance, job):
         yield from _starved_steps(job)
     steps = {step.id: step for step in known_steps(job)[:_MOST_JOBS]} if problems else {}
@@ -251,14 +250,27 @@ def _are_all_mock(instance: FluxInstance) -> bool:
     return "mock" in config.get("exec", {})
 
 
-def _is_retry(other: Job, job: Job, failed_at: float) -> bool:
-    """Whether ``other`` was submitted after ``job`` had failed, runs the same command, and has not failed itself."""
-    return (
-        other._current().t_submit >= failed_at
-        and (other.command, other.script, other.cwd) == (job.command, job.script, job.cwd)
-        and job.status in ("FAILED", "TIMEOUT")
-        and other.status not in ("FAILED", "TIMEOUT", "CANCELED")
-    )
+class _Retries:
+    """Finds the retries among ``jobs``. Each fact about an active job takes a request, so it is read only once."""
+
+    def __init__(self, jobs: list[Job]) -> None:
+        self._jobs = jobs
+        self._places = {job: place for place, job in enumerate(jobs, 1)}
+        self._submit_times = {job: details.t_submit for job, details in read_details(jobs)}
+        self._work_of = cache(lambda job: (job.command, job.script, job.cwd))
+        self._status_of = cache(lambda job: job.status)
+
+    def has_retry(self, job: Job, failed_at: float) -> bool:
+        """Whether a job was submitted after ``job`` had failed, runs the same command, and has not failed itself."""
+        jobs, place = self._jobs, self._places[job]
+        # A retry follows its job soon, or after all other jobs.
+        later = jobs[place : place + _MOST_JOBS] + jobs[max(place + _MOST_JOBS, len(jobs) - _MOST_JOBS // 2) :]
+        return job.status in ("FAILED", "TIMEOUT") and any(
+            self._submit_times.get(other, -math.inf) >= failed_at
+            and self._work_of(other) == self._work_of(job)
+            and self._status_of(other) not in ("FAILED", "TIMEOUT", "CANCELED")
+            for other in later
+        )
 
 
 def _of_mpi(jobs: list[Job]) -> Iterator[Finding]:
