@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterator
+from contextlib import suppress
 from traceback import format_exception_only
 from typing import Any
 
@@ -12,9 +13,11 @@ import pytest
 from pytest_flux.client.story import ClockDetail, tell
 from pytest_flux.findings.text import shorten
 from pytest_flux.instance.attached import AttachedLifecycle
+from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.job_overview import list_submitted
 from pytest_flux.instance.log import LAUNCHER, NORMAL_BOOT, by_writer, without_boots
+from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin.instances import users
@@ -36,6 +39,7 @@ from pytest_flux.system.unpatched import os
 
 __tracebackhide__ = is_plain
 _LAST_JOBS = pytest.StashKey["dict[Held, list[tuple[str, str]]]"]()
+_FAILED_BROKER = pytest.StashKey[str]()
 _MOST_JOBS, _MOST_JOBS_IF_VERBOSE = 3, 100
 _JOB_TIMEOUT = 2.0
 _MOST_LOG = 100_000
@@ -73,6 +77,12 @@ def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> No
             del last_jobs[held]
 
 
+def pytest_flux_instance_failed(config: pytest.Config, settings: Settings) -> None:
+    """Remember the broker of an instance that has not started, because no test will hold that instance."""
+    if (item := current.current_item(config)) is not None:
+        item.stash[_FAILED_BROKER] = _describe_broker(settings.broker)
+
+
 def _is_cleaned_up(item: pytest.Item, name: str) -> bool:
     """Whether a test has fixtures that use the fixture ``name`` and have a teardown."""
     return any(
@@ -88,6 +98,8 @@ def _is_cleaned_up(item: pytest.Item, name: str) -> bool:
 def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
     """Describe each instance in a property of the test, and in the report of a failure."""
     item, verbose = phase.item, is_verbose(phase.item.config)
+    if phase.failed and isinstance(phase.error, InstanceError) and _FAILED_BROKER in item.stash:
+        evidence.add_section(Position.LOGS, "flux: broker that failed to start", item.stash[_FAILED_BROKER])
     for held in users.held_for_report(phase):
         last_jobs = item.stash.get(_LAST_JOBS, {}).pop(held, None)
         if phase.is_test_call:
@@ -127,17 +139,25 @@ def _ask_version(instance: FluxInstance) -> str | None:
     return version
 
 
-def _engine(instance: FluxInstance) -> str:
+def _engine(instance: FluxInstance, *, is_brief: bool = False) -> str:
     """The engine that ``auto`` has selected, and the path of its broker. Both are unknown for attached instances."""
     if isinstance(instance.lifecycle, AttachedLifecycle) and not instance.lifecycle.is_ours:
         return "attached"
-    try:
-        # The test may have changed PATH since the start.
-        broker = instance.settings.broker
+    broker = instance.settings.broker
+    # The test may have changed PATH since the start.
+    with suppress(LaunchError):
         broker = instance.lifecycle.engine() or broker if broker == "auto" else broker
+    return _describe_broker(broker, is_brief=is_brief)
+
+
+def _describe_broker(broker: str, *, is_brief: bool = False) -> str:
+    """The kind and path of a broker. If it ``is_brief``, the text lacks the path of the only embedded one."""
+    try:
         engine = find_engine(broker, os.environ, dry_run=True)
     except LaunchError:
         return broker
+    if is_brief and engine.kind == "embedded":
+        return engine.kind
     return f"{engine.kind} ({engine.broker})"
 
 
@@ -170,7 +190,8 @@ def _jobs_if_any(
 def _logs(held: Held, since: float, config: pytest.Config) -> Iterator[tuple[str, str]]:
     """The engine, and the output of brokers and launcher since the test began."""
     instance, name = held.instance, held.name
-    yield f"flux: broker ({name})", _engine(instance)
+    is_brief = instance.lifecycle.run.has_started and not is_verbose(config)
+    yield f"flux: broker ({name})", _engine(instance, is_brief=is_brief)
     writers = by_writer(_quietly(lambda: instance.lifecycle.run.log_since(held.mark, since), ""))
     trace = [line for line in writers.get(LAUNCHER, []) if _PMI in line]
     for writer, lines in without_boots(writers).items():

@@ -110,7 +110,7 @@ def test_a_report_begins_with_the_findings_and_omits_a_normal_boot(run: Run) -> 
         "Captured stdout call",
         "output of the test",
         "flux: broker (flux_instance)",
-        f"embedded ({EMBEDDED_BROKER})",
+        "embedded",
         "flux: log of rank 0 (flux_instance)",
         "(normal boot)",
         "<3>logger.err[0]: of the test",
@@ -479,3 +479,17 @@ def test_tests_that_a_plugin_repeats(run: Run, pytester: pytest.Pytester, scope:
     )
     result.assert_outcomes(passed=3)
     assert result.outlines.count("test_it.py::test_leak: flux_instance: KVS key left") == leaks
+
+
+@pytest.mark.slow
+def test_the_path_of_the_embedded_broker_is_shown_where_it_may_matter(run):
+    source = """
+        import pytest
+
+        def test_running(flux_instance): assert False
+
+        @pytest.mark.flux(attrs={"broker.rc1_path": "false"})
+        def test_unstarted(flux_instance): pass
+    """
+    path = f"embedded ({EMBEDDED_BROKER})"
+    assert [run(source, *options).outlines.count(path) for options in ([], ["-v"])] == [1, 2]
