@@ -15,7 +15,7 @@ test's own changes.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping, MutableMapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
 from contextlib import ExitStack, contextmanager
 from itertools import dropwhile
 from typing import TYPE_CHECKING, Any
@@ -87,6 +87,8 @@ class _Blocks:
         self._hidden: dict[str | None, str | None] = {}
         # One set of patches serves all blocks, because the patches read the names from the environment.
         self._host_names: ExitStack | None = None
+        # The test and the id of the last error that has ended a block. A reference would keep its frames alive.
+        self._last_error: tuple[object, int] | None = None
         self._make_lock()
         os.register_at_fork(after_in_child=self._make_lock)
 
@@ -112,7 +114,16 @@ class _Blocks:
                 self._update_host_names()
             block.stack.enter_context(bindings.importable(inside))
             block.stack.enter_context(watching_pools(before))
-            yield
+            try:
+                yield
+            except BaseException as error:
+                self._last_error = (block.test, id(error))
+                raise
+
+    def is_inside(self, errors: Iterable[BaseException]) -> bool:
+        """Whether a block is open, or was ended by one of these errors of the current test."""
+        test = _host.current().current_test()
+        return bool(environ_changes.open_blocks) or any((test, id(error)) == self._last_error for error in errors)
 
     def follow_restart(self, lifecycle: Lifecycle) -> None:
         """Point the open blocks of an instance at its present run. Abandoned blocks keep their dead address."""
@@ -253,6 +264,7 @@ def _make_move(paths: Mapping[str, str]) -> Callable[[str], str]:
 
 _blocks = _Blocks()
 entering = _blocks.entering
+is_inside = _blocks.is_inside
 follow_restart = _blocks.follow_restart
 make_finalizer = _blocks.make_finalizer
 end_abandoned = _blocks.end_abandoned

@@ -219,3 +219,18 @@ def test_verification_and_the_second_run(engine, cluster, option):
     result.assert_outcomes(passed=1)
     result.stdout.fnmatch_lines(["*[[]needs-embedded[]]*" if "auto" in option else "*flux: verif*"])
     assert cluster.reached() == set()
+
+
+@pytest.mark.parametrize("place", ["allocation"])
+def test_environ_is_advised_only_where_it_helps(cluster):
+    source = """
+        import os, subprocess
+        def test_outside(flux_instance): os.environ["FLUX_URI"]
+        def test_followed(flux_instance):
+            with flux_instance.environ(): os.environ["FLUX_URI"]
+        def test_inside(flux_instance):
+            with flux_instance.environ(): os.environ["FLUX_JOB_ID"]
+    """
+    result = cluster.pytest(source, "--flux-isolate", "--tb=short")
+    result.assert_outcomes(passed=1, failed=2)
+    assert [".environ():" in line for line in result.outlines if line.startswith("[isolated] flux_")] == [True, False]

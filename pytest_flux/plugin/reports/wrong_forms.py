@@ -9,15 +9,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from traceback import walk_tb
+from traceback import format_exception_only, walk_tb
 from typing import TYPE_CHECKING
 
 import pytest
 
+from pytest_flux.environment import environ_changes
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.tracebacks import chain_of, lacks_bindings
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase
+from pytest_flux.system.unpatched import subprocess
 
 if TYPE_CHECKING:
     from types import CodeType, FrameType
@@ -40,6 +42,16 @@ _WIDE_FIXTURE = """flux: a {scope}-scoped fixture can start an instance of its o
         return flux_instance_factory(size=2)
 
 Or give flux_instance that scope with --flux-scope={scope}."""
+
+_NO_INSTANCE = re.compile(
+    r"Unable to connect to Flux|^KeyError: 'FLUX_URI'$"
+    r"|No such file or directory: 'flux'$|: flux: (command )?not found$",
+    re.MULTILINE,
+)
+_AT_IMPORT = (
+    "no instance runs while modules are imported: set flux_environ = session (--flux-environ=session) to start one "
+    "first, or use Flux only in tests, inside `with flux_instance.environ():`"
+)
 
 _calls: set[tuple[CodeType, int]] = set()
 """The code and line of each call."""
@@ -69,14 +81,28 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
 
 
 def explain_collection(report: pytest.CollectReport) -> None:
-    """Add the right form to the failed report of a test module, or the way to import flux there."""
+    """Add the right form to the failed report of a test module, or the way to use Flux there."""
     info = pytest_private.collection_error(report)
     if info is None:
         return
     if any(map(lacks_bindings, chain_of(info.value))):
         way = "--flux-bindings lets modules import it without an instance (pip install 'pytest-flux[bindings]')"
         report.sections.append(("flux: import flux", way))
+    # An open block means that the module has had an instance.
+    if not environ_changes.open_blocks and _lacks_instance(info.value, report.capstderr):
+        report.sections.append(("flux: likely remedy", _AT_IMPORT))
     report.sections += [("flux: likely remedy", text) for text in _right_forms(info.value)]
+
+
+def _lacks_instance(error: BaseException, stderr: str) -> bool:
+    """Whether an error comes from the lack of an instance. ``stderr`` is what pytest has captured."""
+    texts: list[str] = []
+    for each in chain_of(error):
+        texts += format_exception_only(each)
+        if isinstance(each, subprocess.CalledProcessError):
+            output = each.stderr or each.stdout or stderr
+            texts.append(output.decode(errors="replace") if isinstance(output, bytes) else str(output))
+    return any(map(_NO_INSTANCE.search, texts))
 
 
 def _right_forms(error: BaseException) -> Iterator[str]:

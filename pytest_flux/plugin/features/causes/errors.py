@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from traceback import walk_tb
 
 from pytest_flux.client.job_follow import JobFailed
 from pytest_flux.client.story import suggest_words
 from pytest_flux.findings import Finding
 from pytest_flux.findings.exceptions import describe
+from pytest_flux.instance import environ_blocks
 from pytest_flux.instance.errors import ProgramFailed, of_failed_program
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.plugin.session.tracebacks import chain_of, lacks_bindings
@@ -21,6 +22,17 @@ _OUTSIDE = Finding(
     "outside-environ",
     "`flux` and FLUX_URI lead to the test's instance only inside environ() and run()",
     "run the code inside `with flux_instance.environ():`, or pass env=flux_instance.env to its process",
+)
+_NO_URI = _OUTSIDE._replace(fact="FLUX_URI leads to the test's instance only inside environ() and run()")
+_NO_SOCKET = _OUTSIDE._replace(fact="Flux finds the test's instance only inside environ() and run()")
+_OF_GUEST = Finding(
+    "no-flux-uri",
+    "the code needs FLUX_URI, which a login node lacks, and so does the environment of a guest",
+    "let Flux find the instance, as flux.Flux() does; if the code only runs in allocations, use role='owner'",
+)
+_PASS_THE_ENVIRON = "pass env=flux_instance.env to the process, or keep PATH and FLUX_URI in its own environment"
+_INSTALL_BINDINGS = (
+    "without an installed Flux, pip install 'pytest-flux[bindings]'; a program must keep the instance's PYTHONPATH"
 )
 _NO_BINDINGS = Finding(
     "no-bindings",
@@ -39,11 +51,15 @@ _BLOCKED_BINDINGS = Finding(
     "if a program has found them before ours, keep the first entries of the PYTHONPATH that the instance has set",
     is_guess=True,
 )
+_OF_AN_INSTANCE = r".*/((local|owner)-\d+|flux-proxy-[^/]*/local)"
+"""The socket of a rank or a proxy. If that is missing, the code had an instance, which has since exited."""
 _OF_MESSAGES = {
-    r"Unable to connect to Flux: (broker socket|No such file)": _OUTSIDE,
+    r"Unable to connect to Flux: broker socket \S*/run/flux/local ": _OUTSIDE,
+    rf"Unable to connect to Flux: (broker socket (?!{_OF_AN_INSTANCE} was)|No such file)": _NO_SOCKET,
     # Our guard in environment/login_node.py makes libflux fail in this way.
     r"Unable to connect to Flux: Invalid argument": _BLOCKED_BINDINGS,
-    r"in _execute_child\n( .*\n)*FileNotFoundError: .*: 'flux'$|^KeyError: 'FLUX_URI'$": _OUTSIDE,
+    r"in _execute_child\n( .*\n)*FileNotFoundError: .*: 'flux'$": _OUTSIDE,
+    r"^KeyError: 'FLUX_URI'$": _NO_URI,
     r": flux: (command )?not found$|: command not found: flux$": _OUTSIDE,
     r"^(ModuleNotFoundError: No module named 'flux'|ImportError: libflux-core\.so)": _NO_BINDINGS_IN_PROGRAM,
 }
@@ -71,7 +87,7 @@ def find(error: BaseException | None, stderr: str) -> Iterator[Finding]:
             elif advice := suggest_words(str(each.filename)):
                 yield Finding("unsplit-command", advice)
         elif isinstance(each, KeyError) and each.args == ("FLUX_URI",):
-            yield _OUTSIDE
+            yield _NO_URI
         elif lacks_bindings(each):
             yield _NO_BINDINGS
         elif isinstance(each, subprocess.CalledProcessError):
@@ -84,6 +100,26 @@ def find(error: BaseException | None, stderr: str) -> Iterator[Finding]:
             yield Finding("virtual-timeout", fact, is_guess=True)
         elif isinstance(each, OSError) and (known := _recognize(str(each.strerror))):
             yield known
+
+
+def fit_to_environ(
+    found: Iterable[Finding], error: BaseException | None, instances: Collection[FluxInstance]
+) -> Iterator[Finding]:
+    """Do not advise environ() where it cannot help: inside such a block, or to a guest who needs FLUX_URI."""
+    is_inside = isinstance(error, ProgramFailed) or environ_blocks.is_inside(chain_of(error))
+    is_guest = {instance.settings.role for instance in instances} == {"guest"}
+    for each in found:
+        if each.fact == _NO_URI.fact and is_guest:
+            yield _OF_GUEST._replace(is_blamed=each.is_blamed)
+        elif not is_inside:
+            yield each
+        elif each.fact == _OUTSIDE.fact:
+            # The code has replaced the environment of its process.
+            yield each._replace(remedy=_PASS_THE_ENVIRON)
+        elif each.code == _NO_BINDINGS.code:
+            yield each._replace(remedy=_INSTALL_BINDINGS)
+        elif each.code != _OUTSIDE.code:
+            yield each
 
 
 def _is_of_program(error: BaseException) -> bool:

@@ -30,10 +30,8 @@ from pytest_flux.system.unpatched import os, subprocess
 _INHERITED = "PYTEST_FLUX_INHERITED_URI"
 _SLURM_JOB = "SLURM_JOB_ID"
 _NO_CONNECTION = r"Unable to connect to Flux|flux_open|/run/flux/local|hidden-by-flux_isolate"
-_REMEDY = (
-    "run the code inside `with flux_instance.environ():`; if the suite uses your own instance on purpose, set "
-    "flux_isolate = false"
-)
+_ON_PURPOSE = "if the suite uses your own instance on purpose, set flux_isolate = false"
+_REMEDY = f"run the code inside `with flux_instance.environ():`; {_ON_PURPOSE}"
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -96,11 +94,16 @@ class Isolation:
         # Our own errors are about the test's instance.
         if isinstance(phase.error, (InstanceError, ProgramFailed)):
             return
+        from pytest_flux.instance import environ_blocks
+
         errors = chain_of(phase.error)
+        finding = self._finding()
+        if environ_blocks.is_inside(errors):
+            finding = finding._replace(remedy=_ON_PURPOSE)
         if any(map(self._signs.search, [phase.stderr, *_texts_of(errors)])):
-            phase.findings.append(self._finding())
+            phase.findings.append(finding)
         elif any(map(_is_of_flux_command, errors)):
-            phase.findings.append(self._finding()._replace(is_guess=True))
+            phase.findings.append(finding._replace(is_guess=True))
 
     @pytest.hookimpl(wrapper=True)
     def pytest_make_collect_report(self) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
