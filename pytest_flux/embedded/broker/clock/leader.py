@@ -423,7 +423,11 @@ class LeadingTimekeeper(RootTimekeeper):
         self._table.note_waking(pid)
         # This is for the report of a failed test. With an initial program, our stderr is the user's.
         if limit is not None and not self._workload.initial_program():
-            remedy = "if it was only a guard against hangs, allow for the run time of jobs or use /usr/bin/timeout"
+            # Inside a job, /usr/bin/timeout would get the notice clock-jumped, with the opposite advice.
+            remedy = (
+                "if it was only a guard against hangs, allow for the run time of jobs, or use /usr/bin/timeout as a "
+                "command of the test itself"
+            )
             fact = f"virtual time ended a `timeout` command after {limit:g} s"
             reports.report(Finding("timeout-expired", fact, remedy))
 
