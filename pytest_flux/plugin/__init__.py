@@ -225,7 +225,8 @@ def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
     return resolve_settings.identify_parameter(val)
 
 
-@pytest.hookimpl(wrapper=True)
+# This wrapper must enclose that of pytest's capture plugin, which adds the module's stderr to the report.
+@pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
     """Add advice to the error of a test module that cannot import flux, or misuses a custom fixture."""
     report = yield
