@@ -30,6 +30,9 @@ UNUSED_BY_BROKERS = {
 }
 """They make an instance larger: brokers write to some pages of memory of each module. Services may import them."""
 
+SLOW_FOR_COMMANDS = {"collections", "enum", "functools", "json", "re", "signal", "typing"}
+"""Together, these modules would take longer to import than Python takes to start."""
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
@@ -77,21 +80,33 @@ sys.exit(main())
 
 @pytest.mark.slow
 def test_the_commands_that_tools_poll_with_import_nothing_slow():
-    """Together, these modules would take longer to import than Python takes to start."""
-    slow = {"collections", "enum", "functools", "json", "re", "signal", "typing"} - modules_after("pass")
+    slow = SLOW_FOR_COMMANDS - modules_after("pass")
     with pytest_flux.start(broker="embedded") as flux:
         job = flux.submit(["true"])
         job.wait()
         flux.kvs.put("key", "value")
-        environ = {name: value for name, value in flux.env.items() if not name.startswith("COVERAGE_")}
         # Python 3.10 needs `re` to check base64.
         reads = ["kvs get key"] if sys.version_info >= (3, 11) else []
         for command in [*COMMANDS, *reads, "jobs -a --json", "cancel --all", "queue list"]:
-            argv = ["flux", *command.format(job=job.id).split()]
-            trace = flux.run(argv, env={**environ, "PYTHONPROFILEIMPORTTIME": "1"}, check=True).stderr
-            loaded = {line.rpartition("|")[2].strip() for line in trace.splitlines()}
-            assert "pytest_flux.client.connection" in loaded
-            assert sorted(loaded & slow) == [], command
+            assert sorted(modules_of_command(flux, command.format(job=job.id).split()) & slow) == [], command
+
+
+@pytest.mark.slow
+def test_run_and_batch_import_nothing_slow(tmp_path: Path) -> None:
+    slow = SLOW_FOR_COMMANDS - modules_after("pass")
+    (tmp_path / "job.sh").write_text("#!/bin/sh\n# flux: -n1 --job-name=a\n# A comment.\n  flux run true\n")
+    with pytest_flux.start(broker="embedded") as flux:
+        for words in (["run", "true"], ["batch", "--urgency=0", str(tmp_path / "job.sh")]):
+            assert sorted(modules_of_command(flux, words) & slow) == [], words
+
+
+def modules_of_command(flux: pytest_flux.FluxInstance, words: list[str]) -> set[str]:
+    """The modules that a `flux` command imports."""
+    environ = {name: value for name, value in flux.env.items() if not name.startswith("COVERAGE_")}
+    trace = flux.run(["flux", *words], env={**environ, "PYTHONPROFILEIMPORTTIME": "1"}, check=True).stderr
+    loaded = {line.rpartition("|")[2].strip() for line in trace.splitlines()}
+    assert "pytest_flux.client.connection" in loaded
+    return loaded
 
 
 def modules_after(statement: str) -> set[str]:
