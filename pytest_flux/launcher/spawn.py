@@ -72,7 +72,8 @@ class Spawner:
     """Starts the brokers of one engine. Raises LaunchError if the limit of open files is too low for them.
 
     ``size`` is the number of all brokers, ``at_once`` the number of those that start together. Rank 0 joins the
-    process group ``group``, unless that is 0. Forked brokers get ``lifeline``.
+    process group ``group``, unless that is 0: the number of a group outside of our PID namespace, in which the
+    supervisor and all brokers stay. Forked brokers get ``lifeline``.
     """
 
     def __init__(

@@ -49,8 +49,9 @@ def run(main, size=200):
 """
 
 
-def run(code: str) -> tuple[str, str]:
-    done = subprocess.run([sys.executable, "-c", PRELUDE + code], capture_output=True, text=True, timeout=DEADLINE)
+def run(code: str, *, new_group: bool = False) -> tuple[str, str]:
+    command = [sys.executable, "-c", PRELUDE + code]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE, start_new_session=new_group)
     assert done.returncode == 0, done.stderr
     return done.stdout, done.stderr
 
@@ -79,7 +80,9 @@ run(main)
 """
     ignored = sorted([signal.SIGPIPE, signal.SIGXFSZ])
     # Python ignores these two in every program. Ranks other than 0 may write to the terminal from the background.
-    assert run(code) == (f"True\n{ignored}\n[]\n-1 {{{signal.SIGTTOU!r}}}\n(100, 4096) True\n0\n", "")
+    expected = f"True\n{ignored}\n[]\n-1 {{{signal.SIGTTOU!r}}}\n(100, 4096) True\n0\n"
+    # Our group is 0 if it is outside of our PID namespace. No rank is in the background then, so none blocks SIGTTOU.
+    assert run(code, new_group=True) == (expected, "")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a process change its name")
