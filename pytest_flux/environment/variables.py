@@ -19,7 +19,10 @@ INTERNAL = {
     "Instances": {
         "PYTEST_FLUX_PYTHON": "The Python that runs embedded brokers and our commands.",
         "PYTEST_FLUX_ASKED": "A command that the embedded ``flux`` lacks, and the programs it was passed on to.",
-        "PYTEST_FLUX_BIN": "The directory of the ``flux`` command that the instances of a pytest run share.",
+        "PYTEST_FLUX_BIN": (
+            "The directory of the ``flux`` command that the instances of a pytest run share, or a link to an "
+            "instance's own directory, if that has a colon in its path."
+        ),
         "PYTEST_FLUX_PEDANTIC": "Turns on pedantic mode in brokers, commands and nested instances.",
         "PYTEST_FLUX_SCHEDULER": "The scheduler, for rc scripts and nested instances.",
         "PYTEST_FLUX_CORES": 'The number of cores per rank, read at startup with ``personality="job"``.',

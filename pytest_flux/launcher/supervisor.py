@@ -33,6 +33,7 @@ from __future__ import annotations
 import gc
 import marshal
 
+from pytest_flux.environment.command_link import link_commands
 from pytest_flux.launcher.brokers import Brokers
 from pytest_flux.launcher.descendants import end_descendants, end_orphans, kill_descendants, kill_marked, reap
 from pytest_flux.launcher.engine import Engine
@@ -83,6 +84,8 @@ class Supervisor:
             if not self._notify(f"rundir {rundir.path}"):
                 # The process that started us is gone, so exit: this instance would never be stopped.
                 return 128 + signal.SIGTERM
+            if self._engine.kind == "embedded" and not self._spec.sandbox:
+                self._link_commands(rundir.path)
             brokers = Brokers(
                 self._reactor,
                 self._spec,
@@ -147,6 +150,17 @@ class Supervisor:
         except (BrokenPipeError, BlockingIOError):
             # The front is dead, which we will notice when ``signals`` ends, or hundreds of notes fill the pipe.
             return
+
+    def _link_commands(self, rundir: str) -> None:
+        """Brokers could make the link themselves, but would leave it behind if they were killed."""
+        try:
+            directory = link_commands(rundir)
+        except OSError:
+            # The brokers try again, and report the error.
+            return
+        if directory is not None:
+            status = os.stat(directory)
+            self._remember(Rundir(directory, True, os.path.realpath(directory), (status.st_dev, status.st_ino)))
 
     def _notify(self, line: str) -> bool:
         """Report to the process that started us, if it wants reports. Return False if it is gone."""

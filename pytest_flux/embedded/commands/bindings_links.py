@@ -11,7 +11,7 @@ import os
 from contextlib import suppress
 
 from pytest_flux.embedded.flux_script import is_flux_script
-from pytest_flux.environment import login_node, python_path, scratch
+from pytest_flux.environment import command_link, login_node, python_path, scratch
 
 
 def bindings_directory() -> str:
@@ -20,6 +20,9 @@ def bindings_directory() -> str:
     package = f"{files}/flux" if files else python_path.own_package()
     scheme, _, socket = login_node.instance_uri(os.environ).partition("://")
     commands = f"{scratch.bin_parent(os.path.dirname(socket))}/bin"
+    if os.pathsep in commands:
+        # PYTHONPATH cannot name that directory.
+        commands = os.environ.get(command_link.VARIABLE, commands)
     with suppress(OSError):
         if package is not None and scheme == "local" and is_flux_script(f"{commands}/flux"):
             directory = f"{commands}/{scratch.BINDINGS_LINKS}"

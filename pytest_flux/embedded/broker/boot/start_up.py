@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pytest_flux.embedded.broker.boot import recovery
 from pytest_flux.embedded.broker.boot.boot import Boot, interface_hint, mapping
 from pytest_flux.embedded.broker.boot.rundir import (
+    Cleanup,
     check_directory,
     check_socket_unused,
     create_directory,
@@ -20,6 +21,7 @@ from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.flux_script import write_flux_script
 from pytest_flux.environment import fake_node, following, scratch
+from pytest_flux.environment.command_link import link_commands
 from pytest_flux.environment.temporary_rundir import record_nested, temporary_parent
 from pytest_flux.feature_support import clock_socket
 from pytest_flux.protocol.errors import FluxError
@@ -147,6 +149,12 @@ def create_directories(attributes: Attributes, rank: int, log: BrokerLog, cleanu
         if not is_named:
             record_nested(rundir, os.environ)
     _provide_flux(rundir, rank, _system_uri(attributes), cleanup)
+    try:
+        if (directory := link_commands(rundir)) is not None:
+            cleanup.append(Cleanup.of(directory).remove)
+    except OSError as error:
+        reason = f"rundir {rundir} has a colon, and no link to it can be created ({error})"
+        log.write(LOG_ERR, f"flux is not on PATH: {reason}; choose another rundir or TMPDIR")
     if rank == 0:
         cleanup.extend(each.remove for each in recovery.provide_state(attributes, rundir, log) if each is not None)
     elif "statedir" in attributes:

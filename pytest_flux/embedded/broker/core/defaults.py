@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from pytest_flux.environment import child_environment, python_path, scratch
+from pytest_flux.environment import child_environment, command_link, python_path, scratch
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.release import FOLLOWED
 
@@ -48,8 +48,8 @@ BUILTIN = {
 
 
 def command_directory(rundir: str) -> str:
-    """The directory of the `flux` that programs get: that of the pytest run, or else the one in the rundir."""
-    return os.environ.get("PYTEST_FLUX_BIN") or os.path.join(scratch.bin_parent(rundir), "bin")
+    """The directory of the `flux` that programs get: that of the pytest run, the rundir's, or a link to that."""
+    return os.environ.get(command_link.VARIABLE) or os.path.join(scratch.bin_parent(rundir), "bin")
 
 
 def _exec_path(base: Mapping[str, str]) -> str:
