@@ -10,11 +10,11 @@ import stat
 from collections.abc import Mapping
 
 from pytest_flux import _host
-from pytest_flux.environment import environ_changes, following, python_path, topology
+from pytest_flux.environment import command_link, environ_changes, following, python_path, topology
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.instance.settings import CORES_OF_PERSONALITY, Settings, SettingsError, check_counts
-from pytest_flux.launcher.engine import Engine, find_engine, system_sockets
+from pytest_flux.launcher.engine import find_engine, system_sockets
 from pytest_flux.launcher.requirements import falls_back
 from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
@@ -24,9 +24,8 @@ from pytest_flux.protocol.release_features import CONF, HOST_NAMES, MODPROBE
 from pytest_flux.system.directories import KEPT_STATE, discard_tree, make_socket_directory
 from pytest_flux.system.file_locks import has_locks
 from pytest_flux.system.sockets import gethostname
-from pytest_flux.system.unpatched import open, os, subprocess
+from pytest_flux.system.unpatched import open, os
 
-_COMMANDS = "PYTEST_FLUX_BIN"
 _SCRIPTS = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded", "libexec")
 # Embedded instances need no rc scripts: their services are built in, and cost nothing until they are used.
 _RC = {"job": "rc1-job.py", "kvs": "rc1-kvs.py"}
@@ -105,9 +104,9 @@ def prepare(
         # If the test has changed HOME, the brokers cannot find these files by themselves.
         python_path.add_bindings(environ)
     _host.current().hide_slurm_job(environ)
-    environ.pop(_COMMANDS, None)
+    environ.pop(command_link.VARIABLE, None)
     if commands is not None:
-        environ[_COMMANDS] = commands
+        environ[command_link.VARIABLE] = commands
     if _host.current().admits_guests():
         spec = spec._replace(admits_guests=True)
     if spec.hosts is not None and find_engine(spec.broker, environ, dry_run=True).lacks(HOST_NAMES, environ):
@@ -169,7 +168,7 @@ def _with_sandbox(settings: Settings, spec: LaunchSpec, environ: Mapping[str, st
     # ``environ`` no longer names the enclosing instance.
     uris = [_host.current().inherited_uri(), *(os.environ.get(name, "") for name in ("FLUX_URI", SYSTEM_URI))]
     enclosing = [uri.removeprefix("local://") for uri in uris if uri.startswith("local:///")]
-    commands = [environ.get(_COMMANDS), _host.current().stand_in_directory()]
+    commands = [environ.get(command_link.VARIABLE), _host.current().stand_in_directory()]
     try:
         policy = make_policy(
             parse_directories(settings.sandbox),
@@ -241,22 +240,13 @@ def _with_fake_cores(settings: Settings, spec: LaunchSpec) -> LaunchSpec:
 
 def _bootstrap_from_file(settings: Settings, spec: LaunchSpec, rundir: str, environ: dict[str, str]) -> LaunchSpec:
     """Write the configuration and the certificate of a system instance into its rundir."""
+    from pytest_flux.launcher.bootstrap_config import config_directory, fake_hosts, write_config
+
     engine = find_engine(settings.broker, environ)
-    hosts = f"fake[0-{settings.size - 1}]" if settings.size > 1 else "fake0"
-    directory = f"{rundir}/conf.d"
-    os.mkdir(directory)
+    hosts = fake_hosts(settings.size)
     os.mkdir(f"{rundir}/state")
-    bootstrap = [
-        "[bootstrap]",
-        f'curve_cert = "{_make_certificate(engine, rundir, environ)}"',
-        f'default_bind = "ipc://{rundir}/tbon-%h"',
-        f'default_connect = "ipc://{rundir}/tbon-%h"',
-        f'hosts = [{{ host = "{hosts}" }}]',
-    ]
-    _write(f"{directory}/bootstrap.toml", *bootstrap)
     cores = spec.cores or CORES_OF_PERSONALITY["system"]
-    _write(f"{rundir}/R", json.dumps(_resources(hosts, settings.size, cores, spec.gpus or 0)))
-    _write(f"{directory}/resource.toml", "[resource]", f'path = "{rundir}/R"', "noverify = true")
+    write_config(engine, rundir, hosts, _resources(hosts, settings.size, cores, spec.gpus or 0), environ)
     attributes = {
         "broker.quorum": "1" if settings.start_mode == "leader" else str(settings.size),
         "tbon.topo": "custom",
@@ -265,21 +255,8 @@ def _bootstrap_from_file(settings: Settings, spec: LaunchSpec, rundir: str, envi
     if settings.recovery:
         # Recovery sets the quorum, and the state directory if it starts from one.
         del attributes["broker.quorum"], attributes["statedir"]
-    spec = spec._replace(hosts=hosts, config_path=directory)
+    spec = spec._replace(hosts=hosts, config_path=config_directory(rundir))
     return _with_attributes(spec, attributes)
-
-
-def _make_certificate(engine: Engine, rundir: str, environ: Mapping[str, str]) -> str:
-    path = f"{rundir}/cert"
-    if engine.kind == "embedded":
-        # Embedded brokers do not encrypt, but the configuration is valid only with the path of a certificate.
-        _write(path)
-        return path
-    command = ["flux", "keygen", "--name=pytest-flux", path]
-    done = subprocess.run(command, env=engine.apply(environ), capture_output=True, text=True)
-    if done.returncode:
-        raise LaunchError(f"flux keygen: {done.stderr.strip()}")
-    return path
 
 
 def _resources(hosts: str, size: int, cores: int, gpus: int = 0) -> dict[str, object]:
@@ -288,8 +265,3 @@ def _resources(hosts: str, size: int, cores: int, gpus: int = 0) -> dict[str, ob
     lite = [{"rank": encode_idset(range(size)), "children": children}]
     execution = {"R_lite": lite, "starttime": 0, "expiration": 0, "nodelist": [hosts]}
     return {"version": 1, "execution": execution}
-
-
-def _write(path: str, *lines: str) -> None:
-    with open(path, "w", encoding="utf-8") as file:
-        file.write("\n".join(lines) + "\n")

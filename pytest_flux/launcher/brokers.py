@@ -8,6 +8,7 @@ from functools import partial
 from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, with_conf_file
 from pytest_flux.launcher.descendants import signal_descendants
 from pytest_flux.launcher.engine import Engine
+from pytest_flux.launcher.late_ranks import LateRanks
 from pytest_flux.launcher.lifeline import Lifeline
 from pytest_flux.launcher.rundir import Rundir
 from pytest_flux.launcher.spawn import Launch, Spawner
@@ -105,6 +106,7 @@ class Brokers:
         self._statedir = StatedirWatch(reactor, leader, found)
         self._stopping = Stopping(reactor, self, spec.exit_timeout, rundir, is_real=engine.kind == "system")
         self._reaper = ExitReaper(reactor, size, spec.exit_mode, spec.exit_timeout, self._expire)
+        self._late_ranks = LateRanks(reactor, spec, engine, rundir, self._is_leader_in_pmi)
         self._pmi: PmiService | None = None
         self._control: ControlService | None = None
         self._listener: socket | None = None
@@ -170,6 +172,9 @@ class Brokers:
             self._stopping.wrapped_leader_booted()
         self._notify(f"booted {rank}")
 
+    def _is_leader_in_pmi(self) -> bool:
+        return self._pmi is not None and self._pmi.is_bootstrapping(0)
+
     def _start_witness(self) -> None:
         """Start the witness. It comes after rank 0, so that rank 0 has received every signal that it sees."""
         try:
@@ -222,6 +227,7 @@ class Brokers:
         else:
             self._pmi.serve(broker.rank, connection)
         self._running[broker.rank] = broker
+        self._late_ranks.started(broker.rank)
         self._reactor.on_child(broker.pid, partial(self._collect, broker), self._continue_uncontrolled)
 
     def close(self) -> None:
@@ -229,6 +235,7 @@ class Brokers:
         self._statedir.close()
         self._stopping.close()
         self._reaper.cancel()
+        self._late_ranks.cancel()
         self._disconnect()
         if self._control is not None:
             self._control.close()
@@ -283,6 +290,7 @@ class Brokers:
             self._exit_code = broker.exit_code
         if broker.rank == 0:
             self._statedir.end(code)
+            self._late_ranks.cancel()
         # Report the end of the broker before the control service answers its client, who may rely on the report.
         self._notify(f"ended {broker.rank} {broker.exit_code}")
         if self._control is not None:
@@ -330,6 +338,7 @@ class Brokers:
     def stop(self, signum: int) -> None:
         """Shut the instance down in an orderly way. The second call kills the instance (see Stopping)."""
         self._stopping.request(signum, self._witness)
+        self._late_ranks.cancel()
         self._cancel_bootstrap()
 
     def lift_timeouts(self) -> None:

@@ -77,8 +77,13 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
 def with_conf_file(spec: LaunchSpec, engine: Engine, rundir: str | None) -> LaunchSpec:
     """Write the scratch files of the configuration: ``resources``, and ``--conf`` if the broker lacks that option.
 
-    Raises LaunchError if a file cannot express the same settings.
+    Also write a ``[bootstrap]`` table if brokers may start late. Raises LaunchError if a file cannot express the same
+    settings.
     """
+    if spec.start_mode == "leader" and spec.rundir is None and rundir is not None:
+        from pytest_flux.launcher.bootstrap_config import with_generated_table
+
+        spec = with_generated_table(spec, engine, rundir)
     if spec.wants_named_nodes:
         from pytest_flux.launcher.named_hosts import with_named_resources
 

@@ -13,7 +13,7 @@ from pytest_flux.environment import scratch, topology
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.hwloc import encode_topology
 from pytest_flux.protocol.json_value import value_at
-from pytest_flux.protocol.options import Option, OptionExit, OptionParser
+from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.system.unpatched import open, os
@@ -97,11 +97,18 @@ def find_other_source(spec: LaunchSpec, environ: Mapping[str, str]) -> Source | 
     return None
 
 
+def parse_broker_options(spec: LaunchSpec) -> Options | None:
+    """Parse ``--broker-opts`` as a broker would. None if they are invalid."""
+    try:
+        return OptionParser("flux-broker", _BROKER_OPTIONS, "").parse(spec.broker_opts)
+    except OptionExit:
+        return None
+
+
 def read_sources(spec: LaunchSpec, environ: Mapping[str, str]) -> Sources | None:
     """Find the configuration and the saved state of a spec. None if the options for the broker are invalid."""
-    try:
-        options = OptionParser("flux-broker", _BROKER_OPTIONS, "").parse(spec.broker_opts)
-    except OptionExit:
+    options = parse_broker_options(spec)
+    if options is None:
         return None
     path = spec.config_path or options.get("config-path") or environ.get("FLUX_CONF_DIR")
     attributes = dict(setting.partition("=")[::2] for setting in (*spec.setattrs, *options.all("setattr")))

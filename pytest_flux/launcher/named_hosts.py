@@ -60,18 +60,19 @@ def export_node_names(environ: dict[str, str], spec: LaunchSpec, engine: Engine,
 def _discover(spec: LaunchSpec, engine: Engine, *, norestrict: bool) -> Node:
     """The cores and GPUs that each real broker would find."""
     if not spec.has_counts and not norestrict:
-        return _ask_flux(engine)
+        return ask_flux(engine, "hosts")
     cores = spec.cores or discovery.core_count(norestrict=norestrict and not spec.has_counts, obeys_quota=False)
-    gpus = (1 << (spec.gpus or 0)) - 1 if spec.has_counts else _ask_flux(engine).gpus
+    gpus = (1 << (spec.gpus or 0)) - 1 if spec.has_counts else ask_flux(engine, "hosts").gpus
     return Node("", (1 << cores) - 1, gpus)
 
 
-def _ask_flux(engine: Engine) -> Node:
+def ask_flux(engine: Engine, setting: str) -> Node:
+    """The node that an installed Flux finds on this machine. Raises LaunchError, which names ``setting``."""
     from pytest_flux.system.unpatched import subprocess
 
     prefix = engine.prefix(os.environ)
     command = [f"{prefix}/bin/flux" if prefix else "flux", "R", "encode", "--local"]
     done = subprocess.run(command, env=engine.apply(os.environ), stdin=subprocess.DEVNULL, capture_output=True)
     if done.returncode:
-        raise LaunchError(f"hosts: `{' '.join(command)}` failed: {os.fsdecode(done.stderr).strip()}")
+        raise LaunchError(f"{setting}: `{' '.join(command)}` failed: {os.fsdecode(done.stderr).strip()}")
     return ResourceSet.decode(json.loads(done.stdout)).nodes[0]

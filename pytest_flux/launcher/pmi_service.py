@@ -50,11 +50,16 @@ class PmiService:
         self._on_fault = on_fault
         self._on_finalized = on_finalized
         self._streams: dict[int, Stream] = {}
+        self._bootstrapping: set[int] = set()
 
     def serve(self, rank: int, connection: socket) -> None:
         """Serve the broker at the other end of the connection. Call this after the broker has started."""
         self.disconnect(rank)
         self._streams[rank] = Stream(self._reactor, connection, partial(self._receive, rank), _ignore_end)
+
+    def is_bootstrapping(self, rank: int) -> bool:
+        """Whether a broker has begun its conversation, and has not finalized it."""
+        return rank in self._bootstrapping
 
     def finish(self, rank: int) -> None:
         """Handle what a broker sent before it ended, then close its connection."""
@@ -67,6 +72,7 @@ class PmiService:
 
     def disconnect(self, rank: int) -> None:
         """Close the connection of a broker, if there is one."""
+        self._bootstrapping.discard(rank)
         stream = self._streams.pop(rank, None)
         if stream is not None:
             stream.close()
@@ -78,6 +84,7 @@ class PmiService:
             self.disconnect(rank)
 
     def _receive(self, rank: int, data: bytes) -> None:
+        self._bootstrapping.add(rank)
         try:
             events = self._server.receive(rank, data)
         except ClientError as error:
@@ -93,6 +100,7 @@ class PmiService:
                 if stream is not None:
                     stream.write(encode_line(event.line))
             elif isinstance(event, Finalized):
+                self._bootstrapping.discard(event.rank)
                 stream = self._streams.get(event.rank)
                 if stream is not None:
                     stream.close(flush=True)
