@@ -38,6 +38,10 @@ _INTRODUCTION = (
     "  flux-start -s2                          # open a shell in an instance",
     "\nOptions:",
 )
+_REFERENCES = (
+    "\nManual page: man pytest-flux-start",
+    'Shell completion: see "Manual pages and completion" in docs/instance-details.rst',
+)
 
 OPTIONS = (
     Option("setattr", "S", "ATTR=VAL", split=True, usage="Set broker attribute ATTR to VAL"),
@@ -211,7 +215,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     Ctrl-C. In normal mode, this function does not return: the process becomes the broker.
     """
     try:
-        status = run(sys.argv[1:] if argv is None else argv)
+        status = run(sys.argv[1:] if argv is None else argv, expands_home=True)
     except KeyboardInterrupt as interrupt:
         from pytest_flux.launcher.terminal import is_from_terminal
 
@@ -222,8 +226,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     return end_program(status) if argv is None else status
 
 
-def run(argv: Sequence[str]) -> int:
-    """As ``main(argv)``, but raise KeyboardInterrupt after Ctrl-C."""
+def run(argv: Sequence[str], *, expands_home: bool = False) -> int:
+    """As ``main(argv)``, but raise KeyboardInterrupt after Ctrl-C.
+
+    ``expands_home`` allows ``~`` in the options of `flux start`. Our `flux start` rejects it, like flux-core's.
+    """
     try:
         # Check the working directory first, to report one clear error: otherwise each program below would fail in its
         # own way.
@@ -236,12 +243,14 @@ def run(argv: Sequence[str]) -> int:
         if options.has("attach"):
             _attach(options)
         spec = _make_spec(options)
+        if expands_home:
+            spec = _with_expanded_paths(spec)
         if spec.recovery and spec.recovery_target is None and options.arguments:
             _warn_of_detached_target(options.arguments[0])
         if options.has("cluster"):
             from pytest_flux.launcher.cluster import with_cluster
 
-            spec = with_cluster(spec, options.all("cluster"))
+            spec = with_cluster(spec, [_expand_home(path) for path in options.all("cluster")])
         validate(spec)
         if spec.has_counts:
             from pytest_flux.launcher.counts import check_counts
@@ -279,6 +288,7 @@ def run(argv: Sequence[str]) -> int:
 
 def _parse(argv: Sequence[str]) -> Options:
     headings = [Option("", usage=line, group=-1) for line in _INTRODUCTION]
+    headings += (Option("", usage=line, group=4) for line in _REFERENCES)
     return OptionParser("flux-start", (*headings, *OPTIONS), "[OPTIONS] command ...", width=32).parse(argv)
 
 
@@ -350,7 +360,7 @@ def _prepare_machine(options: Options) -> int:
     if options.arguments:
         raise LaunchError("--link and --install-bindings take no command")
     if directory is not None:
-        link(directory, options.get("attach"))
+        link(_expand_home(directory, may_be_new=True), options.get("attach"))
     if options.has("install-bindings"):
         install_bindings()
     return 0
@@ -402,6 +412,25 @@ def _make_spec(options: Options) -> LaunchSpec:
     )
 
 
+def _with_expanded_paths(spec: LaunchSpec) -> LaunchSpec:
+    # With an unset variable, --test-rundir=~/$NAME --test-rundir-cleanup would remove the home directory.
+    if spec.rundir and not spec.rundir_cleanup:
+        spec = spec._replace(rundir=_expand_home(spec.rundir, may_be_new=spec.rundir_create))
+    return spec._replace(
+        broker=_expand_home(spec.broker),
+        conf=tuple(map(_expand_home, spec.conf)),
+        config_path=spec.config_path and _expand_home(spec.config_path),
+        recovery_target=spec.recovery_target and _expand_home(spec.recovery_target),
+    )
+
+
+def _expand_home(path: str, *, may_be_new: bool = False) -> str:
+    """Expand ``~``, as no shell does after ``--option=``, unless the path exists or can be created as written."""
+    if not path.startswith("~") or os.path.lexists(path) or (may_be_new and os.path.isdir(os.path.dirname(path))):
+        return path
+    return os.path.expanduser(path)
+
+
 def _command(options: Options) -> tuple[str, ...]:
     """The initial program: the command, inside the programs that implement --clock=follow and --report."""
     command, path = tuple(options.arguments), options.get("report")
@@ -409,7 +438,7 @@ def _command(options: Options) -> tuple[str, ...]:
         command = ("flux", "clock", "follow", "--", *command)
     if path is None:
         return command
-    path = os.path.abspath(path)
+    path = os.path.abspath(_expand_home(path, may_be_new=True))
     if os.path.isdir(path) or not os.access(os.path.dirname(path), os.W_OK):
         what = "is a directory" if os.path.isdir(path) else f"cannot write into {os.path.dirname(path)}"
         raise LaunchError(f"--report={options.get('report')}: {what}: expected a file in an existing directory")

@@ -293,9 +293,59 @@ def test_help(place: Place) -> None:
     assert stderr.partition("\n  -h, --help  ")[0].count("\n  flux-start -s") == 2
     assert "FSD is a Flux Standard Duration" in " ".join(stderr.split())
     assert "killer-timeout" not in stderr
+    assert "man pytest-flux-start" in stderr
+    section, page = re.findall(r'completion: see "(.+)" in (\S+)', stderr)[0]
+    assert f"\n{section}\n" in (ROOT / page).read_text(encoding="utf-8")
     for name in ("-s, --test-size=N ", "    --rundir=DIR ", "    --broker=auto|system|embedded|PATH\n"):
         assert f"\n  {name}" in stderr
     assert max(map(len, stderr.split("\n"))) <= 80
+
+
+@pytest.mark.parametrize(
+    ("option", "shown"),
+    [
+        ("--cluster=~/site.toml", "hostlist=node[0-1]"),
+        ("--config-path=~/site.toml", "-c{home}/site.toml"),
+        ("--conf=~/site.toml", "--conf={home}/site.toml"),
+        ("--recovery=~/site.toml", "content.restore={home}/site.toml"),
+        ("--rundir=~/new", "rundir={home}/new"),
+        ("--test-rundir=~", "rundir={home} "),
+        ("--report=~/new.html", " {home}/new.html "),
+        ("--broker=~/libexec/flux/cmd/flux-broker", " <BROKER> "),
+    ],
+)
+def test_tilde_is_expanded(place: Place, option: str, shown: str) -> None:
+    (place.prefix / "site.toml").write_text('[[resource.config]]\nhosts = "node[0-1]"\ncores = "0-3"\n')
+    status, _, stderr = place.run("-vX", "-s1", "--broker=embedded", option, "true", HOME=str(place.prefix))
+    assert status == 0, stderr
+    assert shown.format(home="<PREFIX>") in stderr
+
+
+def test_tilde_is_expanded_for_a_link(place: Place) -> None:
+    assert place.run("--link=~/commands", HOME=str(place.prefix), PATH="/nonexistent").status == 0
+    assert (place.prefix / "commands/flux").exists()
+    assert os.listdir(place.directory) == []
+
+
+@pytest.mark.parametrize("option", ["--config-path=~/there", "--rundir=~/new"])
+def test_tilde_stays_in_a_path_that_works_as_written(place: Place, option: str) -> None:
+    (place.directory / "~/there").mkdir(parents=True)
+    status, _, stderr = place.run("-vX", "-s1", option, HOME=str(place.prefix))
+    assert status == 0
+    assert option.partition("=")[2] in stderr
+
+
+def test_tilde_never_has_the_home_directory_removed(place: Place) -> None:
+    result = place.run("-X", "-s1", "--test-rundir=~/", "--test-rundir-cleanup", HOME=str(place.prefix))
+    assert result == (1, "", "flux-start: ~/: No such file or directory\n")
+    assert place.broker.exists()
+
+
+def test_flux_start_rejects_a_tilde_like_flux_core(place: Place) -> None:
+    command = ("flux", "start", "-X", "-s1", "--test-rundir=~")
+    status, _, stderr = place.run("-s1", "--broker=embedded", *command, HOME=str(place.prefix))
+    assert status == 1
+    assert "~: No such file or directory" in stderr
 
 
 def test_closed_output(place: Place) -> None:
