@@ -64,3 +64,11 @@ def test_start_keeps_the_address(directory):
         assert flux.uri == f"local://{directory}/local-0"
         assert flux.run(["sh", "-c", "command -v flux"], check=True).stdout.startswith("/")
         assert "embedded" in flux.run(["flux", "run", "flux", "version"], check=True).stdout
+
+
+def test_a_stand_in_is_on_path(directory):
+    with pytest_flux.start(broker="embedded", rundir=directory) as flux:
+        uname = flux.program("uname")
+        assert flux.run(["flux", "run", "uname"], check=True).stdout == ""
+        assert len(uname.calls) == 1
+    assert os.listdir(directory) == []

@@ -2,7 +2,7 @@
 
 A job that waits during a restart keeps its PATH, and a test keeps ``Program.path``. So the stand-ins of a fixture's
 own instance lie outside its rundir, in a directory that is removed even if pytest is killed
-(``instance/run_command.py``). All others lie in the rundir, if that is ours.
+(``instance/run_command.py``). All others lie in the rundir, if that is ours and has no colon in its path.
 """
 
 from __future__ import annotations
@@ -51,6 +51,11 @@ def make_place_in(run: BrokerRun, *, is_exclusive: bool) -> Place:
         return Place(directory, f"{directory}/socket", is_lasting=True)
     # In a shared instance, a job may be another test's, so job shells must not find the directory by themselves.
     prefix = _listed_name() if is_exclusive else "shared-"
+    if os.pathsep in run.rundir:
+        # PATH cannot name a directory in this rundir.
+        directory = tempfile.mkdtemp(prefix=prefix, dir="/tmp")
+        scratch.record(run.rundir, directory)
+        return Place(directory, f"{directory}/socket", is_lasting=True)
     # The rundir has room for socket names of ten characters.
     directory = tempfile.mkdtemp(prefix=prefix, dir=scratch.directory_of(run.rundir))
     address = f"{run.rundir}/p{directory[-8:]}"
