@@ -23,6 +23,7 @@ from pytest_flux import _host, findings
 from pytest_flux._moved import MOVED_FROM_LIFECYCLE, keep_names
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
+from pytest_flux.feature_support import stand_in_list
 from pytest_flux.findings.log import FindingLog
 from pytest_flux.instance import started_by
 from pytest_flux.instance.broker_run import BrokerRun
@@ -98,6 +99,8 @@ class Lifecycle:
 
         # The source of the mark for new programs, if a test or fixture owns them.
         self.started_by: Callable[[], started_by.Mark] | None = None
+        # If others use the instance too: names for the running test or fixture, and for all that have not ended.
+        self.owners: Callable[[], list[str]] = list
         # The jobs that faults may select by name or number; None for all.
         self.selection: Selection | None = None
 
@@ -107,9 +110,16 @@ class Lifecycle:
     def _make_history(self) -> History:
         history = History(lambda: self.client, lambda: [program.name for program in self.use.programs])
         history.find_sandbox = lambda: self.run.sandbox
+        history.late_stand_ins = self._late_stand_ins
         history.watches_scripts = lambda: self.settings.watch_scripts
         history.judged = Judged(leader_restarts=self.run.leader_restarts)
         return history
+
+    def _late_stand_ins(self, jobid: int) -> list[str]:
+        """The names and paths that had no stand-in yet when a job was submitted."""
+        return [
+            name for name, program in self.use.oldest_programs().items() if jobid in program._created.earlier_jobs
+        ]
 
     # -- starting
 
@@ -129,6 +139,7 @@ class Lifecycle:
         environ = {name: value for name, value in inherited.items() if name not in ("FLUX_URI", SYSTEM_URI)}
         log_out(environ)
         environ.pop(STARTED_BY, None)
+        environ.pop(stand_in_list.VARIABLE, None)
         keep = self.keep or self._durable
         commands = self._command.directory if self._command is not None and self._command.exists() else None
         return prepare(self.settings, environ, keep=keep, trace=self._trace, parent=self._parent, commands=commands)
@@ -168,6 +179,7 @@ class Lifecycle:
         # The first run needs no request, because no Job is older than it.
         if self._has_run:
             self.epoch = Epoch(self.run.highest_jobid(), self.epoch)
+            self.use.note_restart(self.epoch.floor)
         self._has_run = True
 
     def _enter_run(self, highest_jobid: float | None) -> None:
@@ -429,6 +441,10 @@ class Lifecycle:
         if self._command is not None and self.is_running:
             self._command.forget(self.uri)
 
+    def present_owners(self) -> list[str]:
+        """The owners whose jobs get a new stand-in, the running one first; empty if the brokers are ours."""
+        return [] if self.pid is not None else list(dict.fromkeys([*self.owners(), str(os.getpid())]))
+
     def job_environ(self, environ: Mapping[str, str]) -> dict[str, str]:
         """Return ``environ`` with the variables that jobs need for stand-in programs and nested instances."""
         if self._command is not None and self.settings.role == "guest":
@@ -447,6 +463,9 @@ class Lifecycle:
 
             complete_for_real_brokers(result, self.run.variables())
         self.history.add_to(result)
+        self.use.listing.add_to(result, self.run)
+        if owners := self.present_owners():
+            result[stand_in_list.OWNER] = owners[0]
         for program in self.use.programs:
             program.add_to(result)
         return result

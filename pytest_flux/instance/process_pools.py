@@ -23,6 +23,7 @@ from pytest_flux.environment import dead_uri
 from pytest_flux.environment.child_environment import SHELL_RC_PATH, entries
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.environment.site_environ import HOSTS_FILE
+from pytest_flux.feature_support.stand_in_list import SHELL_RC
 from pytest_flux.findings import Finding, report
 from pytest_flux.simtime.patching.replacements import Replacements
 from pytest_flux.system.unpatched import _thread, os
@@ -78,7 +79,7 @@ class _Setup(NamedTuple):
 
 
 def _setup_of(environ: Mapping[str, str]) -> _Setup:
-    return _Setup(instance_uri(environ), frozenset(entries(environ, SHELL_RC_PATH)))
+    return _Setup(instance_uri(environ), frozenset(entries(environ, SHELL_RC_PATH)) - {SHELL_RC})
 
 
 class _Pools:

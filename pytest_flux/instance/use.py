@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pytest_flux.instance.programs.listing import Listing
+
 if TYPE_CHECKING:
     from pytest_flux.fault_injection.injector import Faults, History
     from pytest_flux.fault_injection.owners import Owners
@@ -16,6 +18,7 @@ class Use:
 
     def __init__(self) -> None:
         self.programs: list[Program] = []
+        self.listing = Listing()
         self.faults: Faults | None = None
 
     @property
@@ -58,6 +61,15 @@ class Use:
         """Offer the stand-ins to a new run."""
         for program in self.programs:
             program._resume()
+
+    def note_restart(self, highest_jobid: float) -> None:
+        """Tell the stand-ins which job ids the new brokers may use again."""
+        for program in self.programs:
+            program._note_restart(highest_jobid)
+
+    def oldest_programs(self) -> dict[str, Program]:
+        """The first stand-in for each name or path."""
+        return {program.name: program for program in reversed(self.programs)}
 
     def resume_faults(self, highest_jobid: float | None) -> None:
         """Continue the faults. See ``Faults._resume_plan``."""

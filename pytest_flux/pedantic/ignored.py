@@ -11,6 +11,7 @@ from pytest_flux import pedantic
 from pytest_flux.environment import topology
 from pytest_flux.environment.login_shell import kept_directories
 from pytest_flux.feature_support.stand_in import LINK_SUFFIX
+from pytest_flux.feature_support.stand_in_list import SHELL_RC
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import value_at
@@ -117,7 +118,8 @@ def check_start(get_attribute: Callable[[str], str | None], config: Mapping[str,
 def _without_stand_ins(name: str, environ: Mapping[str, str]) -> str:
     """The value of a variable, without the directories that stand-in programs add."""
     places = str(environ.get(name, "")).split(":")
-    return ":".join(place for place in places if place not in kept_directories(environ) and not _has_stand_in(place))
+    ours = [SHELL_RC, *kept_directories(environ)]
+    return ":".join(place for place in places if place not in ours and not _has_stand_in(place))
 
 
 def _has_stand_in(directory: str) -> bool:

@@ -82,6 +82,8 @@ class JobSource:
         self.spools: str | None = None
         self.find_sandbox: Callable[[], Sandbox | None] = lambda: None
         self.watches_scripts: Callable[[], bool] = lambda: True
+        # The names and paths whose stand-ins were created after a job was submitted.
+        self.late_stand_ins: Callable[[int], list[str]] = lambda _jobid: []
         self._listed_by: Flux | None = None
 
     def connect(self) -> Flux:

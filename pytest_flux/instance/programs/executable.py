@@ -1,4 +1,4 @@
-"""The files of a stand-in program, and their place on PATH.
+"""The files of a stand-in program.
 
 The executable is a Python script. On a file system that is mounted noexec, it is a link to a shell script in this
 package instead, which is slower and loses its identity if it is copied or resolved.
@@ -13,8 +13,6 @@ from collections.abc import Iterable, MutableMapping
 from contextlib import suppress
 from functools import partial
 
-from pytest_flux.environment.child_environment import SHELL_RC_PATH, contribute, withdraw
-from pytest_flux.environment.login_shell import keep_directories, kept_directories
 from pytest_flux.environment.shebang import shebang
 from pytest_flux.feature_support import stand_in
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
@@ -71,7 +69,7 @@ def write_executable(path: str, address: str, special_ranks: Iterable[int], pyth
         file.write(os.fsencode(_make_script(path, make_main(function="main"), python)))
     with open(path + stand_in.RANKS_SUFFIX, "wb") as file:
         file.write(b" ".join(b"%d" % rank for rank in special_ranks))
-    # For login.bash, which removes a function of this name.
+    # For job shells, and for login.bash, which removes a function of this name.
     with open(f"{directory}/.name", "wb") as file:
         file.write(os.fsencode(name) + b"\n")
     os.symlink(address, path + stand_in.LINK_SUFFIX)
@@ -115,14 +113,6 @@ def _make_script(path: str, main: str, python: str) -> str:
     return f"#!/bin/sh\n{start}\n{for_shells}"
 
 
-def add_to_path(environ: MutableMapping[str, str], directory: str) -> None:
-    """Put ``directory`` at the front of PATH, also for login shells and job shells."""
-    remove_from_path(environ, directory)
-    contribute(environ, "stand-in", directory)
-    environ[SHELL_RC_PATH] = os.pathsep.join(filter(None, [directory, environ.get(SHELL_RC_PATH)]))
-    keep_directories(environ, [directory, *kept_directories(environ)])
-
-
 def replace_function(environ: MutableMapping[str, str], path: str) -> None:
     """Keep an exported bash function, such as Lmod's ``module``, from hiding the stand-in at ``path``."""
     directory, name = os.path.split(path)
@@ -142,13 +132,3 @@ def _is_wrapper(path: str, body: str, variables: Iterable[str]) -> bool:
     # A module system has no such program, but uses these words in messages and as subcommands.
     call = f"command {name}" if name in ("module", "ml") else name
     return path in body or path in variables or bool(re.search(rf"[^\w./-]{re.escape(call)}[^\w./-]", body))
-
-
-def remove_from_path(environ: MutableMapping[str, str], directory: str) -> None:
-    """Undo :func:`add_to_path`."""
-    withdraw(environ, "stand-in", directory)
-    if others := [
-        place for place in environ.pop(SHELL_RC_PATH, "").split(os.pathsep) if place not in ("", directory)
-    ]:
-        environ[SHELL_RC_PATH] = os.pathsep.join(others)
-    keep_directories(environ, [place for place in kept_directories(environ) if place != directory])

@@ -74,6 +74,8 @@ class Launches:
         self._find_job = find_job
         self._launches: dict[object, Launch] = {}
         self._runs: Counter[object] = Counter()
+        # The test may clear ``calls``.
+        self.jobs: set[Job | None] = set()
 
     @property
     def _next_number(self) -> int:
@@ -97,6 +99,7 @@ class Launches:
             size = 1 if origin.rank is None else _count_tasks(call, rank)
             launch = self._launches[key] = Launch(call, self._next_number, rank, size)
             self._calls.append(call)
+            self.jobs.add(call.job)
         elif rank < launch.lowest_rank:
             launch.lowest_rank, launch.call.env = rank, env
         return launch

@@ -5,6 +5,8 @@ script is found in jobs, batch scripts and nested instances alike. It runs ``fea
 process that Flux can signal and time out. That process asks the test what to do, so that the answer can come from a
 closure.
 
+Job shells add the directory to environments that are older than the stand-in (``feature_support/stand_in_list.py``).
+
 A stand-in for a path is started by the job shell instead (``embedded/broker/exec/task_command.py``).
 """
 
@@ -15,19 +17,14 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.client.hints import Hinting
-from pytest_flux.feature_support import clock_socket, stand_in
+from pytest_flux.environment.stand_in_path import add_to_path, remove_from_path
+from pytest_flux.feature_support import clock_socket, stand_in, stand_in_list
 from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.instance.programs.call import Call
-from pytest_flux.instance.programs.executable import (
-    add_to_path,
-    check_name,
-    file_name,
-    remove_from_path,
-    replace_function,
-    write_executable,
-)
+from pytest_flux.instance.programs.executable import check_name, file_name, replace_function, write_executable
 from pytest_flux.instance.programs.launches import Launch, Launches
 from pytest_flux.instance.programs.missing_path import find_missing_path
+from pytest_flux.instance.programs.moment import find_moment
 from pytest_flux.instance.programs.origin import Origin, Origins
 from pytest_flux.instance.programs.outcome import Behaviour, Outcome, Plan
 from pytest_flux.instance.programs.place import Place, is_usable, link_into, make_lasting_place, make_place_in
@@ -47,6 +44,8 @@ if TYPE_CHECKING:
     from pytest_flux.findings.log import FindingLog
     from pytest_flux.instance.broker_run import BrokerRun
     from pytest_flux.instance.job import Job
+    from pytest_flux.instance.job_history import History
+    from pytest_flux.instance.programs.listing import Listing
     from pytest_flux.instance.settings import Settings
 
 __all__ = ["Call", "Program"]
@@ -54,12 +53,14 @@ __all__ = ["Call", "Program"]
 
 class _Use(Protocol):
     programs: list[Program]
+    listing: Listing
 
 
 class _Lifecycle(Protocol):
     settings: Settings
     run: BrokerRun
     findings: FindingLog
+    history: History
 
     @property
     def use(self) -> _Use: ...
@@ -69,6 +70,11 @@ class _Lifecycle(Protocol):
 
     @property
     def can_be_restored(self) -> bool: ...
+
+    @property
+    def may_respond(self) -> bool: ...
+
+    def present_owners(self) -> list[str]: ...
 
 
 class _Instance(Protocol):
@@ -138,6 +144,11 @@ class Program(Hinting):
         self._server: Server | None = None
         self._link: str | None = None
         self._is_offered = False
+        self._listing = lifecycle.use.listing
+        # If others use the instance too, the jobs and daemons of earlier tests may still be running.
+        self._owners = lifecycle.present_owners()
+        has_clock = lifecycle.settings.clock is not None
+        self._created = find_moment(lifecycle.history, may_respond=lifecycle.may_respond, has_clock=has_clock)
         self._install()
         try:
             self._offer()
@@ -190,7 +201,17 @@ class Program(Hinting):
         if "/" in self.name and (sandbox := run.sandbox) is not None:
             install_stand_in(sandbox, self.name, self.path)
         self._is_offered = True
+        self._list()
         self.add_to(os.environ)
+
+    def _list(self) -> None:
+        line = stand_in_list.format_line(self._created.earlier_jobs, self._owners, os.path.dirname(self.path))
+        self._listing.put(self, line, self._lifecycle.run)
+
+    def _note_restart(self, highest_jobid: float) -> None:
+        """Internal: new brokers have started, in a state that has no higher job id."""
+        self._created = self._created.after_restart(highest_jobid)
+        self._list()
 
     def __repr__(self) -> str:
         return f"<Program {self.name}, {counted(len(self.calls), 'call')}>"
@@ -229,6 +250,7 @@ class Program(Hinting):
         # In a forked child, the program still belongs to the parent.
         if self._process != os.getpid():
             return
+        self._listing.remove(self)
         if self._link is not None:
             with suppress(OSError):
                 os.unlink(self._link)

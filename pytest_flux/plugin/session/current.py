@@ -11,7 +11,7 @@ from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system import current_process
 from pytest_flux.system.unpatched import os
 
-_OF_EACH_TEST = ("PYTEST_CURRENT_TEST", "PYTEST_FLUX_STARTED_BY")
+_OF_EACH_TEST = ("PYTEST_CURRENT_TEST", "PYTEST_FLUX_STARTED_BY", "PYTEST_FLUX_STAND_INS_OF")
 """Variables that change for each test, and mean nothing to brokers."""
 
 

@@ -16,7 +16,9 @@ def instance():
     """An instance that was not started for tests, so that a stand-in makes a directory of its own."""
     run = mock.Mock(uri="local:///missing/local-0", rundir="/missing", sandbox=None, pid=None, is_over=False)
     run.configure_mock(**{"variables.return_value": {}, "engine.return_value": None})
-    return mock.Mock(**{"lifecycle.run": run, "lifecycle.use.programs": [], "lifecycle.settings.timeout": 60})
+    lifecycle = mock.Mock(run=run, may_respond=False, present_owners=list)
+    lifecycle.configure_mock(**{"use.programs": [], "settings.timeout": 60})
+    return mock.Mock(lifecycle=lifecycle)
 
 
 def test_the_finalizer_removes_it_and_raises_the_error_of_its_function(instance):

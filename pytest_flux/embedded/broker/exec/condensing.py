@@ -22,6 +22,7 @@ from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.task_command import program_of, with_path_stand_in
 from pytest_flux.feature_support.stand_in import RANKS_SUFFIX
 from pytest_flux.feature_support.stand_in_links import find_executable
+from pytest_flux.feature_support.stand_in_list import add_late_stand_ins
 from pytest_flux.protocol.json_value import value_at
 
 TYPE_CHECKING = False
@@ -37,7 +38,9 @@ def starts_instance(jobspec: dict[str, Any]) -> bool:
     return os.path.basename(program) == "flux" and arguments[:1] in (["broker"], ["start"])
 
 
-def representatives(jobspec: dict[str, Any], placement: Placement) -> tuple[int, ...]:
+def representatives(
+    jobspec: dict[str, Any], placement: Placement, job_id: int = 0, rundir: str = ""
+) -> tuple[int, ...]:
     """Return the ranks of the tasks that suffice to run a job; empty if the job needs all its tasks."""
     command = jobspec["tasks"][0]["command"]
     first_of_leader = placement.tasks(0)[:1]
@@ -47,18 +50,19 @@ def representatives(jobspec: dict[str, Any], placement: Placement) -> tuple[int,
         has_broker_per_node = placement.ntasks == len(placement.ranks) and first_of_leader == [0]
         return (0,) if has_broker_per_node and not is_test_mode else ()
     templates = [command, value_at(shell_options(jobspec), "output")]
-    special = None if re.search(_TAG_OF_TASK_OR_NODE, repr(templates)) else _special_ranks(jobspec)
+    special = None if re.search(_TAG_OF_TASK_OR_NODE, repr(templates)) else _special_ranks(jobspec, job_id, rundir)
     if special is None:
         return ()
     ordinary = next(rank for rank in count() if rank not in special)
     return tuple(sorted(rank for rank in {0, ordinary, *first_of_leader, *special} if rank < placement.ntasks))
 
 
-def _special_ranks(jobspec: dict[str, Any]) -> set[int] | None:
+def _special_ranks(jobspec: dict[str, Any], job_id: int, rundir: str) -> set[int] | None:
     """The ranks with a behavior of their own, if the job's command is a stand-in."""
     system = jobspec["attributes"].get("system", {})
     cwd, given = str(system.get("cwd") or ""), system.get("environment")
     environ = {name: str(value) for name, value in given.items()} if isinstance(given, dict) else {}
+    add_late_stand_ins(environ, job_id, rundir)
     prefer_stand_ins(environ, jobspec["tasks"][0]["command"][0], cwd)
     program = program_of(with_path_stand_in(jobspec["tasks"][0]["command"], environ, cwd))
     places = [""] if "/" in program else environ.get("PATH", os.defpath).split(os.pathsep)

@@ -30,7 +30,8 @@ _ADVICE = (
 class ProcessLimit:
     """Counts the tasks on fake nodes, and separately the brokers of nested instances, which need far more memory."""
 
-    def __init__(self) -> None:
+    def __init__(self, rundir: str = "") -> None:
+        self._rundir = rundir
         self._tasks: dict[int, int] = {}
         self._brokers: dict[int, int] = {}
         self._condensed_instances: dict[int, int] = {}
@@ -50,7 +51,9 @@ class ProcessLimit:
             most_in_full = _SMALL_JOB if sum(counts.values()) < limit // 2 else 1
         placement = _place_if_possible(work, resources)
         if placement is not None and placement.ntasks > most_in_full:
-            placement = placement._replace(condensed=representatives(work.jobspec, placement))
+            placement = placement._replace(
+                condensed=representatives(work.jobspec, placement, work.job_id, self._rundir)
+            )
             if is_instance and placement.condensed:
                 counts, what = self._condensed_instances, "nested instances with a single broker"
         running = sum(counts.values())

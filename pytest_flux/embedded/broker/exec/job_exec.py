@@ -273,7 +273,7 @@ class JobExec:
         self._online: set[int] = set()
         self._lost_brokers: set[int] = set()
         self._has_mocks = False
-        self._limit = ProcessLimit() if attributes.has_fake_nodes else None
+        self._limit = ProcessLimit(attributes.get("rundir") or "") if attributes.has_fake_nodes else None
         groups.watch("broker.online", self._members_changed)
 
     def configure(self, config: Mapping[str, Any]) -> None:

@@ -45,6 +45,7 @@ from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.environment.login_shell import lmod_hook
 from pytest_flux.feature_support import clock_socket
 from pytest_flux.feature_support.clock_socket import with_clock
+from pytest_flux.feature_support.stand_in_list import add_late_stand_ins
 from pytest_flux.feature_support.stderr_copy import StderrCopy
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58_for, f58plain, parse_fluid
@@ -150,7 +151,9 @@ class TaskSetup:
             )
         if self._is_condensed_instance:
             self._environ[CONDENSED_HOSTS] = encode_hostlist(self._placement.allocated.hosts)
-        keep_in_login_shells(self._environ, self._attributes.get("rundir") or "")
+        rundir = self._attributes.get("rundir") or ""
+        keep_in_login_shells(self._environ, rundir)
+        add_late_stand_ins(self._environ, self._job_id, rundir)
         prefer_stand_ins(self._environ, self._jobspec["tasks"][0]["command"][0], self._cwd)
         write_files(self._jobspec, self._tmpdir)
         self._bind()

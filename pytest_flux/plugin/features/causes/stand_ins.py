@@ -16,9 +16,12 @@ from itertools import filterfalse, pairwise
 from string import Template
 from typing import TYPE_CHECKING
 
+from pytest_flux.embedded.broker.exec.task_command import program_of
+from pytest_flux.feature_support import stand_in_list
 from pytest_flux.feature_support.stand_in_links import find_executable, starts_stand_in
 from pytest_flux.findings import Finding
 from pytest_flux.instance.history.missing_programs import only_tasks
+from pytest_flux.instance.history.stderr import lineage
 from pytest_flux.plugin.features.causes.jobs import (
     find_problems,
     is_mock,
@@ -35,8 +38,10 @@ from pytest_flux.system.unpatched import open, os
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.job import Job
+    from pytest_flux.instance.programs.program import Program
 
 _MAX_SCRIPT = 2**16
+_FIRST_OF_SIGNALS = 128
 _BEFORE_COMMANDS = {";", "&", "&&", "|", "||", "(", "{", "exec", "time", "if", "then", "else", "do"}
 _BRANCHES = {"if", "case", "for", "while", "until", "&", "&&", "||", "{", "<<", "exit", "exec", "goto", "alias"}
 _ASSIGNMENT = re.compile(r"(\w+)=(.*)")
@@ -73,12 +78,17 @@ def find_bypassed(instance: FluxInstance) -> Iterator[Finding | Unknown]:
     callers = _callers(instance)
     if not callers:
         return
+    unmissed = instance.lifecycle.use.oldest_programs()
     # A bypass can fail a test that has passed, so no job is left out.
     for job in started(instance, unjudged_jobs(instance), OF_BYPASS):
         if isinstance(job, Unknown):
             yield job
             continue
         try:
+            for name in list(unmissed):
+                if finding := _examine_miss(instance, job, unmissed[name]):
+                    del unmissed[name]
+                    yield finding
             silent = [name for name, jobs in callers.items() if job not in jobs and not _starts(job, name)]
             words = _words_of(job) if silent else []
             for name in silent:
@@ -106,6 +116,41 @@ def _callers(instance: FluxInstance) -> dict[str, set[Job | None]]:
 def _starts(job: Job, name: str) -> bool:
     """Whether the stand-in is a job's command. Without a call, the job was ended before its task could make one."""
     return starts_stand_in(job.command[0], name, job.cwd or "")
+
+
+def _examine_miss(instance: FluxInstance, job: Job, program: Program) -> Finding | None:
+    """Notice a job that names ``program``, and has finished since its creation without calling it."""
+    name, created = program.name, program._created
+    is_earlier = job._enclosing is None and job.id in created.earlier_jobs
+    # In other jobs, a shell or `env` misses a stand-in because of the job's own PATH.
+    command = program_of(job.command) if is_earlier else job.command[0]
+    end = job._current().t_cleanup
+    if not (starts_stand_in(command, name, job.cwd or "") and end and created.precedes(end, is_earlier=is_earlier)):
+        return None
+    if (not is_earlier and _was_killed(job)) or not _is_meant_for(instance, program, job):
+        return None
+    if any(job in each._of_run.launches.jobs for each in instance.lifecycle.use.programs if each.name == name):
+        return None
+    fact = f"job {job} has finished without calling the stand-in for {name}"
+    if is_earlier:
+        remedy = "call program() before the job is submitted"
+        return Finding("stand-in-missed", f"{fact}, which is newer than the job", remedy, job.id)
+    return Finding("stand-in-missed", fact, "submit it after program(), with the environment of the instance", job.id)
+
+
+def _was_killed(job: Job) -> bool:
+    """Whether a job may have been ended before its stand-in could report the call."""
+    result = job._partial_result()
+    return result.fatal_exception not in (None, "exec") or not 0 <= result.returncode < _FIRST_OF_SIGNALS
+
+
+def _is_meant_for(instance: FluxInstance, program: Program, job: Job) -> bool:
+    """If others use the instance too, their jobs run the real program on purpose."""
+    if not program._owners:
+        return True
+    environ = lineage(job)[0].env
+    is_of_process = environ.get(stand_in_list.VARIABLE) == program._listing.path(instance.lifecycle.run)
+    return is_of_process and environ.get(stand_in_list.OWNER) in program._owners
 
 
 def _examine(instance: FluxInstance, job: Job, name: str, words: list[str], *, is_called: bool) -> Finding | None:

@@ -22,7 +22,7 @@ OF_ACTIVE_JOBS = OF_WAITING_JOBS | {"job-running", "background-process", "proces
 OF_JOBS = OF_FAILED_JOBS | OF_ACTIVE_JOBS | {"rejected-submission"}
 OF_CLOCK = frozenset({"clock-stopped", "clock-held", "clock-crawls", "python-off-clock"})
 OF_IDLE = frozenset({"no-jobs", "all-jobs-completed"})
-OF_BYPASS = frozenset({"stand-in-bypassed"})
+OF_BYPASS = frozenset({"stand-in-bypassed", "stand-in-missed"})
 
 
 class Unknown(NamedTuple):

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakSet
 
 from pytest_flux.environment.login_node import instance_uri
+from pytest_flux.feature_support.stand_in_list import OWNER
 from pytest_flux.instance.started_by import Mark
 from pytest_flux.ownership.rule import STARTED_BY
 from pytest_flux.plugin.session.current import current_request
@@ -23,12 +24,16 @@ class Marks:
     """A mark for each fixture of wide scope, and one for the current test together with its other fixtures.
 
     An instance with ``restore=False`` has a mark of its own, which everything gets that is started through it.
+
+    Instances that others use too get no marks, because their programs are not ours to end. There, an *owner* only
+    keeps the stand-ins of one test away from the jobs of the others (``feature_support/stand_in_list.py``).
     """
 
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
         # The key None stands for the test.
         self._marks: dict[pytest.FixtureRequest | Lifecycle | None, Mark] = {}
+        self._owners: dict[pytest.FixtureRequest | Lifecycle | None, str] = {}
         self.of_session: str | None = None
         self._expired: list[Mark] = []
         self._instances: WeakSet[Lifecycle] = WeakSet()
@@ -38,6 +43,16 @@ class Marks:
         """Mark the programs and jobs that are started through an instance from now on."""
         self._instances.add(lifecycle)
         lifecycle.started_by = partial(self._hand_out, lifecycle)
+
+    def add_attached(self, lifecycle: Lifecycle) -> None:
+        """Give the environments of an instance that another process has started an owner from now on."""
+        lifecycle.owners = lambda: [self._name_owner(current_request(self._config)), *self._owners.values()]
+
+    def _name_owner(self, request: pytest.FixtureRequest | None) -> str:
+        owner = _owner_of(request)
+        if owner is not None and owner not in self._owners:
+            owner.addfinalizer(lambda: self._owners.pop(owner, None))
+        return self._owners.setdefault(owner, f"{os.getpid()}-{os.urandom(6).hex()}")
 
     def keep_programs_of(self, lifecycle: Lifecycle, fixture: str) -> None:
         """Let the programs and jobs of an instance outlive their tests, until the instance's own mark expires."""
@@ -68,6 +83,8 @@ class Marks:
 
     def switch_to(self, request: pytest.FixtureRequest | None) -> None:
         """Update ``os.environ`` inside a block of ``environ()`` that spans several fixtures or tests."""
+        if os.environ.get(OWNER, "").partition("-")[0] == str(os.getpid()):
+            os.environ[OWNER] = self._name_owner(request)
         # Leave the mark of --flux-environ=session, and that of another pytest, whose test has started this one.
         value = os.environ.get(STARTED_BY, "")
         if value.startswith(f"{os.getpid()}-") and value != self.of_session:
@@ -77,6 +94,7 @@ class Marks:
 
     def expire(self, owner: pytest.FixtureRequest | Lifecycle | None) -> None:
         """Record that a fixture or the test has been torn down, or that an instance is being stopped."""
+        self._owners.pop(owner, None)
         if owner in self._marks:
             self._expired.append(self._marks.pop(owner))
 

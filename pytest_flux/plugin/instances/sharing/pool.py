@@ -148,6 +148,8 @@ class Pool:
         instance.start()
         self._announced[instance] = name
         self.config.hook.pytest_flux_instance_started(config=self.config, instance=instance, nodeid=name)
+        if instance.lifecycle.pid is None:
+            self.marks.add_attached(instance.lifecycle)
 
     def start_new(
         self, name: str, settings: Settings, scope: str, nodeid: str, item: pytest.Item | None, make: Maker | None
@@ -290,6 +292,8 @@ class Pool:
             raise
         if instance.lifecycle.pid is not None:
             self.marks.add_instance(instance.lifecycle)
+        else:
+            self.marks.add_attached(instance.lifecycle)
         return True
 
     def _prestarted_or_new(self, settings: Settings, item: pytest.Item | None) -> FluxInstance:
