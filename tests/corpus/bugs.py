@@ -167,6 +167,11 @@ KINDS = [
     Kind("Job that runs the real program instead of its stand-in", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
         Bug("program_called_by_path", "commands.py", '"gzip"', '"/bin/gzip"', "test_compress", "stand-in-bypassed"),
     ]),
+    Kind("Time limit too short, in a tool that copies ``os.environ``",
+         Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
+        Bug("seconds_for_minutes_with_copied_environment", "commands.py", "--time-limit=45m", "--time-limit=45s",
+            "test_archive", "TIMEOUT"),
+    ]),
     Kind("Test whose planned fault never happens", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
         Bug("fault_after_the_job", "checks.py", 'job=1, at="20m"', 'job=1, at="20h"',
             "test_node_failure", "missed-fault"),

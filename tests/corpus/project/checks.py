@@ -213,6 +213,18 @@ def test_compress(site):
     assert commands.compress("energy.txt") == "COMPLETED"
 
 
+@pytest.fixture
+def archiver(site):
+    return commands.Archiver()
+
+
+@as_starter
+def test_archive(site, archiver):
+    site.program("gzip", takes="20m")
+    Path("energy.txt").touch()
+    assert archiver.archive("energy.txt") == "COMPLETED"
+
+
 @as_starter
 def test_client(site):
     site.program("server", takes="50m")

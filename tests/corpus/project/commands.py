@@ -81,6 +81,17 @@ def compress(name):
     return wait(flux("submit", "gzip", name))
 
 
+class Archiver:
+    """Like many tools, it saves its environment when it is created."""
+
+    def __init__(self):
+        self.environ = dict(os.environ)
+
+    def archive(self, name):
+        command = ["flux", "submit", "--time-limit=45m", "gzip", name]
+        return wait(subprocess.check_output(command, env=self.environ, text=True).strip())
+
+
 def log(message):
     flux("run", "sh", "-c", 'echo "$0" >&2', message)
 
