@@ -104,6 +104,8 @@ def remedy_in_script(name: str, stand_ins: Collection[str]) -> str:
         return f"`{name}` is part of {shell}, not a program: run these lines with {shell}"
     if name not in stand_ins and not _PROGRAM.fullmatch(name):
         return ""
+    if name in stand_ins and "/" not in name:
+        return "it has a stand-in, but PATH was replaced, as by a login shell's profile: use the stand-in's .path"
     return f"if this is a program, note that {only_tasks(name)}" if "/" in name else remedy_for_task(name, stand_ins)
 
 
@@ -116,7 +118,7 @@ def remedy_for_task(name: str, stand_ins: Collection[str]) -> str:
     if os.path.basename(name) == "flux":
         return _link_to_flux(name)
     if name in stand_ins:
-        return "it has a stand-in, but PATH was replaced, as by a login shell's profile: use the stand-in's .path"
+        return "it has a stand-in, but only for jobs that are submitted after program(), with the test's environment"
     if name in _BASH_WORDS | {"cd"} or re.search(r"[\s=]", name):
         return "Flux starts a task without a shell: use `bash -c` for a shell's syntax"
     text = f"to replace it, call flux_instance.program({name!r})"
