@@ -89,7 +89,9 @@ def _merge(calls: list[FailedCall], new: FailedCall) -> list[FailedCall]:
 
 
 def _load(file: BinaryIO) -> list[FailedCall]:
-    return [FailedCall(*fields) for fields in json.loads(file.readline())]
+    line = file.readline()
+    # A test that has patched json may still stop its instance.
+    return [] if line == _EMPTY else [FailedCall(*fields) for fields in json.loads(line)]
 
 
 @contextmanager
@@ -148,7 +150,7 @@ class FailedCalls:
 
     def read(self) -> list[FailedCall]:
         """Return the calls of the current test."""
-        with suppress(OSError, ValueError), _locked(self._path) as file:
+        with suppress(OSError, TypeError, ValueError), _locked(self._path) as file:
             # If pytest itself runs in a job, the test's programs have the variables of that job.
             return [each._replace(job=None) if each.job == self._enclosing_job else each for each in _load(file)]
         return []

@@ -101,6 +101,8 @@ def test_unrelated_failure_in_the_manual(pytester, page):
     assert result.parseoutcomes()["failed"] == count
     assert "race-lost" not in result.stdout.str()
     assert "remedy" not in result.stdout.str()
+    for text in ("[command-failed]", "[request-failed]", "flux: hint"):
+        assert text not in result.stdout.str()
 
 
 def test_own_list_relies_on_no_leniency_of_recovery(tmp_path):

@@ -1,0 +1,99 @@
+"""The table of failed commands and requests is bounded, safe to share, and never harms its writer."""
+
+import errno
+import fcntl
+import os
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from pytest_flux.findings import failed_calls
+from pytest_flux.findings.failed_calls import COMMAND, REQUEST, FailedCall, FailedCalls
+
+
+@pytest.fixture
+def table(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTEST_FLUX_STARTED_BY", raising=False)
+    table = FailedCalls()
+    table.open(str(tmp_path), exclusive=True)
+    yield table
+    table.clear()
+    table.close()
+
+
+@pytest.fixture
+def record(tmp_path):
+    return lambda name, code=COMMAND: failed_calls.record(FailedCall(code, name), f"local://{tmp_path}/local-0")
+
+
+def counts(table):
+    return [(each.name, each.repeats) for each in table.read()]
+
+
+def test_first_and_latest_calls_are_kept(table, record, tmp_path):
+    [file] = tmp_path.iterdir()
+    reserved = file.stat().st_size
+    record("request", REQUEST)
+    for number in range(100):
+        record(f"{number} {'x' * 5000}")
+        record("poll")
+    request, first, dropped, *latest, poll = counts(table)
+    assert (request, poll) == (("request", 1), ("poll", 100))
+    assert first[0].startswith("0 x")
+    assert latest[-1][0].startswith("99 x")
+    assert dropped == ("", 99 - len(latest))
+    assert file.stat().st_size == reserved
+
+
+def test_simultaneous_failures_are_all_counted(table, record, monkeypatch):
+    monkeypatch.setattr(failed_calls, "_LOCK_TIMEOUT", 60)
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(record, ["same"] * 200))
+    assert counts(table) == [("same", 200)]
+
+
+def test_a_suspended_writer_blocks_nobody(table, record, tmp_path, monkeypatch):
+    monkeypatch.setattr(failed_calls, "_LOCK_TIMEOUT", 0.01)
+    with next(tmp_path.iterdir()).open() as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        record("lost")
+    assert counts(table) == []
+
+
+def test_file_system_without_locks(table, record, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.ENOLCK, "No locks available")
+
+    monkeypatch.setattr(failed_calls.fcntl, "flock", refuse)
+    record("kept")
+    assert counts(table) == [("kept", 1)]
+
+
+def test_workers_of_a_shared_instance_are_separate(record, tmp_path, monkeypatch):
+    table = FailedCalls()
+    table.open(str(tmp_path), exclusive=False)
+    for name, pid in (("ours", os.getpid()), ("theirs", os.getpid() + 1)):
+        monkeypatch.setenv("PYTEST_FLUX_STARTED_BY", f"{pid}-abc")
+        record(name)
+    found = counts(table)
+    table.close()
+    assert found == [("ours", 1)]
+    assert not list(tmp_path.iterdir())
+
+
+def test_other_files_are_left_alone(record, tmp_path):
+    record("outside any test")
+    assert not list(tmp_path.iterdir())
+    (tmp_path / "precious").write_text("[]\n")
+    (tmp_path / failed_calls._FILE).symlink_to("precious")
+    record("through a link")
+    assert (tmp_path / "precious").read_text() == "[]\n"
+
+
+def test_a_damaged_table_recovers_with_the_next_test(table, record, tmp_path):
+    next(tmp_path.iterdir()).write_text("[[")
+    record("lost")
+    assert counts(table) == []
+    table.clear()
+    record("kept")
+    assert counts(table) == [("kept", 1)]
