@@ -147,11 +147,11 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     activation.apply_options(session.config, is_final=True)
 
 
-def pytest_report_header(config: pytest.Config) -> str | None:
+def pytest_report_header(config: pytest.Config) -> list[str]:
     """Name the engine in the header."""
     from pytest_flux.plugin.reports import header
 
-    return header.describe_engine(config)
+    return header.make_lines(config)
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -27,6 +27,9 @@ def take_away(lane: str) -> None:
                 _replace(names[0], dict.fromkeys(names[1:], _fail))
             elif module != "#":
                 _replace(module, dict.fromkeys(names))
+    if lane == "macos-like":
+        # By this name, the package decides whether to use /proc and prctl(2).
+        _replace("posix", {"uname": _as_darwin(os.uname)})
     if lane == "conda-like":
         _replace("posix", {name: _without_setsid(getattr(os, name)) for name in ("posix_spawn", "posix_spawnp")})
 
@@ -47,6 +50,10 @@ def _replace(module: str, values: dict[str, Any]) -> None:
 
 def _fail(*_: object, **__: object) -> NoReturn:
     raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
+
+
+def _as_darwin(uname: Any) -> Any:
+    return lambda: os.uname_result(("Darwin", *uname()[1:]))
 
 
 def _without_setsid(function: Any) -> Any:

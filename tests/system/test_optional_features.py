@@ -95,7 +95,7 @@ for path in ("/no/such/program", "/etc/passwd"):
     assert run(lacking, code) == expected
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="names as on Linux")
+@pytest.mark.skipif(os.uname().sysname != "Linux", reason="names as on Linux")
 def test_processes_have_names_without_proc() -> None:
     lacking = """
 opened = os.open

@@ -1,4 +1,4 @@
-"""Our line in the header of pytest's output."""
+"""Our lines in the header of pytest's output."""
 
 from __future__ import annotations
 
@@ -10,6 +10,14 @@ from pytest_flux.plugin.session.state import state_of
 
 _UNKNOWN_VERSION = "of unknown version"
 _PC_FILES = ("lib/pkgconfig", "lib64/pkgconfig", "share/pkgconfig")
+
+
+def make_lines(config: pytest.Config) -> list[str]:
+    """Return our lines of the header."""
+    lines = [describe_engine(config)]
+    if posix.uname().sysname == "Darwin":
+        lines.append("flux: pytest-flux is untested on macOS")
+    return lines
 
 
 def describe_engine(config: pytest.Config) -> str:

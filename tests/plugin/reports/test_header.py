@@ -53,6 +53,13 @@ def test_what_the_header_names(describe, monkeypatch):
     assert describe(is_active=True, attach=True) == "flux: the instance at local://outer"
 
 
+@pytest.mark.parametrize(("system", "more"), [("Linux", []), ("Darwin", ["flux: pytest-flux is untested on macOS"])])
+def test_macos_is_called_untested(monkeypatch, system, more):
+    monkeypatch.setattr(header, "describe_engine", lambda _: "engine")
+    monkeypatch.setattr(header, "posix", mock.Mock(**{"uname.return_value.sysname": system}))
+    assert header.make_lines(mock.Mock()) == ["engine", *more]
+
+
 @pytest.mark.parametrize("is_grouped", [False, True])
 def test_groups_are_made_and_named_after_other_plugins(monkeypatch, is_grouped):
     groups = mock.Mock()
