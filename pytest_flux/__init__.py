@@ -25,13 +25,19 @@ PYTEST_DONT_REWRITE
 
 import sys
 
+_IS_SUPPORTED = sys.platform not in ("win32", "emscripten", "wasi")
+
 if "pytest" in sys.modules:
     # This module must run before tests patch anything.
     from pytest_flux import _safeguards  # noqa: F401
 
+if not _IS_SUPPORTED:
+    from pytest_flux.unsupported import __path__ as _replacements
+
+    __path__[:0] = _replacements
 # Save an MPI launcher's variables before a conftest or a test can set any. A `flux` command starts without the module
 # os, and has no use for them.
-if any(name.startswith(("PMI", "PALS", "I_MPI_PMI")) for name in getattr(sys.modules.get("os"), "environ", ())):
+elif any(name.startswith(("PMI", "PALS", "I_MPI_PMI")) for name in getattr(sys.modules.get("os"), "environ", ())):
     from pytest_flux.environment import launcher_variables as _launcher_variables
 
     _launcher_variables.remember()

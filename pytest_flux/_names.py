@@ -4,6 +4,8 @@ The imports for type checkers are in ``__init__.pyi``. The errors that tests mos
 ``__module__``, although they are defined elsewhere: pytest prints that name before an error, and has little room.
 """
 
+from pytest_flux import _IS_SUPPORTED
+
 PLACES = {
     "AsyncFlux": "client.aio",
     "AsyncFluxInstance": "instance.async_instance",
@@ -104,10 +106,19 @@ def find_name(name: str) -> object:
     if name in _PUBLIC_MODULES:
         return import_module(f"pytest_flux.{name}")
     module, _, attribute = PLACES[name].partition(":")
+    if not _IS_SUPPORTED and name != "__version__":
+        if module != "plugin.declarations":
+            from pytest_flux.unsupported import placeholders
+
+            return placeholders.find(name)
+        module = "plugin.unsupported"
     return getattr(import_module(f"pytest_flux.{module}"), attribute or name)
 
 
 def _hint(name: str) -> str:
+    if not _IS_SUPPORTED:
+        # The modules below cannot be imported, and hasattr() only expects AttributeError.
+        return ""
     from pytest_flux.system.unpatched import os
 
     # `from pytest_flux import SUBMODULE` looks here first, and must not pay for importing the hints.

@@ -19,8 +19,10 @@ from collections.abc import Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 
-IS_SUPPORTED = sys.platform not in ("win32", "emscripten", "wasi")
-"""False on platforms without the Unix modules that we need. See ``plugin/unsupported.py``."""
+from pytest_flux import _IS_SUPPORTED
+
+IS_SUPPORTED = _IS_SUPPORTED
+"""False on platforms without the Unix modules that we need. See ``unsupported/``."""
 
 _LIBRARY = os.__file__.rpartition("/")[0]
 _EXPORTED_BY_UNPATCHED = "_thread fcntl os select shutil signal subprocess tempfile time".split()

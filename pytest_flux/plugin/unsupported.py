@@ -1,22 +1,19 @@
 """The whole plugin on a platform that cannot run Flux, such as Windows: Flux tests skip, and all others run.
 
-Most of our modules cannot even be imported there. But a conftest that uses our names must still load, so those names
-are placeholders, which skip when they are called.
+``pytest_flux/unsupported/`` replaces the names that do not need pytest.
 """
 
 from __future__ import annotations
 
-import functools
 import sys
-from collections.abc import Callable
-from types import ModuleType
-from typing import Any, NoReturn
+from collections.abc import Callable, Generator
+from typing import Any
 
 import pytest
 
 from pytest_flux.plugin.settings import interface
-
-REASON = f"Flux needs Linux, and this platform is {sys.platform}"
+from pytest_flux.unsupported import REASON
+from pytest_flux.unsupported.placeholders import skip
 
 
 def replace_plugin(namespace: dict[str, Any]) -> None:
@@ -24,14 +21,8 @@ def replace_plugin(namespace: dict[str, Any]) -> None:
     for name in list(namespace):
         if name.startswith("pytest_") and name not in ("pytest_addoption", "pytest_addhooks"):
             del namespace[name]
-    namespace.update({name: _define(name=name) for name in namespace["__all__"]})
-    namespace.update({hook.__name__: hook for hook in (pytest_cmdline_main, pytest_configure, pytest_report_header)})
-    package = vars(sys.modules["pytest_flux"])
-    package.update({name: _find_placeholder(name) for name in sys.modules["pytest_flux"].__all__})
-    for name, find in (("faults", _find_fault), ("bindings", _find_placeholder)):
-        module = sys.modules[f"pytest_flux.{name}"] = ModuleType(f"pytest_flux.{name}")
-        vars(module)["__getattr__"] = find
-        package[name] = module
+    namespace.update({name: define(name=name) for name in namespace["__all__"]})
+    namespace.update({name: hook for name, hook in globals().items() if name.startswith("pytest_")})
 
 
 def pytest_cmdline_main(config: pytest.Config) -> None:
@@ -52,39 +43,54 @@ def pytest_report_header() -> str:
     return f"flux: not available ({REASON})"
 
 
-@functools.cache
-def _find_placeholder(name: str) -> object:
-    """The replacement for a public name. Most are classes, which also work in annotations and ``except`` clauses."""
-    if name.startswith("_"):
-        raise AttributeError(name)
-    if name == "flux_instance":
-        return _define
-    if name == "mark":
-        return pytest.mark.flux
-    return type(name, (Exception,), {"__init__": _ignore if name == "Settings" else _skip})
+@pytest.hookimpl(tryfirst=True)
+def pytest_exception_interact(
+    node: pytest.Item | pytest.Collector, call: pytest.CallInfo[Any], report: pytest.CollectReport | pytest.TestReport
+) -> None:
+    """Skip a module that imports `flux`. Only this hook gets the exception of a collector."""
+    if isinstance(report, pytest.CollectReport):
+        _skip_without_bindings(node, call, report)
 
 
-def _find_fault(name: str) -> object:
-    if name == "__all__":
-        _skip()
-    # Markers create faults while their module is imported, and that module may have other tests.
-    return _ignore if name.islower() and not name.startswith(("_", "bad_day")) else _find_placeholder(name)
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(
+    item: pytest.Item, call: pytest.CallInfo[None]
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Skip a test that imports `flux`."""
+    report = yield
+    if report.failed and call.when != "teardown":
+        _skip_without_bindings(item, call, report)
+    return report
 
 
-def _define(*_: object, autouse: bool = False, name: str | None = None, **_settings: object) -> Callable[..., None]:
+def _skip_without_bindings(
+    node: pytest.Item | pytest.Collector, call: pytest.CallInfo[Any], report: pytest.CollectReport | pytest.TestReport
+) -> None:
+    """Turn a failed ``import flux`` into a skip, if the project relies on us for the bindings."""
+    error = call.excinfo.value if call.excinfo else None
+    if isinstance(report, pytest.CollectReport) and error is not None:
+        # pytest wraps the ImportError of a test module or conftest.
+        error = error.__cause__ or error
+    if not isinstance(error, ModuleNotFoundError) or error.name != "flux":
+        return
+    config = node.config
+    if config.getoption("flux_bindings") or config.getini("flux_bindings") or "pytest_flux.bindings" in sys.modules:
+        report.outcome = "skipped"
+        report.longrepr = (str(node.path), 1, f"Skipped: {REASON}")
+
+
+def define(*_: object, autouse: bool = False, name: str | None = None, **_settings: object) -> Callable[..., None]:
+    """Replaces ``pytest_flux.flux_instance()``."""
+
     def provide(*_: object) -> None:
         """A Flux instance. Not available on this platform."""
-        _skip()
+        skip()
 
     decorate: Any = pytest.fixture(scope="session", autouse=autouse, name=name)
     fixture: Callable[..., None] = decorate(staticmethod(provide))
     return fixture
 
 
-def _skip(*_arguments: object, **_keywords: object) -> NoReturn:
-    __tracebackhide__ = True
-    pytest.skip(REASON, allow_module_level=True)
-
-
-def _ignore(*_arguments: object, **_keywords: object) -> None:
-    pass
+def mark(*arguments: object, **keywords: object) -> pytest.MarkDecorator:
+    """Replaces ``pytest_flux.mark()``."""
+    return pytest.mark.flux.with_args(*arguments, **keywords)

@@ -1,54 +1,123 @@
-"""In an imitation of Windows, Flux tests skip and all others run."""
+"""In an imitation of Windows, Flux tests skip and all others run. The lane ``windows`` uses a real Windows Python."""
 
+import shutil
 import sys
 
-MAIN = """
+import pytest
+
+import pytest_flux
+from pytest_flux import faults
+from pytest_flux.unsupported import faults as replaced_faults
+from pytest_flux.unsupported import placeholders
+from tests.lanes.windows import SUITE, misjudged
+
+IMITATION = """
 import os, select, signal, socket, sys
-import pdb, pytest, unittest.mock
+# These would look for the modules of Windows.
+import asyncio, concurrent.futures.process, multiprocessing.popen_spawn_posix, pdb, pytest, unittest.mock, uuid
+import sysconfig, zoneinfo
+if os.path.exists("test_suite.py"):
+    import hypothesis
 
 sys.platform = "win32"
 sys.modules.update(dict.fromkeys(["fcntl", "posix", "pwd", "grp", "resource", "termios"]))
 del os.uname, os.fork, os.getuid, os.posix_spawn, select.poll, signal.SIGKILL, socket.AF_UNIX
-sys.exit(pytest.main(["-s", "-rs", "-Werror", "--strict-markers", "-p", "flux", "--flux-size=2", "--flux-bindings"]))
 """
-
-CONFTEST = """
-import pytest, pytest_flux
-from pytest_flux import FluxInstance, faults
-
-four = pytest_flux.flux_instance(size=4, scope="module")
-
-@pytest.fixture(scope="session")
-def wide(flux_instance_factory) -> FluxInstance | None:
-    return flux_instance_factory(2)
-
-def pytest_flux_instance_started(instance): ...
-"""
-
-SUITE = """
-import pytest, pytest_flux
-from pytest_flux.faults import drain
-
-def test_unrelated(): assert pytest_flux.__version__
-def test_failing(): assert 1 == 2
-
-@pytest_flux.mark(size=2)
-@pytest.mark.flux_faults(drain(rank=1, at="3m"))
-def test_marked(flux_instance): ...
-def test_custom(four): ...
-def test_wide(wide): ...
-def test_late(request): request.getfixturevalue("flux_executor")
-
-def test_start():
-    with pytest.raises(pytest_flux.InstanceError):
-        pytest_flux.start()
-"""
+REASON = "Flux needs Linux, and this platform is win32"
 
 
-def test_only_flux_tests_skip(pytester, monkeypatch):
+@pytest.fixture
+def python(pytester, monkeypatch):
+    """Run a program in the imitation."""
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
-    pytester.makeconftest(CONFTEST)
-    pytester.makepyfile(test_it=SUITE, test_star="from pytest_flux.faults import *")
-    result = pytester.run(sys.executable, "-c", MAIN)
-    result.assert_outcomes(passed=1, failed=1, skipped=6)
-    result.stdout.fnmatch_lines(["SKIPPED * Flux needs Linux, and this platform is win32"])
+    return lambda program, *arguments: pytester.run(sys.executable, "-c", IMITATION + program, *arguments)
+
+
+@pytest.fixture
+def run(python):
+    main = "sys.exit(pytest.main())"
+    return lambda *options: python(main, "-s", "-rs", "-Werror", "--strict-markers", "-p", "flux", *options)
+
+
+@pytest.mark.slow
+def test_only_flux_tests_skip(pytester, run):
+    shutil.copy(SUITE, "test_suite.py")
+    pytester.makeconftest("""
+        from pytest_flux import bindings
+        from pytest_flux.faults import *
+
+        bindings.enable()
+
+        def pytest_flux_instance_started(instance): ...
+    """)
+    # A worker would not be part of the imitation.
+    result = run("--flux-size=2", "--flux-bindings", "--junit-xml=report.xml", "-k", "not worker")
+    assert misjudged(pytester.path / "report.xml") == []
+    result.stdout.fnmatch_lines([f"SKIPPED * {REASON}"])
+
+
+@pytest.mark.slow
+def test_the_suite_is_correct_on_linux(pytester):
+    shutil.copy(SUITE, "test_suite.py")
+    result = pytester.runpytest_subprocess("--flux-broker=embedded")
+    assert (result.ret, result.parseoutcomes().get("skipped")) == (0, None)
+
+
+def test_other_failures_remain(pytester, run):
+    pytester.makepyfile(
+        test_module="import no_such_module",
+        test_tests="""
+            from pytest_flux.faults import *
+            DAY = bad_day(drain(rank=1))
+            def test_failing(): assert 1 == 2
+            def test_importing(): import no_such_module
+        """,
+    )
+    run("--flux-bindings", "--continue-on-collection-errors").assert_outcomes(failed=2, errors=1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("ini", "conftest", "outcomes"),
+    [
+        ("flux_bindings = true", "", {"skipped": 2}),
+        ("", "import pytest_flux; pytest_flux.bindings.enable()", {"skipped": 2}),
+        ("flux_bindings = false", "", {"failed": 1, "errors": 1}),
+    ],
+)
+def test_importing_flux_skips_if_we_provide_the_bindings(pytester, run, ini, conftest, outcomes):
+    pytester.makeini(f"[pytest]\n{ini}")
+    pytester.makeconftest(f"import sys; sys.modules['flux'] = None\n{conftest}")
+    pytester.makepyfile(test_module="import flux", test_inside="def test_it(): import flux")
+    run("--continue-on-collection-errors").assert_outcomes(**outcomes)
+
+
+def test_the_package_needs_no_plugin(python, monkeypatch):
+    monkeypatch.setenv("PMI_RANK", "0")
+    program = """
+del sys.modules["pytest"]
+import pytest_flux
+from pytest_flux.faults import *
+assert not hasattr(pytest_flux, "sin")
+bad_day(drain(rank=1)).instance()
+"""
+    assert python(program).errlines[-1] == f"pytest_flux.InstanceError: {REASON}"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("module", ["pytest_flux", "pytest_flux.launcher.flux_start", "pytest_flux.cli.flux_start"])
+def test_flux_start(python, module):
+    program = f"import runpy; runpy.run_module({module!r}, run_name='__main__')"
+    shown, refused = python(program, "--version"), python(program, "-s2", "python", "--version")
+    assert (shown.ret, shown.outlines) == (0, [f"flux-start {pytest_flux.__version__}"])
+    assert (refused.ret, refused.errlines) == (1, [f"flux-start: {REASON}"])
+
+
+def test_placeholders_resemble_the_real_names():
+    assert sorted(replaced_faults.__all__) == sorted(faults.__all__)
+    for name in pytest_flux.__all__:
+        real, placeholder = getattr(pytest_flux, name), placeholders.find(name)
+        assert isinstance(real, type) == isinstance(placeholder, type), name
+        if isinstance(real, type):
+            for base in (Exception, OSError, LookupError, ValueError, pytest_flux.PytestFluxError):
+                assert issubclass(real, base) == issubclass(placeholder, base), name

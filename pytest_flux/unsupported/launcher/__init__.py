@@ -1,0 +1,1 @@
+"""Replaces ``pytest_flux.launcher``."""
