@@ -114,6 +114,12 @@ def test_the_release_check_runs_the_named_steps_and_reports_all_failures(monkeyp
     assert "unknown step 'typo'" in capsys.readouterr().err
 
 
+def test_the_release_check_says_that_it_has_not_tested_windows(monkeypatch, capsys, tmp_path):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    check.main(["windows"])
+    assert capsys.readouterr().out.endswith("steps passed: none\nnot run: windows\n")
+
+
 def test_a_sample_depends_only_on_its_seed(monkeypatch):
     def sample(seed):
         monkeypatch.setenv(sampling.VARIABLE, seed)

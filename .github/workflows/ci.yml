@@ -58,6 +58,52 @@ jobs:
           python3 -m pip install tox
           tox -e oldest
 
+  windows:
+    runs-on: windows-2025
+    timeout-minutes: 15
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version: "3.13"
+      - name: Install from source
+        run: python -m pip install '.[bindings,clock,faults,lz4,words]' pytest-xdist
+      - name: Flux tests are skipped, and all others pass
+        run: |
+          cp tests/lanes/windows_suite.py "$RUNNER_TEMP/test_suite.py"
+          cd "$RUNNER_TEMP"
+          flux-start --version
+          python -m pytest -Werror -rs -n2 test_suite.py
+
+  # macOS is not supported. This job only shows how far the tutorial gets there.
+  macos:
+    runs-on: macos-15
+    continue-on-error: true
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version: "3.13"
+      - name: Install from source
+        run: python -m pip install -e '.[test]'
+      - name: The tutorial's instance
+        run: flux-start -s2 flux run -N2 hostname
+      - name: The tutorial's tests
+        if: ${{ !cancelled() }}
+        run: |
+          mkdir "$RUNNER_TEMP/tutorial"
+          python - "$RUNNER_TEMP/tutorial" <<'END'
+          import pathlib, sys
+          from tests.plugin.test_examples import write_snippets
+          write_snippets(pathlib.Path("docs/tutorial.rst"), pathlib.Path(sys.argv[1]))
+          END
+          cd "$RUNNER_TEMP/tutorial"
+          python -m pytest -ra --timeout=120
+
   with-flux:
     strategy:
       fail-fast: false
