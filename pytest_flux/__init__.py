@@ -25,6 +25,7 @@ PYTEST_DONT_REWRITE
 
 import sys
 
+# This is not in a module of its own, because every `flux` command would have to import that.
 _IS_SUPPORTED = sys.platform not in ("win32", "emscripten", "wasi")
 
 if "pytest" in sys.modules:

@@ -44,8 +44,6 @@ from pytest_flux.traces.api import replay
 from pytest_flux.traces.job import ReplayedJob, TraceJob
 from pytest_flux.traces.result import Replay
 
-_IS_SUPPORTED: bool
-
 __all__ = [
     "AsyncFlux",
     "AsyncFluxInstance",

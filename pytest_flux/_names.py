@@ -4,7 +4,9 @@ The imports for type checkers are in ``__init__.pyi``. The errors that tests mos
 ``__module__``, although they are defined elsewhere: pytest prints that name before an error, and has little room.
 """
 
-from pytest_flux import _IS_SUPPORTED
+import sys
+
+_IS_SUPPORTED: bool = sys.modules["pytest_flux"]._IS_SUPPORTED
 
 PLACES = {
     "AsyncFlux": "client.aio",

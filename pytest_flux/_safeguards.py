@@ -19,9 +19,7 @@ from collections.abc import Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 
-from pytest_flux import _IS_SUPPORTED
-
-IS_SUPPORTED = _IS_SUPPORTED
+IS_SUPPORTED: bool = sys.modules["pytest_flux"]._IS_SUPPORTED
 """False on platforms without the Unix modules that we need. See ``unsupported/``."""
 
 _LIBRARY = os.__file__.rpartition("/")[0]

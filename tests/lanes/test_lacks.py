@@ -14,4 +14,5 @@ from pytest_flux.system.optional_features import become_subreaper
 from pytest_flux.system.process_table import has_proc
 print(has_proc(), become_subreaper())
 """
-    assert subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, text=True, timeout=60) == "False False\n"
+    output = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, text=True, timeout=60)
+    assert output == "False False\n"

@@ -24,8 +24,8 @@ ONLY_ON_WINDOWS = ["colorama", "tzdata"]
 PACKAGES = "filelock hatchling hypothesis lz4 parsedatetime pip ply psutil pytest pytest-xdist pyyaml time-machine"
 SUITE = Path(__file__).with_name("windows_suite.py")
 
-# Python under Wine rejects a Unix file as its output, and Wine's services would keep a pipe open. So a Windows process
-# opens the file. It also starts Wine's desktop: if a child of pip did that, the desktop would keep pip's pipe open.
+# Python under Wine rejects a Unix file as its output, and Wine's services would keep a pipe open. So a Windows
+# process opens the file. It also starts Wine's desktop, which would keep pip's pipe open if a child of pip did that.
 REDIRECT = """
 import ctypes, os, subprocess, sys
 ctypes.windll.user32.GetDesktopWindow()

@@ -261,7 +261,7 @@ def test_a_missing_program_is_shown_without_the_frames_of_subprocess(run):
 
 
 def test_type_checkers_see_the_names_that_are_imported_on_first_use():
-    *imports, _is_supported, listed = ast.parse(Path(pytest_flux.__file__).with_suffix(".pyi").read_text()).body
+    *imports, listed = ast.parse(Path(pytest_flux.__file__).with_suffix(".pyi").read_text()).body
     declared = {
         alias.asname or alias.name: getattr(import_module(line.module), alias.name)
         for line in imports
