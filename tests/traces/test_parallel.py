@@ -70,7 +70,8 @@ def _kill(item: int) -> None:
 
 
 def _run_forever(item: int) -> None:
-    print("begun", file=sys.stderr, flush=True)
+    # With PYTHONUNBUFFERED, print() writes the newline separately, and the lines of two processes could mix.
+    os.write(2, b"begun\n")
     signal.pause()
 
 
