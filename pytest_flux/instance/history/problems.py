@@ -300,13 +300,10 @@ class _Search:
         exists = "/" in error.missing and describe_existing(error.missing, job.cwd or "", "", sandbox)
         is_sourced = "/" in error.missing and self._scripts_of(job).sources(error)
         remedy = "" if exists else remedy_for(error, self._stand_ins, sandbox, is_sourced=is_sourced)
-<<<<<<< ours
         interpreter = job.command[0] if job.script is None else job.script.partition("\n")[0]
         remedy = remedy_for_dash(error, interpreter) or remedy
-=======
         if "/" not in error.missing and error.missing in self._late_stand_ins:
             remedy = remedy_for_task(error.missing, self._stand_ins)
->>>>>>> theirs
         return Finding("shell-error", f"job {job} printed `{error.line}`", remedy)
 
     def _failed_commands(self, job: JobDetails) -> Iterator[Finding]:
