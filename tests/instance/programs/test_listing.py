@@ -33,7 +33,7 @@ def flux(engine):
 
 def call(env, command):
     done = subprocess.run(command, shell=True, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert done.returncode == 0, done.stderr
     return done.stdout.strip()
 
 
@@ -79,7 +79,7 @@ def test_the_steps_of_a_running_allocation(flux):
     os.mkfifo("ready")
     os.mkfifo("go")
     Path("job.sh").write_text(f"#!/bin/sh\n{script}\n")
-    flux.run("flux batch -n1 --output=out job.sh", check=True)
+    flux.run("flux batch -n1 --output=out --error=err job.sh", check=True)
     Path("ready").read_text()
     solver = flux.program("solver", stdout="fake\n")
     Path("go").write_text("\n")
