@@ -66,7 +66,7 @@ class Snapshot(NamedTuple):
 def take_snapshot(places: tuple[str, ...]) -> Snapshot:
     """What there is now; ``places`` are the directories in which sockets are ours."""
     return Snapshot(
-        frozenset(psutil.pids()), _open_descriptors(), _flux_directories(), _listening_sockets(places), _environ()
+        frozenset(psutil.pids()), _open_descriptors(), _flux_directories(), listening_sockets(places), _environ()
     )
 
 
@@ -78,7 +78,7 @@ def find_leaks(before: Snapshot, places: tuple[str, ...]) -> list[str]:
         ticker.stop()  # the watch for stuck tests may be connected to an instance right now
         leaks += _leaked_descriptors(_open_descriptors() - before.descriptors)
     leaks += [f"directory {path}" for path in sorted(_flux_directories() - before.directories)]
-    leaks += [f"listening socket {path}" for path in sorted(_listening_sockets(places) - before.sockets)]
+    leaks += [f"listening socket {path}" for path in sorted(listening_sockets(places) - before.sockets)]
     leaks += [f"environment variable {name}" for name in sorted(_restore_environ(before.environ))]
     return leaks
 
@@ -215,7 +215,7 @@ def _flux_directories() -> frozenset[str]:
 _BEFORE = _flux_directories()
 
 
-def _listening_sockets(places: tuple[str, ...]) -> frozenset[str]:
+def listening_sockets(places: tuple[str, ...]) -> frozenset[str]:
     """Paths of the listening sockets below ``places``, as far as the system tells."""
     if not os.path.exists(_UNIX_SOCKETS):
         return frozenset()

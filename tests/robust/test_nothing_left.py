@@ -20,6 +20,8 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.leaks import listening_sockets
+
 LIMIT = 2.0
 START_LIMIT = 60.0
 REPORT_LIMIT = 60.0
@@ -200,7 +202,12 @@ class Round:
     def _left(self) -> list[str]:
         testers = self._testers()
         names = [f"process {name}" for name in self.processes().values()]
-        return [*(name for name in names if name not in testers), *os.listdir(self.tmpdir)]
+        return [*(name for name in names if name not in testers), *os.listdir(self.tmpdir), *self._sockets()]
+
+    def _sockets(self) -> list[str]:
+        """Linux frees the memory of an exiting process, with our mark, before it closes the descriptors."""
+        place = f"{self.tmpdir}/"
+        return [f"socket {path}" for path in listening_sockets((place,)) if path.startswith(place)]
 
     def _testers(self) -> list[str]:
         if not self.is_pytest:
