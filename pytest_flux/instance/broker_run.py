@@ -18,7 +18,7 @@ from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.log import InstanceLog, LogText, progress, startup_error, without_shutdown
 from pytest_flux.instance.old_releases import report_recovery_risk, report_reused_database
 from pytest_flux.instance.ownership import mark
-from pytest_flux.instance.recovery import check_restored
+from pytest_flux.instance.recovery import check_restored, report_damage
 from pytest_flux.launcher.detached import DetachedSession
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.rundir import link_target
@@ -82,6 +82,7 @@ class BrokerRun:
         spec, environ = preparation.spec, preparation.environ
         report_recovery_risk(spec, environ)
         report_reused_database(spec, environ)
+        report_damage(spec)
         self._session = DetachedSession(spec, environ, self.output.fileno(), lifeline=lifeline)
 
     def wait_rundir(self) -> tuple[int, str]:

@@ -23,13 +23,13 @@ def report_unsupported(flux: Flux) -> None:
     """Report a running instance whose release we do not support. Raises OSError."""
     if version := version_without(flux, SUPPORT):
         remedy = f"use flux-core {SUPPORT.since} or newer, or the embedded broker"
-        _report(findings.Finding("unsupported-flux", f"flux-core {version} is unsupported", remedy))
+        report_or_print(findings.Finding("unsupported-flux", f"flux-core {version} is unsupported", remedy))
 
 
 def report_recovery_risk(spec: LaunchSpec, environ: Mapping[str, str]) -> None:
     """Report the scripts that a recovery may run, before it starts. Raises LaunchError."""
     if spec.recovery and (risk := find_recovery_risk(spec, find_engine(spec.broker, environ, dry_run=True), environ)):
-        _report(risk)
+        report_or_print(risk)
 
 
 def report_reused_database(spec: LaunchSpec, environ: Mapping[str, str]) -> None:
@@ -37,10 +37,11 @@ def report_reused_database(spec: LaunchSpec, environ: Mapping[str, str]) -> None
     if spec.rundir is None or spec.rundir_is_ours:
         return
     if finding := find_reused_database(spec, find_engine(spec.broker, environ, dry_run=True), environ):
-        _report(finding)
+        report_or_print(finding)
 
 
-def _report(finding: findings.Finding) -> None:
+def report_or_print(finding: findings.Finding) -> None:
+    """Report a finding about the start of an instance. Outside pytest, print it once."""
     if not findings.report(finding):
         _print_once(f"pytest-flux: {finding}\n")
 

@@ -1,4 +1,4 @@
-"""The errors of a ``recovery=`` that leads to no state."""
+"""The errors of a ``recovery=`` that leads to no state, and the notice of state that is damaged."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.releases import ask
+from pytest_flux.findings import Finding
+from pytest_flux.instance.old_releases import report_or_print
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
 from pytest_flux.system.unpatched import os
@@ -13,6 +15,30 @@ from pytest_flux.system.unpatched import os
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.instance.settings import Settings
+    from pytest_flux.launcher.spec import LaunchSpec
+
+
+def report_damage(spec: LaunchSpec) -> None:
+    """Report an empty or truncated dump or database. Call this before the launch: flux-core rewrites an empty one."""
+    attributes = dict(setting.partition("=")[::2] for setting in spec.setattrs)
+    archive, statedir = attributes.get("content.restore"), attributes.get("statedir")
+    if spec.recovery:
+        target = spec.recovery_target or SYSTEM_STATEDIR
+        if os.path.isdir(target):
+            statedir = find_statedir(target)
+        else:
+            archive = target
+    if archive and archive != "auto":
+        path, is_archive = archive, True
+    elif statedir and os.path.exists(f"{statedir}/content.sqlite"):
+        path, is_archive = f"{statedir}/content.sqlite", False
+    else:
+        return
+    from pytest_flux.storage.damage import find_archive_damage, find_database_damage
+
+    damage = find_archive_damage(path) if is_archive else find_database_damage(path)
+    if damage:
+        report_or_print(Finding("state-damaged", f"jobs and keys may be missing from {path}: {damage}"))
 
 
 def check_restored(settings: Settings, flux: Flux) -> None:

@@ -51,6 +51,10 @@ class _NoProperEnd(ProtocolError):
     """Members seem to be missing, although flux-core would accept the archive."""
 
 
+class UnsupportedFormat(ProtocolError):
+    """The archive has a format that only an installed Flux may be able to read."""
+
+
 def read_archive(file: IO[bytes], size_limit: int = SIZE_MAX, *, check_end: bool = False) -> Iterator[Item]:
     """The files and symlinks of an archive. Raises ProtocolError if it is damaged or truncated.
 
@@ -423,7 +427,7 @@ class Pieces:
         first = self._file.read(PIECE)
         for magic, name in _NOT_READ:
             if first.startswith(magic):
-                raise ProtocolError(f"unsupported archive format {name}")
+                raise UnsupportedFormat(f"unsupported archive format {name}")
         make = next((make for magic, make in _MAGIC if first.startswith(magic)), None)
         if make is not None:
             yield from _decompress(self._file, first, make)

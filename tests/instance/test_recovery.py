@@ -9,6 +9,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.storage.dump_archive import may_be_archive
+from tests.findings.support import avoids, produces, recorded
 
 DUMP = (Path(__file__).parent.parent / "conformance" / "data" / "flux-0.88.0" / "dump.tar").read_bytes()
 POINTER = b"version https://git-lfs.github.com/spec/v1\noid sha256:4d7a\nsize 12345\n"
@@ -37,14 +38,43 @@ def test_a_file_that_is_no_archive(engine, tmp_path):
         pytest_flux.start(broker=engine, recovery=dump).stop()
 
 
+def damage_reported(**settings):
+    with recorded() as found:
+        flux = pytest_flux.start(**settings)
+        try:
+            assert flux.getattr("size") == "1"
+        finally:
+            flux.kill()
+    return [each.fact for each in found if each.code == "state-damaged"]
+
+
+@produces("state-damaged")
 @pytest.mark.parametrize("length", [0, len(DUMP) // 2 + 77])
-def test_a_truncated_archive_opens(engine, tmp_path, length):
+def test_a_truncated_archive_opens_with_a_notice(engine, tmp_path, length):
     (dump := tmp_path / "dump.tar").write_bytes(DUMP[:length])
-    flux = pytest_flux.start(broker=engine, recovery=dump)
-    try:
-        assert flux.getattr("size") == "1"
-    finally:
-        flux.kill()
+    [fact] = damage_reported(broker=engine, recovery=dump)
+    assert fact.startswith(f"jobs and keys may be missing from {dump}: the archive is ")
+
+
+def test_a_restart_from_an_empty_archive(tmp_path):
+    (dump := tmp_path / "dump.tar").touch()
+    assert damage_reported(broker="embedded", attrs={"content.restore": str(dump)})
+
+
+@pytest.mark.parametrize("setting", ["recovery", "statedir"])
+def test_an_empty_database_opens_with_a_notice(engine, tmp_path, setting):
+    (database := tmp_path / "content.sqlite").touch()
+    expected = f"jobs and keys may be missing from {database}: the database is empty"
+    assert damage_reported(broker=engine, **{setting: tmp_path}) == [expected]
+
+
+@avoids("state-damaged")
+@pytest.mark.slow
+def test_intact_state_gets_no_notice(engine, tmp_path):
+    with pytest_flux.start(broker=engine, statedir=tmp_path / "state") as flux:
+        flux.dump(tmp_path / "dump.tgz")
+    for name in ("state", "dump.tgz"):
+        assert damage_reported(broker=engine, recovery=tmp_path / name) == []
 
 
 @pytest.mark.slow

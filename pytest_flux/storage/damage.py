@@ -1,0 +1,89 @@
+"""Find out quickly, without changing it, whether saved state is empty or has lost its end.
+
+Each function returns a description of the damage, or "" if it has found none. Errors of reading a file are left to
+the broker, which reports them when it starts.
+"""
+
+from __future__ import annotations
+
+import io
+from contextlib import suppress
+from typing import IO
+
+from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.storage.dump_archive import PIECE, Pieces, UnsupportedFormat, read_archive
+from pytest_flux.storage.tar import BLOCK
+from pytest_flux.system.unpatched import open, os
+
+EXAMINED_MAX = 32 << 20
+"""The largest archive that is read completely, in bytes after decompression. The broker has to read it again."""
+
+_TAR_SIGNATURE, _TAR_SIGNATURE_OFFSET = b"ustar", 257
+_CPIO_SIGNATURE = b"0707"
+_SQLITE_SIGNATURE = b"SQLite format 3\0"
+_SQLITE_HEADER_SIZE = 100
+
+
+def find_archive_damage(path: str) -> str:
+    """Examine a dump. Beyond EXAMINED_MAX, look only at its end, and only if it is not compressed."""
+    # Reading a pipe would take the data away from the broker.
+    if not os.path.isfile(path):
+        return ""
+    # Python may have been built without the module for a compression that an installed Flux can read.
+    with suppress(OSError, ImportError, UnsupportedFormat), open(path, "rb") as file:
+        if os.fstat(file.fileno()).st_size <= EXAMINED_MAX:
+            return _examine_members(file)
+        if file.read(BLOCK).startswith(_TAR_SIGNATURE, _TAR_SIGNATURE_OFFSET):
+            file.seek(-PIECE, os.SEEK_END)
+            # Padding or a checksum may follow the end marker.
+            if bytes(2 * BLOCK) not in file.read():
+                return "the archive is truncated: it has no end marker"
+    return ""
+
+
+def _examine_members(file: IO[bytes]) -> str:
+    content = bytearray()
+    try:
+        for piece in Pieces(file):
+            content += piece
+            if len(content) > EXAMINED_MAX:
+                return ""
+    except UnsupportedFormat:
+        raise
+    except ProtocolError as error:
+        # Otherwise the members decide, because text may follow a complete archive.
+        if len(content) < BLOCK:
+            return str(error)
+    # A crash can leave a file that has its size, but only zeros.
+    if not content.strip(b"\0"):
+        return "the archive is empty"
+    if _TAR_SIGNATURE not in content[:PIECE] or content.startswith(_CPIO_SIGNATURE):
+        return ""
+    try:
+        for _ in read_archive(io.BytesIO(content), size_limit=0, check_end=True):
+            pass
+    except ProtocolError as error:
+        return str(error)
+    return ""
+
+
+def find_database_damage(path: str) -> str:
+    """Compare the size of a ``content.sqlite`` with its header, which has the size and number of the pages."""
+    if not os.path.isfile(path):
+        return ""
+    try:
+        with open(path, "rb") as file:
+            header, size = file.read(_SQLITE_HEADER_SIZE), os.fstat(file.fileno()).st_size
+        # After a crash, these files have the pages that the database lacks.
+        has_log = any(os.path.isfile(log) and os.path.getsize(log) for log in (f"{path}-wal", f"{path}-journal"))
+    except OSError:
+        return ""
+    if not size:
+        return "the database is empty"
+    if has_log:
+        return ""
+    if len(header) < _SQLITE_HEADER_SIZE or not header.startswith(_SQLITE_SIGNATURE):
+        return "the database has no valid header"
+    page_size, pages = int.from_bytes(header[16:18], "big"), int.from_bytes(header[28:32], "big")
+    expected = pages * (1 << 16 if page_size == 1 else page_size)
+    return f"the database is truncated: it has {size} of {expected} bytes" if size < expected else ""

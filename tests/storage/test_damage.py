@@ -1,0 +1,87 @@
+"""The quick search for damage in dumps and databases."""
+
+from __future__ import annotations
+
+import bz2
+import gzip
+import io
+import os
+import sqlite3
+import tarfile
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from pytest_flux.storage import damage
+from pytest_flux.storage.dump_archive import PIECE
+
+DUMP = (Path(__file__).parent.parent / "conformance" / "data" / "flux-0.88.0" / "dump.tar").read_bytes()
+with tarfile.open(fileobj=io.BytesIO(DUMP)) as _archive:
+    BETWEEN = _archive.getmembers()[20].offset
+GZIP = gzip.compress(DUMP)
+
+DAMAGED = {
+    "empty": (b"", "empty"),
+    "only zeros": (bytes(len(DUMP)), "empty"),
+    "empty gzip": (gzip.compress(b""), "empty"),
+    "cut in a header": (DUMP[: BETWEEN + 100], "truncated"),
+    "cut between members": (DUMP[:BETWEEN], "no end marker"),
+    "cut, then compressed": (gzip.compress(DUMP[:BETWEEN]), "no end marker"),
+    "cut gzip": (GZIP[: len(GZIP) // 2], "truncated"),
+    "cut bzip2": (bz2.compress(DUMP)[:100], "truncated"),
+    "hole": (DUMP[:BETWEEN] + bytes(1024) + DUMP[BETWEEN + 1024 :], "zeros"),
+}
+NOT_DAMAGED = {
+    "tar": DUMP,
+    "gzip": GZIP,
+    "tar and checksum": DUMP + b"0123abcd  dump.tar\n",
+    "gzip and checksum": GZIP + b"0123abcd  dump.tar\n",
+    "zip": b"PK\x03\x04" + DUMP,
+    "cpio": b"070707" + DUMP,
+    "no archive": b"some text\n",
+}
+
+
+def examine(tmp_path, content):
+    (tmp_path / "dump").write_bytes(content)
+    return damage.find_archive_damage(str(tmp_path / "dump"))
+
+
+@pytest.mark.parametrize("kind", DAMAGED)
+def test_damaged_archives(tmp_path, kind):
+    content, words = DAMAGED[kind]
+    assert words in examine(tmp_path, content)
+
+
+@pytest.mark.parametrize("kind", NOT_DAMAGED)
+def test_other_files(tmp_path, kind):
+    assert examine(tmp_path, NOT_DAMAGED[kind]) == ""
+
+
+def test_archives_over_the_limit(tmp_path, monkeypatch):
+    monkeypatch.setattr(damage, "EXAMINED_MAX", PIECE)
+    members = DUMP[:BETWEEN] * (2 * PIECE // BETWEEN)
+    assert "no end marker" in examine(tmp_path, members)
+    assert examine(tmp_path, members + bytes(1024) + b"checksum\n") == ""
+    assert examine(tmp_path, gzip.compress(members)) == ""
+
+
+def test_a_pipe_is_not_opened(tmp_path):
+    os.mkfifo(pipe := str(tmp_path / "pipe"))
+    assert damage.find_archive_damage(pipe) == damage.find_database_damage(pipe) == ""
+
+
+@pytest.mark.parametrize("page_size", [4096, 65536])
+def test_databases(tmp_path, page_size):
+    path = str(tmp_path / "content.sqlite")
+    with closing(sqlite3.connect(path)) as database:
+        database.executescript(f"PRAGMA page_size={page_size}; CREATE TABLE objects (hash)")
+    assert damage.find_database_damage(path) == ""
+    os.truncate(path, page_size)
+    assert f"it has {page_size} of {2 * page_size} bytes" in damage.find_database_damage(path)
+    (log := tmp_path / "content.sqlite-wal").write_bytes(b"the missing pages")
+    assert damage.find_database_damage(path) == ""
+    log.unlink()
+    os.truncate(path, 50)
+    assert "no valid header" in damage.find_database_damage(path)
