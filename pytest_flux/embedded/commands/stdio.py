@@ -83,10 +83,10 @@ class Stdin:
             self._ended = True
             self._on_data(b"")
 
-    def has_unread_data(self) -> bool:
-        """Whether a pipe or file has data that could be read now. Keys typed in a terminal do not count."""
+    def count_unread(self) -> int:
+        """The number of bytes that could be read from a pipe or file now. Keys typed in a terminal do not count."""
         if self._ended or os.isatty(self._fd):
-            return False
+            return 0
         import fcntl
         import select
         import termios
@@ -97,9 +97,9 @@ class Stdin:
                 readable = select.poll()
                 readable.register(self._fd, select.POLLIN)
                 readable.poll(_REFILL_TIME * 1000)
-            return any(fcntl.ioctl(self._fd, termios.FIONREAD, bytes(4)))
+            return int.from_bytes(fcntl.ioctl(self._fd, termios.FIONREAD, bytes(4)), sys.byteorder)
         except OSError:
-            return False
+            return 0
 
     def close(self) -> None:
         """Stop reading, and close the descriptor that :func:`_open_pipe` opened."""

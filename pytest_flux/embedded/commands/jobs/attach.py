@@ -469,9 +469,15 @@ class AttachSession:
         """flux-core fails if the job has ended while there was still input for it."""
         if self._failure is not None or self._fatal or not self._is_finished:
             return
-        is_late = self._unaccepted > 0 or (self._stdin is not None and self._stdin.has_unread_data())
+        is_late = self._unaccepted > 0 or self._has_unsent_input()
         if is_late and not pedantic.tolerate("input for a job that has ended"):
             self._failure = CommandError("stdin not accepted by job")
+
+    def _has_unsent_input(self) -> bool:
+        if self._stdin is None:
+            return False
+        unread = self._stdin.count_unread()
+        return unread > 0 if self._piped is None else self._piped.has_data_to_send(unread)
 
     def _end_stdin(self) -> None:
         if self._stdin is not None:

@@ -35,6 +35,15 @@ def is_buffered() -> bool:
     return (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)) and site_version.buffers_input()
 
 
+def _is_closed() -> bool:
+    """Whether the writers of stdin have closed it, even if it still has data."""
+    # A socket that was only shut down for writing has an event of its own, on Linux.
+    events = select.POLLHUP | getattr(select, "POLLRDHUP", 0)
+    poll = select.poll()
+    poll.register(_STDIN, select.POLLIN | events)
+    return any(found & events for _, found in poll.poll(0))
+
+
 class PipedInput:
     """Passes the data from stdin to ``send``, and ``b""`` at the end. ``uri`` is that of the broker."""
 
@@ -49,9 +58,7 @@ class PipedInput:
 
     def feed(self, data: bytes) -> None:
         """Take the next piece of input. At most BUFFER_SIZE bytes may arrive between two calls of ``send``."""
-        if data and self._holds is None:
-            self._holds = pedantic.is_enabled() or ask(self._uri, "") is False
-        if self._holds:
+        if self._holds or (data and self._must_hold()):
             self._hold(data)
             return
         was_early = self._is_early
@@ -61,6 +68,11 @@ class PipedInput:
             self._reactor.call_later(_PAUSE, self.report_if_waiting)
         self._send(data)
 
+    def _must_hold(self) -> bool:
+        if self._holds is None:
+            self._holds = pedantic.is_enabled() or ask(self._uri, "") is False
+        return self._holds
+
     def _hold(self, data: bytes) -> None:
         self._held += data
         if len(self._held) >= BUFFER_SIZE or (self._held and not data):
@@ -68,6 +80,14 @@ class PipedInput:
             self._held.clear()
         if not data:
             self._send(b"")
+
+    def has_data_to_send(self, unread: int) -> bool:
+        """Whether there is input that would be sent without waiting for the writer. The pipe has ``unread`` bytes."""
+        size = len(self._held) + unread
+        if not size:
+            return False
+        is_bulk = unread > 0 and size >= select.PIPE_BUF
+        return is_bulk or not self._must_hold() or _is_closed()
 
     def report_if_waiting(self) -> None:
         """Report the leniency if the job has got a short piece of input, and nothing has followed it."""
