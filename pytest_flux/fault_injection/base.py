@@ -184,6 +184,9 @@ class Fault:
         """Cause the fault."""
         raise NotImplementedError
 
+    def wait_until_visible(self, flux: Instance, deadline: float) -> None:
+        """Wait until Flux shows the effect of :meth:`begin`. ``deadline`` is a real, monotonic time."""
+
     def ask_embedded(self, flux: Instance, topic: str, payload: dict[str, Any] | None = None) -> None:
         """Send a request that only embedded brokers know."""
         try:

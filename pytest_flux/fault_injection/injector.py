@@ -22,21 +22,25 @@ from pytest_flux.fault_injection.plan import Broken, Entry, History, Invariant, 
 from pytest_flux.fault_injection.target import Condition, Instance, has_clock, time_of
 from pytest_flux.fault_injection.watcher import Watcher
 from pytest_flux.feature_support import waiting
+from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.simtime.driving.patches import interrupt
+from pytest_flux.system.unpatched import time
 
 __all__ = ["Broken", "Faults", "History", "tell"]
 
 _SETTLE_TIMEOUT = 5.0
 """Seconds that a check waits for the effects of earlier requests. A job may take much longer to die."""
+_EFFECT_TIMEOUT = 10.0
+"""Seconds that ``add()`` waits for Flux to show a fault. A real broker notices a loss at its next heartbeat."""
 _CLOCK_TIMEOUT = 0.5
 """Seconds that a stop waits for the time of the instance. ``kill()`` must not wait for a broker that hangs."""
 
 
 def tell(history: History) -> str:
     """Format a history, with one line for each entry."""
-    return "\n".join(f"{time:%Y-%m-%d %H:%M:%S} {what}" for time, what in history)
+    return "\n".join(f"{when:%Y-%m-%d %H:%M:%S} {what}" for when, what in history)
 
 
 def _report_missed_entries(entries: list[Entry]) -> None:
@@ -88,6 +92,9 @@ class Faults:
     def add(self, *faults: Fault, optional: bool = False) -> None:
         """Plan faults. A fault that has nothing to wait for happens before this method returns.
 
+        Flux then shows a lost node as down, and a job's exception, unless a broker is suspended or that takes more
+        than 10 seconds. A job that is being terminated may still be running.
+
         If one of the faults is impossible in this instance, none is planned. A fault that never happens is named in
         pytest's terminal summary, unless it is ``optional``.
         """
@@ -111,8 +118,25 @@ class Faults:
             self._plan.catch_up()
             self._plan.note_use()
             now = time_of(self._flux)
-            for fault in faults:
+            entries = [
                 self._plan.add(fault, now, is_expected=not optional, counts_from_now=counts_from_now)
+                for fault in faults
+            ]
+            # Wait only now, so that the faults of one call happen together.
+            self._wait_until_visible([entry.bound for entry in entries if not entry.obstacle])
+
+    def _wait_until_visible(self, faults: Sequence[Fault]) -> None:
+        """Wait until Flux shows the effects of faults that have just begun, unless a broker keeps it from that."""
+        if not faults:
+            return
+        ends = self._flux.lifecycle.run.ends
+        if self._plan.is_over or 0 in ends.killed or ends.suspended:
+            return
+        deadline = time.monotonic() + _EFFECT_TIMEOUT
+        for fault in faults:
+            # The instance may lack the service, or be exiting. The fault has happened nevertheless.
+            with own_requests(), suppress(OSError):
+                fault.wait_until_visible(self._flux, deadline)
 
     def end(self) -> None:
         """End all lasting faults now: undrain nodes, start queues, and so on."""
@@ -161,32 +185,14 @@ class Faults:
             # The watcher removes a condition that it finds broken before it records the error.
             self._raise_pending_error(caught_in)
             if self._flux.is_running:
-                self._report_unchecked("rank 0 does not respond")
+                self._plan.report_unchecked("rank 0 does not respond")
             return
         waiting.before_request("")
         with waiting.real_time:
             self._wait_for_effects()
             with self._lock:
                 self._raise_pending_error(caught_in)
-                self._check_unless_exited()
-
-    def _check_unless_exited(self) -> None:
-        """Check the conditions. Rank 0 may exit meanwhile, because `flux shutdown` returns before it does."""
-        conditions = list(self._plan.conditions)
-        try:
-            self._plan.check_conditions()
-        except ConnectionError:
-            if self._is_reachable():
-                raise
-            # The condition has not failed, so it still applies after a restart.
-            self._plan.conditions, self._plan.last_broken = conditions, None
-            self._report_unchecked("rank 0 does not respond")
-
-    def _report_unchecked(self, reason: str) -> None:
-        """Internal: say that the conditions have missed their last check, if there are any."""
-        if self._plan.conditions:
-            fact = f"the conditions of faults.always() could not be checked once more, because {reason}"
-            findings.report(findings.Finding("not-examined", fact))
+                self._plan.check_conditions()
 
     def _raise_pending_error(self, caught_in: CodeType | tuple[CodeType, ...] | None) -> None:
         codes = caught_in if isinstance(caught_in, tuple) else (caught_in,)

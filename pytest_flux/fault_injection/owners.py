@@ -25,7 +25,6 @@ class _Injector(Protocol):
     def _undo(self, spared: set[object], *, releases_jobs: bool) -> None: ...
     def _check_again(self) -> None: ...
     def _report_pending_error(self) -> bool: ...
-    def _report_unchecked(self, reason: str) -> None: ...
 
 
 class Owners:
@@ -95,4 +94,4 @@ class Owners:
 
     def report_kill(self) -> None:
         """Say that the conditions have missed their last check, if there are any."""
-        self._faults._report_unchecked("the instance was killed")
+        self._faults._plan.report_unchecked("the instance was killed")

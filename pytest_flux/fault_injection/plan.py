@@ -11,8 +11,9 @@ from datetime import datetime, timezone
 from functools import partial
 from typing import TYPE_CHECKING
 
+from pytest_flux import findings
 from pytest_flux.fault_injection.base import Fault, Lasting, OfJob, TooLate
-from pytest_flux.fault_injection.target import Condition, Instance, has_clock, time_of
+from pytest_flux.fault_injection.target import Condition, Instance, has_clock, is_due_to_exit, time_of
 from pytest_flux.feature_support.conditions import is_true
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
@@ -130,7 +131,7 @@ class Plan:
             self._start = time_of(self._flux)
         return self._start
 
-    def add(self, fault: Fault, now: float, *, is_expected: bool, counts_from_now: bool = False) -> None:
+    def add(self, fault: Fault, now: float, *, is_expected: bool, counts_from_now: bool = False) -> Entry:
         """Plan a fault, and cause it immediately if it is due."""
         entry = Entry(fault, fault, is_expected)
         if fault.jobs and (selection := self._flux.lifecycle.selection) is not None:
@@ -144,6 +145,7 @@ class Plan:
             self._schedule_action(due, partial(self._begin_if_possible, entry))
         else:
             self._begin_if_possible(entry)
+        return entry
 
     def act(self, now: float) -> bool:
         """Begin and end all faults that are due. Return whether there were any."""
@@ -165,21 +167,33 @@ class Plan:
             self.journal.catch_up()
 
     def check_conditions(self) -> None:
-        """Raise Broken if a condition is false. A condition that has failed is not called again."""
+        """Raise Broken if a condition is false. A condition that has failed is not called again.
+
+        One that the exit of rank 0 interrupts has not failed, so it still applies after a restart.
+        """
         for invariant in list(self.conditions):
             condition = invariant.condition
             try:
                 if not is_true(condition(self._flux), "faults.always()"):
                     raise Broken(self._describe_broken(condition))
-            except BaseException:
+            except BaseException as error:
+                if is_due_to_exit(self._flux, error):
+                    self.report_unchecked("rank 0 does not respond")
+                    continue
                 self.conditions.remove(invariant)
                 self.last_broken = invariant
                 raise
 
+    def report_unchecked(self, reason: str) -> None:
+        """Say that the conditions have missed a check, if there are any."""
+        if self.conditions:
+            fact = f"the conditions of faults.always() could not be checked once more, because {reason}"
+            findings.report(findings.Finding("not-examined", fact))
+
     def _describe_broken(self, condition: Condition) -> str:
         text = f"{getattr(condition, '__name__', repr(condition))} is false"
         # The instance may have exited since the call, which must not hide the result.
-        with suppress(ConnectionError, FileNotFoundError):
+        with suppress(OSError):
             text += f" at {self._instance_time():%Y-%m-%d %H:%M:%S}"
         return text
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.simtime.clock import ClockError
-from pytest_flux.system.unpatched import time
+from pytest_flux.system.unpatched import subprocess, time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
@@ -97,6 +97,24 @@ def has_clock(flux: Instance) -> bool:
         return bool(flux.clock)
     except ClockError:
         return False
+
+
+def is_due_to_exit(flux: Instance, error: BaseException) -> bool:
+    """Whether ``error`` may be that of a request or command, and rank 0 has exited or is shutting down."""
+    if not isinstance(error, (OSError, subprocess.CalledProcessError)):
+        return False
+    # A failure to connect names a URI. Any other name is that of one of the user's files.
+    name = getattr(error, "filename", None)
+    if (name is not None and "://" not in str(name)) or 0 in flux.lifecycle.run.ends.suspended:
+        return False
+    if not flux.is_running:
+        return True
+    try:
+        # This fails once the shutdown has begun. A real broker unloads its services long before it stops responding.
+        flux.rpc("state-machine.wait", rank=0)
+    except OSError as refusal:
+        return not isinstance(refusal, TimeoutError)
+    return False
 
 
 def time_of(flux: Instance) -> float:

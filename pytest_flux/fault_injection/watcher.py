@@ -16,6 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.fault_injection.target import is_due_to_exit
 from pytest_flux.feature_support import waiting
 from pytest_flux.simtime.driving.patches import is_followed
 from pytest_flux.system.unpatched import os, select, time
@@ -141,15 +142,21 @@ class Watcher:
         """Carry out the plan. Return whether that may have caused events."""
         try:
             has_acted = self._plan.act(now)
-            # After a fault, the conditions are checked in the next round, once its consequences have happened.
-            if not has_acted:
-                self._plan.check_conditions()
         except BaseException as error:  # noqa: BLE001 - raised in the test
             if not self._is_closing:
                 # If the instance has exited, this raises the error that ends the thread.
                 self._flux.rpc("attr.get", {"name": "rank"})
-                self._fail(error)
+                if not is_due_to_exit(self._flux, error):
+                    self._fail(error)
             return True
+        # After a fault, the conditions are checked in the next round, once its consequences have happened.
+        if not has_acted:
+            try:
+                self._plan.check_conditions()
+            except BaseException as error:  # noqa: BLE001 - raised in the test
+                # The plan has removed the condition, so nobody else would find the error.
+                self._fail(error)
+                return True
         self._is_closing = self._is_closing or self._plan.is_over
         return has_acted
 

@@ -14,7 +14,7 @@ from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.job_state import NEW, RUN, URGENCY_HOLD
-from pytest_flux.system.unpatched import signal
+from pytest_flux.system.unpatched import signal, time
 
 if TYPE_CHECKING:
     from pytest_flux.fault_injection.journal import KnownJob
@@ -64,6 +64,10 @@ class preempt(OfJob):  # noqa: N801
         payload = {"id": job_id, "type": "preempt", "severity": 0, "note": REASON}
         flux.rpc("job-manager.raise", payload)
 
+    def wait_until_visible(self, flux: Instance, deadline: float) -> None:
+        """Wait until the job's event log has the exception."""
+        _wait_for_exception(flux, self.job_id, deadline)
+
 
 @dataclass(frozen=True, kw_only=True, repr=False)
 class time_out(OfJob):  # noqa: N801
@@ -73,6 +77,17 @@ class time_out(OfJob):  # noqa: N801
         """Let the job's allocation expire now. The time limit that the job has requested stays as it is."""
         event = {"id": job_id, "name": "resource-update", "context": {"expiration": time_of(flux)}}
         flux.rpc("job-manager.post-event.post", event)
+
+    def wait_until_visible(self, flux: Instance, deadline: float) -> None:
+        """Wait until the job's event log has the exception."""
+        _wait_for_exception(flux, self.job_id, deadline)
+
+
+def _wait_for_exception(flux: Instance, job_id: int, deadline: float) -> None:
+    """Wait for a fatal exception, unless the job finishes first. Raises TimeoutError."""
+    for event in flux.client.jobs.watch(job_id, timeout=max(deadline - time.monotonic(), 0)):
+        if event["name"] == "finish" or (event["name"] == "exception" and event["context"]["severity"] == 0):
+            return
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)

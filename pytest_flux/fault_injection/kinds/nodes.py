@@ -13,11 +13,13 @@ from typing import TYPE_CHECKING, ClassVar
 
 from pytest_flux.client import nodes
 from pytest_flux.client.kvs import PRIMARY, Kvs
+from pytest_flux.client.resources import ResourceList
 from pytest_flux.fault_injection.base import REASON, Lasting
 from pytest_flux.fault_injection.target import Instance, Settings
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.idset import decode_idset, encode_idset
+from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
     from pytest_flux.fault_injection.base import JobSelector
 
 _SELECTORS = ("rank", "host", "queue", "job")
+_POLL_INTERVAL = 0.005
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
@@ -150,6 +153,15 @@ class lose(OfNodes):  # noqa: N801
                 broker.kill()
                 broker.wait()
 
+    def wait_until_visible(self, flux: Instance, deadline: float) -> None:
+        """Wait until the nodes count as down, including those whose brokers the test has just killed."""
+        if flux.settings.has_fake_nodes:
+            return
+        ranks = self._ranks.union(flux.lifecycle.run.ends.killed)
+        # Poll, because no request waits for a change of the resource list.
+        while (left := deadline - time.monotonic()) > 0 and not ranks.isdisjoint(_ranks_up(flux, left)):
+            time.sleep(_POLL_INTERVAL)
+
     def end(self, flux: Instance, others: Sequence[lose]) -> None:
         """Start the brokers again, and wait until jobs can run on the nodes."""
         ranks = self._ranks_without(others)
@@ -161,6 +173,13 @@ class lose(OfNodes):  # noqa: N801
                 flux.brokers[rank].start()
                 up = len(flux.brokers) - len(flux.lifecycle.run.ends.killed)
                 flux.rpc("resource.monitor-waitup", {"up": up}, rank=0)
+
+
+def _ranks_up(flux: Instance, timeout: float) -> set[int]:
+    """The ranks that are online, or up in the resource list, which flux-core updates later."""
+    online = decode_idset(flux.rpc("resource.status", rank=0, timeout=timeout)["online"])
+    listed = ResourceList.decode(flux.rpc("resource.sched-status", rank=0, timeout=timeout))
+    return {*online, *listed.up}
 
 
 def _switch_fake_nodes(flux: Instance, ranks: set[int], *, on: bool) -> None:
