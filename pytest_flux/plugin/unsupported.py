@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.settings import interface
 from pytest_flux.unsupported import REASON
 from pytest_flux.unsupported.placeholders import skip
@@ -43,40 +44,41 @@ def pytest_report_header() -> str:
     return f"flux: not available ({REASON})"
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_exception_interact(
-    node: pytest.Item | pytest.Collector, call: pytest.CallInfo[Any], report: pytest.CollectReport | pytest.TestReport
-) -> None:
-    """Skip a module that imports `flux`. Only this hook gets the exception of a collector."""
-    if isinstance(report, pytest.CollectReport):
-        _skip_without_bindings(node, call, report)
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Skip a module that imports `flux`, or a directory whose conftest does."""
+    report = yield
+    info = pytest_private.collection_error(report)
+    # pytest wraps the ImportError in an exception of its own.
+    if info is None or not _lacks_our_bindings(collector.config, info.value.__cause__ or info.value):
+        return report
+    return pytest.CollectReport(report.nodeid, "skipped", (str(collector.path), 1, f"Skipped: {REASON}"), None)
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(
-    item: pytest.Item, call: pytest.CallInfo[None]
-) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     """Skip a test that imports `flux`."""
-    report = yield
-    if report.failed and call.when != "teardown":
-        _skip_without_bindings(item, call, report)
-    return report
+    __tracebackhide__ = True
+    try:
+        return (yield)
+    except ModuleNotFoundError as error:
+        if _lacks_our_bindings(item.config, error):
+            skip()
+        raise
 
 
-def _skip_without_bindings(
-    node: pytest.Item | pytest.Collector, call: pytest.CallInfo[Any], report: pytest.CollectReport | pytest.TestReport
-) -> None:
-    """Turn a failed ``import flux`` into a skip, if the project relies on us for the bindings."""
-    error = call.excinfo.value if call.excinfo else None
-    if isinstance(report, pytest.CollectReport) and error is not None:
-        # pytest wraps the ImportError of a test module or conftest.
-        error = error.__cause__ or error
+pytest_runtest_setup = pytest_runtest_call
+
+
+def _lacks_our_bindings(config: pytest.Config, error: BaseException) -> bool:
+    """Whether ``error`` is a failed ``import flux`` in a project that relies on us for the bindings."""
     if not isinstance(error, ModuleNotFoundError) or error.name != "flux":
-        return
-    config = node.config
-    if config.getoption("flux_bindings") or config.getini("flux_bindings") or "pytest_flux.bindings" in sys.modules:
-        report.outcome = "skipped"
-        report.longrepr = (str(node.path), 1, f"Skipped: {REASON}")
+        return False
+    return bool(
+        "pytest_flux.bindings" in sys.modules or config.getoption("flux_bindings") or config.getini("flux_bindings")
+    )
 
 
 def define(*_: object, autouse: bool = False, name: str | None = None, **_settings: object) -> Callable[..., None]:

@@ -80,15 +80,19 @@ def test_other_failures_remain(pytester, run):
 @pytest.mark.parametrize(
     ("ini", "conftest", "outcomes"),
     [
-        ("flux_bindings = true", "", {"skipped": 2}),
-        ("", "import pytest_flux; pytest_flux.bindings.enable()", {"skipped": 2}),
-        ("flux_bindings = false", "", {"failed": 1, "errors": 1}),
+        ("flux_bindings = true", "", {"skipped": 3}),
+        ("", "import pytest_flux; pytest_flux.bindings.enable()", {"skipped": 3}),
+        ("flux_bindings = false", "", {"failed": 1, "errors": 2}),
     ],
 )
 def test_importing_flux_skips_if_we_provide_the_bindings(pytester, run, ini, conftest, outcomes):
     pytester.makeini(f"[pytest]\n{ini}")
     pytester.makeconftest(f"import sys; sys.modules['flux'] = None\n{conftest}")
-    pytester.makepyfile(test_module="import flux", test_inside="def test_it(): import flux")
+    pytester.makepyfile(
+        test_module="import flux",
+        test_inside="def test_it(): import flux",
+        test_fixture="def setup_function(): import flux\ndef test_it(): pass",
+    )
     run("--continue-on-collection-errors").assert_outcomes(**outcomes)
 
 
