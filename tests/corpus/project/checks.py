@@ -220,7 +220,7 @@ def archiver(site):
 
 @as_starter
 def test_archive(site, archiver):
-    site.program("gzip", takes="20m")
+    site.program("tar", takes="20m")
     Path("energy.txt").touch()
     assert archiver.archive("energy.txt") == "COMPLETED"
 

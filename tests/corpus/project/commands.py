@@ -88,7 +88,7 @@ class Archiver:
         self.environ = dict(os.environ)
 
     def archive(self, name):
-        command = ["flux", "submit", "--time-limit=45m", "gzip", name]
+        command = ["flux", "submit", "--time-limit=45m", "tar", "-cf", "results.tar", name]
         return wait(subprocess.check_output(command, env=self.environ, text=True).strip())
 
 
