@@ -74,12 +74,14 @@ class Launches:
         self._find_job = find_job
         self._launches: dict[object, Launch] = {}
         self._runs: Counter[object] = Counter()
-        # The test may clear ``calls``.
-        self.jobs: set[Job | None] = set()
 
     @property
     def _next_number(self) -> int:
         return self._first_number + len(self._launches)
+
+    def includes(self, job: Job) -> bool:
+        """Whether a job has launched the program, even if the test has cleared ``calls`` since."""
+        return any(launch.call.job == job for launch in list(self._launches.values()))
 
     def successor(self) -> Launches:
         """Return the launches for the next run of the brokers, which continue the numbers."""
@@ -99,7 +101,6 @@ class Launches:
             size = 1 if origin.rank is None else _count_tasks(call, rank)
             launch = self._launches[key] = Launch(call, self._next_number, rank, size)
             self._calls.append(call)
-            self.jobs.add(call.job)
         elif rank < launch.lowest_rank:
             launch.lowest_rank, launch.call.env = rank, env
         return launch

@@ -78,14 +78,14 @@ def find_bypassed(instance: FluxInstance) -> Iterator[Finding | Unknown]:
     callers = _callers(instance)
     if not callers:
         return
-    unmissed = instance.lifecycle.use.oldest_programs()
+    unmissed, all_callers = instance.lifecycle.use.oldest_programs(), dict(callers)
     # A bypass can fail a test that has passed, so no job is left out.
     for job in started(instance, unjudged_jobs(instance), OF_BYPASS):
         if isinstance(job, Unknown):
             yield job
             continue
         try:
-            for name in list(unmissed):
+            for name in [name for name in unmissed if job not in all_callers[name]]:
                 if finding := _examine_miss(instance, job, unmissed[name]):
                     del unmissed[name]
                     yield finding
@@ -129,7 +129,7 @@ def _examine_miss(instance: FluxInstance, job: Job, program: Program) -> Finding
         return None
     if (not is_earlier and _was_killed(job)) or not _is_meant_for(instance, program, job):
         return None
-    if any(job in each._of_run.launches.jobs for each in instance.lifecycle.use.programs if each.name == name):
+    if any(each._of_run.launches.includes(job) for each in instance.lifecycle.use.programs if each.name == name):
         return None
     fact = f"job {job} has finished without calling the stand-in for {name}"
     if is_earlier:
