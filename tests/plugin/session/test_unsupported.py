@@ -96,6 +96,15 @@ def test_importing_flux_skips_if_we_provide_the_bindings(pytester, run, ini, con
     run("--continue-on-collection-errors").assert_outcomes(**outcomes)
 
 
+@pytest.mark.slow
+@pytest.mark.skipif(pytest.version_tuple < (8,), reason="older versions do not collect directories")
+def test_a_conftest_that_imports_flux_skips_only_its_directory(pytester, run):
+    conftest = "import sys; sys.modules['flux'] = None; import flux"
+    test = "def test_it(): pass"
+    pytester.makepyfile(**{"cluster/conftest": conftest, "cluster/test_jobs": test, "test_unrelated": test})
+    run("--flux-bindings").assert_outcomes(passed=1, skipped=1)
+
+
 def test_the_package_needs_no_plugin(python, monkeypatch):
     monkeypatch.setenv("PMI_RANK", "0")
     program = """
