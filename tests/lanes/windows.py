@@ -51,11 +51,12 @@ def download(place: Path) -> None:
         create = [find("micromamba"), "create", "--quiet", "--yes", "--platform=win-64", "--channel=conda-forge"]
         subprocess.run([*create, "--prefix", place / "python", f"python={PYTHON}"], check=True)
     if not (place / "wheels").exists():
-        pip, wheels = [sys.executable, "-m", "pip", "--quiet"], place / "wheels"
+        pip, wheels = [sys.executable, "-m", "pip", "--quiet"], place / "incomplete"
         target = ["--platform=win_amd64", f"--python-version={PYTHON}", "--only-binary=:all:"]
         subprocess.run([*pip, "download", *target, "-d", wheels, *PACKAGES.split(), *ONLY_ON_WINDOWS], check=True)
         # This is pure Python, but may be published only as an sdist.
-        subprocess.run([*pip, "wheel", "--no-deps", "-w", wheels, "mnemonicode"], check=True)
+        subprocess.run([*pip, "wheel", "--use-pep517", "--no-deps", "-w", wheels, "mnemonicode"], check=True)
+        wheels.rename(place / "wheels")
 
 
 class Windows:
