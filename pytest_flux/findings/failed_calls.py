@@ -37,7 +37,7 @@ _LOCK_TIMEOUT = 1.0
 class FailedCall(NamedTuple):
     """A command line and its exit code, or a topic, its errno, and the ``FILE:LINE`` that has read the response.
 
-    An entry without a ``name`` counts the calls that were dropped.
+    An entry without a ``name`` counts the calls that were dropped. It has no time, so reports show it last.
     """
 
     code: str
@@ -84,7 +84,7 @@ def _merge(calls: list[FailedCall], new: FailedCall) -> list[FailedCall]:
     else:
         own.append(new._replace(repeats=own.pop(index).repeats + 1))
     if len(own) > _MOST_OF_A_CODE:
-        own[1:3] = [FailedCall(new.code, repeats=own[1].repeats + own[2].repeats, when=own[2].when)]
+        own[1:3] = [FailedCall(new.code, repeats=own[1].repeats + own[2].repeats)]
     return others + own
 
 

@@ -142,6 +142,22 @@ def test_requests(reports):
 
 
 @pytest.mark.slow
+def test_dropped_errors_are_counted(reports):
+    source = """
+        def test_tool(site):
+            import flux
+            handle = flux.Flux()
+            for number in range(100):
+                with contextlib.suppress(OSError):
+                    handle.rpc(f"absent.{number}").get()
+            assert False
+    """
+    *lines, dropped, _ = listed(reports(source)["test_tool"])
+    assert [line.split()[0] for line in lines] == ["absent.0", "absent.97", "absent.98", "absent.99"]
+    assert dropped == "89 more requests failed, and were not kept"
+
+
+@pytest.mark.slow
 @avoids("command-failed", "request-failed")
 def test_normal_errors_are_left_out(reports):
     source = """
