@@ -76,7 +76,7 @@ def take_sample(holders: Collection[int], bystanders: Collection[int]) -> Sample
     ``bystanders`` are children, such as the servers of fixtures, whose waits only count while they hold a clock.
     """
     sample = Sample(time.monotonic(), _read_cpus(), {}, {})
-    if not sample.busy:
+    if not sample.busy or not process_table.has_proc():
         return sample
     children_of = process_table.children_finder()
     pending = [(os.getpid(), True), *((pid, True) for pid in holders if pid)]

@@ -10,9 +10,10 @@ def test_macos_has_no_proc_and_no_subreapers():
     program = """
 from tests.lanes import lacks
 lacks.take_away("macos-like")
+from pytest_flux.system.load import take_sample
 from pytest_flux.system.optional_features import become_subreaper
 from pytest_flux.system.process_table import has_proc
-print(has_proc(), become_subreaper())
+print(has_proc(), become_subreaper(), take_sample((), ()).own)
 """
     output = subprocess.check_output([sys.executable, "-c", program], cwd=ROOT, text=True, timeout=60)
-    assert output == "False False\n"
+    assert output == "False False {}\n"
