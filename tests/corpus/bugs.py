@@ -170,7 +170,7 @@ KINDS = [
     Kind("Time limit too short, in a tool that copies ``os.environ``",
          Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
         Bug("seconds_for_minutes_with_copied_environment", "commands.py", "--time-limit=45m", "--time-limit=45s",
-            "test_archive", "TIMEOUT"),
+            "test_archive", "assert archiver.archive"),
     ]),
     Kind("Test whose planned fault never happens", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
         Bug("fault_after_the_job", "checks.py", 'job=1, at="20m"', 'job=1, at="20h"',
