@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import shlex
-import signal
 import sys
 from pathlib import Path
 
@@ -96,8 +95,10 @@ def test_a_wait_in_pmi_is_explained_once(launch, short_path):
 @pytest.mark.slow
 def test_the_hint_is_given_where_it_works(launch):
     session = launch("-s2", LEADER, "true")
-    assert session.stderr.line().endswith("or pass -Sbroker.quorum=1")
-    session.signal(signal.SIGKILL)
+    line = session.stderr.line()
+    assert line.endswith("or pass -Sbroker.quorum=1")
+    start_rank(line, 1)
+    assert session.end() == (0, "", "")
 
 
 @needs_table
