@@ -147,7 +147,7 @@ def test_site_only_settings_are_left_out() -> None:
     [
         ('"30m"', '"half an hour"', "14: queues.debug.policy.limits.duration", "not a valid FSD"),
         ('"0-63"', '"0..63"', "8: resource.config[1].cores", "invalid idset"),
-        ('"0-63"', "64", "8: resource.config[1].cores", "Expected string"),
+        ('"0-63"', "64", "8: resource.config[1].cores", 'write cores = "0-63"'),
         ('"gpu[1-100]"', '"gpu[1-100"', "7: resource.config[1].hosts", "invalid hostlist"),
         ("gpus =", "gpu =", "9: resource.config[1].gpu", "left unpacked: gpu"),
         ('queue = "debug"', 'queue = "batch"', "20: policy.jobspec.defaults.system.queue", "not in [queues]"),
