@@ -59,7 +59,7 @@ def run_unless_stalled(
             process.kill()
 
     process = subprocess.Popen(argv, **options)
-    with pipes.NoSigpipe() if data else nullcontext(), process:
+    with pipes.NoSigpipe() if data and pipes.may_get_sigpipe() else nullcontext(), process:
         try:
             watch = StallWatch(uri, stall_timeout, lambda: [process.pid])
             watch.note_call(timeout)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import _signal  # type: ignore[import-not-found]  # neither tests nor the virtual clock patch these functions
 
 from pytest_flux.system.optional_features import has_timed_signal_waits
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import _thread, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -60,6 +60,21 @@ def write(descriptor: int, data: bytes) -> int:
         return os.write(descriptor, data)
 
 
+def may_get_sigpipe() -> bool:
+    """Whether a long series of writes in this thread needs ``NoSigpipe``.
+
+    We avoid it if we can: a program that a signal handler or another greenlet starts would inherit the block.
+    """
+    from pytest_flux.system.process_table import read_file
+
+    if not hasattr(_thread, "get_native_id") or _thread.get_native_id() != os.getpid():
+        # The main thread may restore the default action at any moment.
+        return True
+    # Ask the kernel, because Python does not notice if C code changes the action.
+    ignored = read_file("self", "status").partition(b"\nSigIgn:")[2].partition(b"\n")[0]
+    return not int(ignored or b"0", 16) & 1 << (_signal.SIGPIPE - 1)
+
+
 def start_program(argv: Sequence[str] | str, **options: Any) -> Popen[Any]:  # noqa: ANN401
     """Start a program as ``subprocess.run`` would. A process that follows a virtual clock replaces this function."""
     from pytest_flux.system.unpatched import subprocess
@@ -87,7 +102,7 @@ def run(argv: Sequence[str] | str, **options: Any) -> CompletedProcess[Any]:  # 
     """Like ``subprocess.run`` without ``check``, for a program that may exit before it has read its ``input``."""
     from pytest_flux.system.unpatched import subprocess
 
-    if not options.get("input"):
+    if not options.get("input") or not may_get_sigpipe():
         return subprocess.run(argv, **options)
     data, timeout = request_pipes(options), options.pop("timeout", None)
     process = start_program(argv, **options)

@@ -8,6 +8,7 @@ import threading
 import pytest
 
 from pytest_flux.system import pipes, sockets
+from pytest_flux.system.process_table import has_proc
 
 
 @pytest.fixture
@@ -76,17 +77,29 @@ def test_unread_input(received, options):
     assert not is_blocked()
 
 
-def test_a_program_with_input_can_get_the_signal():
+@pytest.mark.skipif(not has_proc(), reason="only /proc shows whether SIGPIPE is ignored")
+def test_nothing_is_blocked_while_the_signal_is_ignored():
+    # A program that the handler starts would inherit the mask.
+    seen = []
+    before = signal.signal(signal.SIGUSR1, lambda *_: seen.append(is_blocked()))
+    try:
+        pipes.run(f"cat; kill -USR1 {os.getpid()}", shell=True, input=b"x", capture_output=True)
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+    assert seen == [False]
+
+
+def test_a_program_with_input_can_get_the_signal(received):
     assert pipes.run("kill -PIPE $$", shell=True, input=b"x").returncode == -signal.SIGPIPE
 
 
-def test_a_program_with_input_is_killed_after_its_timeout():
+def test_a_program_with_input_is_killed_after_its_timeout(received):
     with pytest.raises(subprocess.TimeoutExpired):
         pipes.run(["sleep", "600"], input=bytes(1 << 20), timeout=0.01)
     assert not is_blocked()
 
 
 @pytest.mark.parametrize("options", [{"stdin": subprocess.PIPE}, {"stderr": 1, "capture_output": True}], ids=str)
-def test_conflicting_options_are_rejected(options):
+def test_conflicting_options_are_rejected(received, options):
     with pytest.raises(ValueError, match="may not"):
         pipes.run(["true"], input=b"x", **options)
