@@ -14,7 +14,7 @@ import pytest
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.settings import interface
 from pytest_flux.unsupported import REASON
-from pytest_flux.unsupported.placeholders import skip
+from pytest_flux.unsupported.placeholders import IN_TEST, skip
 
 
 def replace_plugin(namespace: dict[str, Any]) -> None:
@@ -59,14 +59,17 @@ def pytest_make_collect_report(
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
-    """Skip a test that imports `flux`."""
+    """Skip a test that imports `flux`, or creates one of our objects."""
     __tracebackhide__ = True
+    token = IN_TEST.set(True)
     try:
         return (yield)
     except ModuleNotFoundError as error:
         if _lacks_our_bindings(item.config, error):
             skip()
         raise
+    finally:
+        IN_TEST.reset(token)
 
 
 pytest_runtest_setup = pytest_runtest_call

@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import sys
 from abc import ABCMeta
+from contextvars import ContextVar
 from dataclasses import dataclass
 from subprocess import CalledProcessError, TimeoutExpired  # noqa: TID251 - unpatched.py needs Unix
 from types import GenericAlias, new_class
@@ -39,6 +40,12 @@ _ERRORS: dict[str, tuple[type, ...]] = {
 _CONNECTING = ("AsyncFlux", "Connection", "Dump", "Flux")
 """The classes whose constructors already need an instance or a dump."""
 
+_TUPLE_MEMBERS = ("_asdict", "_fields", "_make", "_replace")
+"""The public attributes of named tuples, such as TraceJob."""
+
+IN_TEST = ContextVar("IN_TEST", default=False)
+"""Whether a test or a fixture is running, so that a skip does not affect the other tests of its module."""
+
 
 def skip(*_arguments: object, **_keywords: object) -> NoReturn:
     """Skip the test, or the module that is being collected. Outside pytest, raise InstanceError."""
@@ -50,7 +57,7 @@ def skip(*_arguments: object, **_keywords: object) -> NoReturn:
 
 def _find_attribute(_owner: object, name: str) -> Unknown:
     # pytest, pickle and other tools look for private attributes in any object.
-    if name.startswith("_"):
+    if name.startswith("_") and name not in _TUPLE_MEMBERS:
         raise AttributeError(name)
     return Unknown()
 
@@ -61,6 +68,9 @@ class Unknown:
     __getattr__ = _find_attribute
     __call__ = __bool__ = __len__ = __iter__ = __getitem__ = __index__ = __float__ = skip
     __eq__ = __lt__ = __le__ = __gt__ = __ge__ = skip
+    __add__ = __sub__ = __mul__ = __truediv__ = __floordiv__ = __mod__ = __divmod__ = __pow__ = skip
+    __radd__ = __rsub__ = __rmul__ = __rtruediv__ = __rfloordiv__ = __rmod__ = __rdivmod__ = __rpow__ = skip
+    __and__ = __or__ = __rand__ = __ror__ = __neg__ = __abs__ = __round__ = skip
     __hash__ = object.__hash__
 
     def __repr__(self) -> str:
@@ -71,8 +81,6 @@ class _ValueType(ABCMeta):
     __getattr__ = _find_attribute
 
 
-# Settings and faults are frozen dataclasses, so users call dataclasses.replace() on them.
-@dataclass(frozen=True, init=False, repr=False, eq=False)
 class _Value(metaclass=_ValueType):
     """An object that only knows its arguments."""
 
@@ -80,12 +88,19 @@ class _Value(metaclass=_ValueType):
     __iter__ = __getitem__ = skip
 
     def __init__(self, *arguments: object, **keywords: object) -> None:
+        __tracebackhide__ = True
+        # A test that creates a day or a job of a trace expects the real behaviour, such as errors for bad arguments.
+        if IN_TEST.get() and not isinstance(self, _Frozen):
+            skip()
         vars(self).update(keywords, _arguments=arguments)
 
     def __class_getitem__(cls, item: Any) -> GenericAlias:  # noqa: ANN401 - any annotation
         return GenericAlias(cls, item)
 
     def __eq__(self, other: object) -> bool:
+        if "_arguments" not in vars(self):
+            # This is a user's subclass with a constructor of its own, such as a fake instance.
+            return self is other
         return type(self) is type(other) and vars(self) == vars(other)
 
     def __hash__(self) -> int:
@@ -94,6 +109,11 @@ class _Value(metaclass=_ValueType):
     def __repr__(self) -> str:
         # This may become the id of a test, which must be the same in all workers of pytest-xdist.
         return f"{type(self).__name__}(...)"
+
+
+@dataclass(frozen=True, init=False, repr=False, eq=False)
+class _Frozen(_Value):
+    """Settings and faults are frozen dataclasses, so users call ``dataclasses.replace()`` on them."""
 
 
 class _Keywords(TypedDict, total=False):
@@ -136,7 +156,7 @@ def find(name: str) -> Any:  # noqa: ANN401 - a class, a function or a type
         return _define_class(name, *_ERRORS[name], PytestFluxError)
     if name in _CONNECTING:
         return _define_class(name, _Value, __init__=skip)
-    return _define_class(name, _Value)
+    return _define_class(name, _Frozen if name in ("Fault", "Settings") else _Value)
 
 
 def _define_class(name: str, *bases: type, **members: object) -> type:

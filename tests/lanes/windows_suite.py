@@ -81,6 +81,23 @@ def test_errors(error, base):
         mock.Mock(side_effect=error)()
 
 
+def test_fakes():
+    @dataclasses.dataclass
+    class FakeJob(Job):
+        number: int
+
+    class FakeInstance(FluxInstance):
+        def __init__(self):
+            self.calls = []
+
+    assert FakeJob(1) == FakeJob(1)
+    assert FakeInstance() != FakeInstance()
+
+
+def test_settings_and_faults_inside_a_test():
+    assert Settings(size=2).size == drain(rank=2).rank
+
+
 def test_worker_imports_this_module():
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
         assert pool.submit(count, DAYS).result() == 2
@@ -116,6 +133,19 @@ def test_flux_start():
 
 def test_flux_default_setting():
     assert Settings().size == 1
+
+
+def test_flux_invalid_day():
+    with pytest.raises(TypeError):
+        bad_day("drain")
+
+
+def test_flux_arithmetic():
+    assert sum(job.limit for job in TRACE) == 0
+
+
+def test_flux_named_tuple():
+    assert TRACE[0]._replace(runtime=1).runtime == 1
 
 
 def test_flux_replay():
