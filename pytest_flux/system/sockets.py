@@ -80,7 +80,11 @@ class socket(_socket.socket):  # noqa: N801 - named like its base class
 
     def send(self, data: Buffer, flags: int = 0, /) -> int:
         """Send some of the data, and return the number of bytes."""
-        return _send(self, data, flags | _NO_SIGNAL)
+        try:
+            return _send(self, data, flags | _NO_SIGNAL)
+        finally:
+            # A traceback keeps this frame, and a view in it would keep the caller from resizing its buffer.
+            del data
 
     def sendall(self, data: Buffer, flags: int = 0, /) -> None:
         """Send all of the data."""

@@ -38,6 +38,17 @@ def test_the_standard_library_understands_us() -> None:
         assert peer_credentials(ours) == (os.getuid(), os.getpid())
 
 
+def test_a_failed_send_keeps_no_view_of_the_buffer() -> None:
+    ours, theirs = socketpair()
+    theirs.close()
+    buffer = bytearray(b"request")
+    with pytest.raises(BrokenPipeError) as kept:
+        ours.send(memoryview(buffer)[:4])
+    ours.close()
+    buffer += b" and another"
+    assert kept.value.__traceback__ is not None
+
+
 def test_a_default_timeout_does_not_apply() -> None:
     socket.setdefaulttimeout(30)
     try:
