@@ -140,7 +140,11 @@ DIFFERENCES = {
         "With `scheduler=fluxion`, the only resources are nodes, cores and GPUs, and `flux ion-resource` is missing.",
     ),
     "jobtap plugins in C": Difference(
-        STRICT, "Third-party jobtap plugins need an installed flux-core.", lost="t2290 28-31; t2800 96-98"
+        STRICT,
+        "Jobtap plugins in C need an installed flux-core. That includes those that ship with it, such as "
+        "`alloc-bypass.so` and `submit-hold.so`, but not `perilog.so`. So do its schedulers `sched-backfill` and "
+        "`sched-fifo`.",
+        lost="t2290 28-31; t2800 96-98",
     ),
     "one backing store": Difference(
         STRICT,
