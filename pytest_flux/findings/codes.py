@@ -119,8 +119,8 @@ CODES = {
     "stand-in-missed": Code(
         NOTICE,
         "stand-ins that came too late",
-        "The command of a job names a stand-in, but the job has ended without calling it, so the real program may "
-        "have run. Call ``program()`` before the job is submitted.",
+        "The command of a job names a stand-in, but the job has finished without calling it, so the real program may "
+        "have run. Submit the job after ``program()``, with the environment of the instance.",
     ),
     "job-without-path": Code(
         NOTICE,
@@ -161,7 +161,8 @@ CODES = {
     "state-damaged": Code(
         NOTICE,
         "saved state that is damaged",
-        "The instance was recovered from an empty or truncated dump or database, so jobs and keys may be missing.",
+        "The instance was recovered from an empty or truncated dump or database, so jobs and keys may be missing. "
+        "The check has `limits <recovery.rst#in-tests>`_.",
     ),
     "marker-without-instance": Code(
         NOTICE,
@@ -309,9 +310,9 @@ CODES = {
     "block-left-open": Code(
         NOTICE,
         "environ() blocks that outlive their instance",
-        "A block was `still open <real-jobs.rst#blocks-that-stay-open>`_ when its instance stopped, for example in "
-        "a suspended generator. Until it ends, ``FLUX_URI`` is a dead address, so that its code cannot reach your "
-        "real jobs. Later tests cannot use the enclosing instance either.",
+        "A block was `still open <isolation-details.rst#blocks-that-stay-open>`_ when its instance stopped, for "
+        "example in a suspended generator. Until it ends, ``FLUX_URI`` is a dead address, so that its code cannot "
+        "reach your real jobs. Later tests cannot use the enclosing instance either.",
     ),
     "unused-instance": Code(
         NOTICE,
