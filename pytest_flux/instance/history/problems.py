@@ -55,6 +55,7 @@ _READ_ONLY = "Read-only file system"
 _KEEP_FILE = "send it to a file that stays in place, with --error=PATH"
 _END_DOCUMENT = "any later commands did not run: put the end marker alone on a line, without spaces"
 _USE_FILE = "to check its commands, put them in a script file"
+_USE_ERREXIT = "add `set -e` to the script, and then pass ignore='not fully watched' to check()"
 
 _CANNOT_START = re.compile(r"start failed: (.+): (?:No such file or directory|(Permission denied))")
 """The note of the exception that a job shell raises for a missing program."""
@@ -315,7 +316,7 @@ class _Search:
                 self.doubts.append(Finding("shell-unwatched", fact, _USE_FILE, job.id))
             for script in dict.fromkeys(scripts.with_own_traps()):
                 fact = f"in job {job}, {script} was not fully watched, because it may set its own ERR trap"
-                self.doubts.append(Finding("shell-unwatched", fact, "add `set -e` to the script", job.id))
+                self.doubts.append(Finding("shell-unwatched", fact, _USE_ERREXIT, job.id))
             for failure, place in scripts.unhandled():
                 if (failure.path, failure.line) not in self._reported:
                     yield Finding("shell-error", f"job {job} got exit code {failure.status} from {place}")
