@@ -13,6 +13,7 @@ from typing import IO
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.storage.dump_archive import PIECE, Pieces, UnsupportedFormat, read_archive
 from pytest_flux.storage.tar import BLOCK
+from pytest_flux.system.current_process import open_descriptors
 from pytest_flux.system.unpatched import open, os
 
 EXAMINED_MAX = 32 << 20
@@ -72,8 +73,12 @@ def find_database_damage(path: str) -> str:
     if not os.path.isfile(path):
         return ""
     try:
+        status = os.stat(path)
+        # Closing a file releases all locks of this process on it, including those of the test's SQLite connection.
+        if _is_open_here(status):
+            return ""
         with open(path, "rb") as file:
-            header, size = file.read(_SQLITE_HEADER_SIZE), os.fstat(file.fileno()).st_size
+            header, size = file.read(_SQLITE_HEADER_SIZE), status.st_size
         # After a crash, these files have the pages that the database lacks.
         has_log = any(os.path.isfile(log) and os.path.getsize(log) for log in (f"{path}-wal", f"{path}-journal"))
     except OSError:
@@ -87,3 +92,12 @@ def find_database_damage(path: str) -> str:
     page_size, pages = int.from_bytes(header[16:18], "big"), int.from_bytes(header[28:32], "big")
     expected = pages * (1 << 16 if page_size == 1 else page_size)
     return f"the database is truncated: it has {size} of {expected} bytes" if size < expected else ""
+
+
+def _is_open_here(status: os.stat_result) -> bool:
+    for descriptor in open_descriptors():
+        # Another thread may have closed it.
+        with suppress(OSError):
+            if os.path.samestat(os.fstat(descriptor), status):
+                return True
+    return False

@@ -7,6 +7,8 @@ import gzip
 import io
 import os
 import sqlite3
+import subprocess
+import sys
 import tarfile
 from contextlib import closing
 from pathlib import Path
@@ -85,3 +87,13 @@ def test_databases(tmp_path, page_size):
     log.unlink()
     os.truncate(path, 50)
     assert "no valid header" in damage.find_database_damage(path)
+
+
+def test_the_locks_of_this_process_stay(tmp_path):
+    path = str(tmp_path / "content.sqlite")
+    writer = "import sqlite3, sys; sqlite3.connect(sys.argv[1], timeout=0).execute('BEGIN EXCLUSIVE')"
+    with closing(sqlite3.connect(path)) as database:
+        database.executescript("CREATE TABLE objects (hash); BEGIN EXCLUSIVE")
+        assert damage.find_database_damage(path) == ""
+        done = subprocess.run([sys.executable, "-c", writer, path], capture_output=True, text=True, check=False)
+    assert "database is locked" in done.stderr
