@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING
 
 from pytest_flux import findings
 from pytest_flux.fault_injection.base import Fault, Lasting, OfJob, TooLate
-from pytest_flux.fault_injection.target import Condition, Instance, has_clock, is_due_to_exit, time_of
+from pytest_flux.fault_injection.target import Condition, Instance, has_clock, has_exited, is_due_to_exit, time_of
+from pytest_flux.feature_support.acting_for import acting_for
 from pytest_flux.feature_support.conditions import is_true
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
@@ -173,11 +174,14 @@ class Plan:
         """
         for invariant in list(self.conditions):
             condition = invariant.condition
+            acting_for.has_failed_program = False
             try:
                 if not is_true(condition(self._flux), "faults.always()"):
                     raise Broken(self._describe_broken(condition))
             except BaseException as error:
-                if is_due_to_exit(self._flux, error):
+                # Whatever a condition makes of a command that could not reach rank 0 says nothing about the test.
+                is_misled = acting_for.has_failed_program and isinstance(error, Exception) and has_exited(self._flux)
+                if is_misled or is_due_to_exit(self._flux, error):
                     self.report_unchecked("rank 0 does not respond")
                     continue
                 self.conditions.remove(invariant)

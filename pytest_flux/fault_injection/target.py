@@ -117,6 +117,19 @@ def is_due_to_exit(flux: Instance, error: BaseException) -> bool:
     return False
 
 
+def has_exited(flux: Instance) -> bool:
+    """Whether rank 0 is gone. One that is suspended or still shutting down is not."""
+    if 0 in flux.lifecycle.run.ends.suspended:
+        return False
+    if not flux.is_running:
+        return True
+    try:
+        flux.rpc("attr.get", {"name": "rank"}, rank=0)
+    except OSError as error:
+        return isinstance(error, (ConnectionError, FileNotFoundError))
+    return False
+
+
 def time_of(flux: Instance) -> float:
     """The time of an instance, in seconds since the epoch. For a real Flux, this is the time of the system."""
     try:

@@ -51,8 +51,10 @@ def test_a_failure_is_raised(flux_instance_factory, condition, error):
     [
         lambda flux: not flux.kvs.exists("forbidden"),
         lambda flux: "forbidden" not in flux.run(["flux", "kvs", "ls"], check=True).stdout,
+        lambda flux: flux.run("flux kvs ls >/dev/null && ! flux kvs get forbidden").returncode == 0,
+        lambda flux: int(flux.run("flux kvs get forbidden || flux getattr rank").stdout) == 0,
     ],
-    ids=["request", "command"],
+    ids=["request", "command", "exit code", "parsed output"],
 )
 def test_an_interrupted_condition_applies_after_a_restart(flux_instance_factory, condition):
     flux = flux_instance_factory(broker="embedded")
@@ -63,6 +65,13 @@ def test_an_interrupted_condition_applies_after_a_restart(flux_instance_factory,
     flux.start()
     flux.kvs.put("forbidden", "1")
     with pytest.raises(Broken):
+        flux.faults.check()
+
+
+def test_a_failed_command_is_no_excuse_while_rank_0_runs(flux_instance_factory):
+    flux = flux_instance_factory(broker="embedded")
+    with pytest.raises(Broken):  # noqa: PT012 - the watcher may find it first
+        flux.faults.always(lambda flux: flux.run(["false"]).returncode == 0)
         flux.faults.check()
 
 
