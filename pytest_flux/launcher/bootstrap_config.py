@@ -1,8 +1,9 @@
 """Generate a ``[bootstrap]`` table, with which brokers can join at any time. Over PMI, all must start together.
 
-``personality="system"`` always gets the table. So does ``--test-start-mode=leader`` with a quorum below the size, as
-flux-start(1) advises it, unless the table could conflict with another wish of the user. The resources are configured
-too: without them, flux-core runs no job until all ranks have joined, and hangs at shutdown if one never does.
+``personality="system"`` always gets the table. So does ``flux-start --test-start-mode=leader`` with a quorum below
+the size, as flux-start(1) advises it, unless the table could conflict with another wish of the user. The resources
+are configured too: without them, flux-core runs no job until all ranks have joined, and hangs at shutdown if one
+never does.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
 # that starts the other ranks from outside relies on PMI to hold the command back.
 _FIELDS = (
     *("command", "size", "hosts", "start_mode", "exit_mode", "exit_timeout", "test_options", "verbose", "noexec"),
-    *("broker", "clock", "pedantic", "scheduler", "role", "setattrs", "broker_opts", "conf"),
+    *("broker", "clock", "pedantic", "scheduler", "role", "setattrs", "broker_opts", "conf", "may_generate_table"),
 )
 _ATTRIBUTES = ("broker.quorum", "broker.rc", "broker.shutdown-", "broker.cleanup-", "log-", "tbon.topo")
 _TABLES = ("policy.", "queues.", "ingest.", "job-manager.", "sched-")
@@ -75,7 +76,8 @@ def can_generate_table(spec: LaunchSpec, engine: Engine, rundir: str) -> bool:
     if options is None or options.arguments or options.has("config-path"):
         return False
     return (
-        spec == LaunchSpec()._replace(**{name: getattr(spec, name) for name in _FIELDS})
+        spec.may_generate_table
+        and spec == LaunchSpec()._replace(**{name: getattr(spec, name) for name in _FIELDS})
         and "test-pmi-clique" not in spec.test_options
         and all(name.startswith(_ATTRIBUTES) for name in _attributes(spec))
         and all(value.startswith(_TABLES) and "=" in value for value in (*spec.conf, *options.all("conf")))

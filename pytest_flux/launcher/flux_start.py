@@ -215,7 +215,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     Ctrl-C. In normal mode, this function does not return: the process becomes the broker.
     """
     try:
-        status = run(sys.argv[1:] if argv is None else argv, expands_home=True)
+        status = run(sys.argv[1:] if argv is None else argv, is_lenient=True)
     except KeyboardInterrupt as interrupt:
         from pytest_flux.launcher.terminal import is_from_terminal
 
@@ -226,10 +226,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     return end_program(status) if argv is None else status
 
 
-def run(argv: Sequence[str], *, expands_home: bool = False) -> int:
+def run(argv: Sequence[str], *, is_lenient: bool = False) -> int:
     """As ``main(argv)``, but raise KeyboardInterrupt after Ctrl-C.
 
-    ``expands_home`` allows ``~`` in the options of `flux start`. Our `flux start` rejects it, like flux-core's.
+    ``is_lenient`` allows ``~`` in the options of `flux start`, and a generated ``[bootstrap]`` table. Our
+    `flux start` has neither, or a script would pass its test and then fail with flux-core's.
     """
     try:
         # Check the working directory first, to report one clear error: otherwise each program below would fail in its
@@ -243,8 +244,8 @@ def run(argv: Sequence[str], *, expands_home: bool = False) -> int:
         if options.has("attach"):
             _attach(options)
         spec = _make_spec(options)
-        if expands_home:
-            spec = _with_expanded_paths(spec)
+        if is_lenient:
+            spec = _with_expanded_paths(spec)._replace(may_generate_table=True)
         if spec.recovery and spec.recovery_target is None and options.arguments:
             _warn_of_detached_target(options.arguments[0])
         if options.has("cluster"):

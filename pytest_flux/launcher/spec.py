@@ -45,6 +45,7 @@ class LaunchSpec(NamedTuple):
     ``sandbox`` has the fields of a ``sandbox/policy.py:Policy``. It is empty until the launch has been prepared.
     ``cores`` and ``gpus`` are the counts that each broker offers. If both are None, it offers those of the machine.
     ``resources`` is an R (RFC 20) in JSON, which the brokers use instead of discovering theirs.
+    ``may_generate_table`` allows a generated ``[bootstrap]`` table for late brokers (see ``bootstrap_config.py``).
 
     ``wants_named_nodes`` asks that discovered resources get the names in ``hosts``. If that is possible,
     ``named_hosts.py`` sets ``has_named_nodes``, and also ``named_resources`` if the brokers need an R with the names.
@@ -92,6 +93,7 @@ class LaunchSpec(NamedTuple):
     has_named_nodes: bool = False
     named_resources: str | None = None
     count_notes: tuple[str, ...] = ()
+    may_generate_table: bool = False
 
     @property
     def has_custom_socket(self) -> bool:

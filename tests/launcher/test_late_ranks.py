@@ -17,7 +17,7 @@ from pytest_flux.launcher.spec import LaunchSpec
 from tests.launcher.sessions import DEADLINE, Session, Start
 
 LEADER, HINT = "--test-start-mode=leader", "--setattr=broker.quorum=1"
-SPEC = LaunchSpec(size=2, start_mode="leader", setattrs=("broker.quorum=1",), noexec=True)
+SPEC = LaunchSpec(size=2, start_mode="leader", setattrs=("broker.quorum=1",), noexec=True, may_generate_table=True)
 IMPATIENT_FLUX_START = """
 import sys
 from pytest_flux.launcher import flux_start, late_ranks
@@ -115,6 +115,17 @@ def test_a_wait_for_the_quorum_is_explained_once(launch):
 def test_a_rank_0_that_needs_nobody_is_not_said_to_wait(launch):
     ended = launch("-s2", LEADER, "sh", "-c", "sleep 0.5; flux getattr size", FLUX_PMI_CLIENT_METHODS="single").end()
     assert ended == (0, "1\n", "")
+
+
+@pytest.mark.slow
+def test_our_flux_start_waits_like_that_of_flux_core(launch):
+    nested = ("flux", "start", "-s2", LEADER, HINT, "flux", "overlay", "status", "--wait=full")
+    session = launch("--broker=embedded", "-s1", *nested)
+    line = session.stderr.line()
+    assert line.startswith("flux-start: rank 0 is waiting in PMI, and nobody has started rank 1: ")
+    assert "your own [bootstrap] table" in line
+    start_rank(line, 1)
+    assert session.end().code == 0
 
 
 def has_table(spec: LaunchSpec, rundir: str = "/tmp/flux-abcdef") -> bool:
