@@ -17,7 +17,7 @@ from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
 from pytest_flux.launcher.counts import parse_broker_options
 from pytest_flux.launcher.named_hosts import ask_flux
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, hostnames
-from pytest_flux.protocol.release_features import CONF
+from pytest_flux.protocol.release_features import GENERATED_TABLE
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from pytest_flux.system.unpatched import open, os
 
@@ -83,8 +83,7 @@ def can_generate_table(spec: LaunchSpec, engine: Engine, rundir: str) -> bool:
         and all(value.startswith(_TABLES) and "=" in value for value in (*spec.conf, *options.all("conf")))
         and not any(map(os.environ.get, ("FLUX_CONF_DIR", "FLUX_PMI_CLIENT_METHODS")))
         and _is_valid(rundir, spec.hosts or fake_hosts(spec.size or 1))
-        # Older brokers cannot add --conf to a directory of files.
-        and not engine.lacks(CONF, os.environ)
+        and not engine.lacks(GENERATED_TABLE, os.environ)
     )
 
 

@@ -68,6 +68,12 @@ RECOVERY_WITHOUT_SCRIPTS = Feature(
     "Recovery without the site's ``[job-manager]`` table",
     "The scripts in that table may run, and a warning says so",
 )
+# Older brokers cannot add --conf to a directory of files.
+GENERATED_TABLE = Feature(
+    CONF.since,
+    "A generated ``[bootstrap]`` table for ``--test-start-mode=leader``",
+    "Rank 0 waits for all ranks, unless you pass your own table",
+)
 PYTHON_MODULES = Feature("0.84", "Broker modules in Python", "Use the embedded broker")
 SIMPLE_GPUS = Feature("0.84", "GPUs with sched-simple", "Such jobs are denied; ``--flux-verify`` does not check GPUs")
 FAKE_NODES = Feature("0.86", "Fake nodes, as with ``cluster=``", "The test needs the embedded broker")
