@@ -34,6 +34,7 @@ OF_OTHERS = {
     *("._partial_result", "._current", "._flux_precedes_tests"),  # our own
     *("._enclosing", "._inputs", "._lookup", "._sibling", "._source", "._system"),  # our Job and Program
     *("._final", "._errors", "._take_errors"),  # likewise
+    *("._created", "._listing", "._of_run", "._owners"),  # likewise
     "._add",  # our Faults
     *('"_active', '"_asyncio', "._exception", "._fileobj2output", "._popen"),  # futures and child processes
     '"_path',  # the suffix of some broker attributes
