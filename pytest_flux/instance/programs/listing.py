@@ -1,4 +1,9 @@
-"""Keep the list of stand-ins for job shells up to date. ``feature_support/stand_in_list.py`` describes the file."""
+"""Keep the list of stand-ins for job shells up to date. ``feature_support/stand_in_list.py`` describes the file.
+
+Jobs can outlive the list, or run on another host, and their shells load code from the directories that it names. So
+the name in their environment is random, and appears only in a private directory. Another user may create a directory
+of the same name once ours is gone, but cannot know the name of the file.
+"""
 
 from __future__ import annotations
 
@@ -6,13 +11,16 @@ from collections.abc import MutableMapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from pytest_flux import _host
 from pytest_flux.environment.child_environment import SHELL_RC_PATH, entries
 from pytest_flux.feature_support import stand_in_list
-from pytest_flux.system.directories import socket_parent
 from pytest_flux.system.unpatched import _thread, open, os, tempfile
 
 if TYPE_CHECKING:
     from pytest_flux.instance.broker_run import BrokerRun
+
+# A restart of our own brokers changes only the rundir in open blocks of environ(), so the name must stay the same.
+_SUFFIX_FOR_OWN = f"-{os.urandom(8).hex()}"
 
 
 class Listing:
@@ -22,45 +30,51 @@ class Listing:
         # Other workers and other users of an instance have their own lists.
         self._suffix = f"-{os.urandom(8).hex()}"
         self._lines: dict[object, bytes] = {}
-        self._written: str | None = None
+        self._written: list[str] = []
         self._lock = _thread.allocate_lock()
 
-    def path(self, run: BrokerRun) -> str:
-        """The place of the file, which is beside the instance if that was not started for tests."""
-        if run.engine() is None:
-            return f"{socket_parent()}/{stand_in_list.NAME}{self._suffix}"
-        path = stand_in_list.path_in(run.rundir)
-        return path + self._suffix if run.pid is None else path
+    def path(self, run: BrokerRun) -> str | None:
+        """The file that environments name; None if there is no private directory for it."""
+        if run.engine() is not None:
+            return stand_in_list.path_in(run.rundir) + (self._suffix if run.pid is None else _SUFFIX_FOR_OWN)
+        # The instance was not started for tests, so its rundir is not ours.
+        directory = _host.current().stand_in_directory()
+        return None if directory is None else f"{directory}/{stand_in_list.NAME}{self._suffix}"
 
     def add_to(self, environ: MutableMapping[str, str], run: BrokerRun) -> None:
         """Make the job shells read the list for the jobs that have this environment."""
-        environ[stand_in_list.VARIABLE] = self.path(run)
+        if (path := self.path(run)) is None:
+            environ.pop(stand_in_list.VARIABLE, None)
+            return
+        environ[stand_in_list.VARIABLE] = path
         places = entries(environ, SHELL_RC_PATH)
         if run.engine() != "embedded" and stand_in_list.SHELL_RC not in places:
             environ[SHELL_RC_PATH] = os.pathsep.join([*places, stand_in_list.SHELL_RC])
 
     def put(self, program: object, line: bytes, run: BrokerRun) -> None:
         """Add or replace the line of a stand-in."""
-        # The link to a long rundir may be gone by the time that we clean up.
-        path = os.path.realpath(self.path(run))
+        # The job shells of our own brokers also find a copy without the help of the environment.
+        paths = [self.path(run), None if run.pid is None else stand_in_list.path_in(run.rundir)]
         with self._lock:
             self._lines[program] = line
-            self._write(path)
+            # The link to a long rundir may be gone by the time that we clean up.
+            self._written = [os.path.realpath(path) for path in paths if path is not None]
+            self._write()
 
     def remove(self, program: object) -> None:
         """Remove the line of a stand-in, if it has one."""
         with self._lock:
-            if self._lines.pop(program, None) and self._written is not None:
-                self._write(self._written)
+            if self._lines.pop(program, None):
+                self._write()
 
-    def _write(self, path: str) -> None:
-        self._written = path
-        # If the disk is full, new environments still have the stand-in, and other jobs get a notice.
-        with suppress(OSError):
-            if self._lines:
-                _replace(path, b"".join(reversed(self._lines.values())))
-            else:
-                os.unlink(path)
+    def _write(self) -> None:
+        for path in self._written:
+            # If the disk is full, new environments still have the stand-in, and other jobs get a notice.
+            with suppress(OSError):
+                if self._lines:
+                    _replace(path, b"".join(reversed(self._lines.values())))
+                else:
+                    os.unlink(path)
 
 
 def _replace(path: str, data: bytes) -> None:

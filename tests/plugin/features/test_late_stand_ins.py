@@ -1,10 +1,12 @@
 """Environments that are older than a stand-in, in each kind of instance that a fixture provides."""
 
 import os
+import signal
 
 import pytest
 
 import pytest_flux
+from tests.parity.instances import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -155,3 +157,26 @@ def test_only_a_job_that_misses_its_stand_in_is_reported(run, engine):
     result.stdout.fnmatch_lines(["*::test_pending: job * without calling the stand-in for solver, which is newer*"])
     result.stdout.no_fnmatch_line("*::test_correct*")
     result.stdout.no_fnmatch_line("*login shell*")
+
+
+def test_the_list_of_an_attached_instance_is_private_and_ends_with_a_killed_pytest(pytester):
+    pytester.makepyfile(
+        """
+        import os, signal
+        from pathlib import Path
+
+        def test(flux_instance):
+            path = Path(flux_instance.env["PYTEST_FLUX_STAND_INS"])
+            solver = flux_instance.program("solver")
+            # Only the list is under test. The files of an attached instance's stand-in survive SIGKILL.
+            solver._uninstall()
+            assert path.exists()
+            assert 0o700 in [each.stat().st_mode & 0o777 for each in path.parents[:2]]
+            Path("list").write_text(str(path))
+            os.kill(os.getpid(), signal.SIGKILL)
+        """
+    )
+    with pytest_flux.start(broker="embedded") as flux, flux.environ():
+        assert pytester.runpytest_subprocess("--flux-attach").ret == -signal.SIGKILL
+    path = (pytester.path / "list").read_text()
+    eventually(lambda: not os.path.exists(path), "the removal of the list")
