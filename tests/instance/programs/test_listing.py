@@ -50,6 +50,10 @@ def test_an_old_environment_gets_the_newest_stand_in(flux):
     assert "env:" not in flux.wait_all()[:1].summary(full=True)
 
 
+def test_the_rundir_does_not_reveal_the_list_that_saved_jobs_name(flux):
+    assert flux.env[stand_in_list.VARIABLE] != stand_in_list.path_in(flux.lifecycle.rundir)
+
+
 @pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
 def test_a_late_stand_in_replaces_an_exported_function(flux, monkeypatch):
     monkeypatch.setenv("BASH_FUNC_module%%", "() { printf real; }")
@@ -122,3 +126,21 @@ def test_a_guest_on_a_large_site_with_paths():
         assert call(old, "flux run -N2000 solver") == "solver"
         assert call(old, "flux run /site/app") == "/site/app"
         assert call(old, "flux run ./app") == "first"
+
+
+@pytest.mark.parametrize("settings", [{}, {"clock": "manual"}, {"role": "guest"}], ids=str)
+def test_a_new_stand_in_does_not_hide_a_race(settings):
+    def loses_race(flux, name):
+        job = flux.submit([name])
+        flux.program(name)
+        try:
+            flux.client.jobs.lookup(job.id, "R")
+        except FluxError:
+            return True
+        finally:
+            job.wait()
+        return False
+
+    with pytest_flux.start(broker="embedded", pedantic=True, **settings) as flux:
+        # On a loaded machine, program() itself may take longer than the race lasts.
+        assert any(loses_race(flux, f"solver{number}") for number in range(10))

@@ -70,6 +70,11 @@ def moves_time(message: Message) -> bool:
     return message.topic in ("clock.advance", "clock.next")
 
 
+def keeps_delays(message: Message) -> bool:
+    """Whether a request only asks which jobs exist, for ``program()``. The test learns nothing from it."""
+    return message.topic == "job-manager.list" and bool(payload_of(message).get("keep_delays"))
+
+
 def payload_of(message: Message) -> dict[str, Any]:
     """The payload of a request; empty if it is malformed, which its service will report."""
     try:

@@ -46,6 +46,7 @@ from pytest_flux.embedded.broker.races.requests import (
     WATCHES,
     is_wait,
     job_of,
+    keeps_delays,
     moves_time,
     payload_of,
     races_of,
@@ -227,7 +228,7 @@ class Races:
 
     def intercept(self, message: Message) -> bool:
         """Observe a request before it is routed. Return True if it has been answered or postponed."""
-        if message.routes == [self._router.uuid]:
+        if message.routes == [self._router.uuid] or keeps_delays(message):
             return False
         if self._catch_up.postpone(message, self._release_overdue_steps(message)):
             return True
