@@ -6,6 +6,7 @@ applies if it should ``follow`` it. TimeoutError stands for a wait that does not
 
 # ruff: noqa: D400 - the docstrings are quotations
 
+import multiprocessing
 import os
 import shutil
 import subprocess
@@ -14,9 +15,11 @@ import time
 from contextlib import nullcontext
 from pathlib import Path
 
+import psutil
 import pytest
 
 import pytest_flux
+from pytest_flux.environment import login_node
 
 pytestmark = pytest.mark.parametrize("follow", [False, True])
 manual = pytest.mark.flux(clock="manual")
@@ -82,6 +85,79 @@ def test_no_bindings(flux, follow):
         if not follow and b"libflux-core.so" not in done.stderr:
             pytest.skip("this Python can import flux by itself")
         done.check_returncode()
+
+
+@pytest.mark.flux(role="guest")
+def test_blocked_bindings(flux, follow):
+    """keep the first entries of the PYTHONPATH"""
+    pytest.importorskip("ply")
+    # A model of installed bindings, which connects to nothing.
+    Path("installed/_flux").mkdir(parents=True)
+    Path("installed/_flux/__init__.py").write_text(
+        f"import os\nassert os.environ[{login_node.RETRIES!r}] == {login_node.BLOCKED!r}\n"
+        "raise OSError(22, 'Unable to connect to Flux: Invalid argument')"
+    )
+    ours = flux.env["PYTHONPATH"]
+    env = {**flux.env, "PYTHONPATH": f"{ours}:installed" if follow else f"installed:{ours}"}
+    flux.run([sys.executable, "-c", "import flux; flux.Flux()"], env=env, check=True)
+
+
+def test_no_jobs(flux, follow):
+    """with flux_instance.environ():"""
+    with flux.environ() if follow else nullcontext():
+        if os.environ.get("FLUX_URI") != flux.uri:
+            raise TimeoutError
+        subprocess.run(["flux", "run", "true"], check=True)
+
+
+def test_worker_without_instance(flux, follow):
+    """create the pool inside `with flux_instance.environ():`"""
+    with flux.environ() if follow else nullcontext():
+        pool = multiprocessing.get_context("spawn").Pool(1)
+    with pool, flux.environ():
+        assert pool.apply(os.getenv, ["FLUX_URI"]) == flux.uri
+
+
+def test_stale_worker(flux, follow):
+    """after program(), create the pool inside `with flux_instance.environ():`"""
+    if follow:
+        flux.program("solver")
+    with flux.environ():
+        pool = multiprocessing.get_context("spawn").Pool(1)
+    if not follow:
+        flux.program("solver")
+    with pool, flux.environ():
+        pool.apply(int)
+
+
+def test_stale_worker__of_joblib(flux, request, follow):
+    """call joblib.externals.loky.get_reusable_executor(reuse=True).shutdown() inside the block"""
+    loky = pytest.importorskip("joblib.externals.loky")
+    request.addfinalizer(lambda: loky.get_reusable_executor(reuse=True).shutdown())
+    with flux.environ():
+        loky.get_reusable_executor(1).submit(int).result()
+    flux.program("solver")
+    with flux.environ():
+        if follow:
+            loky.get_reusable_executor(reuse=True).shutdown()
+        loky.get_reusable_executor(1).submit(int).result()
+
+
+def test_unsplit_command(flux, follow):
+    """['flux', 'uptime']"""
+    flux.run(["flux", "uptime"] if follow else ["flux uptime"], check=True)
+
+
+def test_unread_pipe(flux, request, follow):
+    """communicate()"""
+    Path("output").write_bytes(bytes(2**21))
+    tool = subprocess.Popen("echo $$ >pid; exec cat output", shell=True, stdout=subprocess.PIPE)
+    request.addfinalizer(tool.wait)
+    request.addfinalizer(tool.stdout.close)
+    if not follow:
+        wait_until_asleep("cat")
+        raise TimeoutError
+    tool.communicate()
 
 
 def test_unused_instance(flux_instance, follow):
@@ -159,6 +235,69 @@ def test_background_process(flux, follow):
     finish(flux.jobs[0], follow, "RUN")
 
 
+def test_no_job_services(flux_instance_factory, follow):
+    """personality='full' or 'job'"""
+    flux = flux_instance_factory(personality="job" if follow else "kvs", pedantic=True)
+    if flux.run("flux run true").returncode:
+        raise TimeoutError
+
+
+@pytest.mark.flux(conf={"fake-resources": {"nnodes": 32, "cores-per-node": 96}})
+def test_job_limit(flux, follow):
+    """make a stand-in (flux_instance.program) the job's command"""
+    if follow:
+        flux.program("true")
+    assert flux.submit(["true"], num_tasks=2000).wait() == (0 if follow else 1)
+
+
+def test_mpi_mismatch(flux_instance_factory, tmp_path, monkeypatch, follow):
+    """the job has an OMPI_* variable"""
+    if not shutil.which("cc"):
+        pytest.skip("needs a C compiler")
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    flux = flux_instance_factory()
+    # A model of Open MPI 4, which loads the library that this variable names.
+    script = 'test -f "$FLUX_PMI_LIBRARY_PATH" || { echo "PMI_Init [pmix_flux.c:389]" >&2; exit 1; }'
+    options = ["--env=-*", "--env=PATH=/nowhere", *["--env=OMPI_MCA_pmix=flux"] * follow]
+    flux.run(["flux", "submit", *options, "/bin/sh", "-c", script], check=True)
+    flux.jobs[0].check()
+
+
+@pytest.mark.flux(conf={"fake-resources": {"nnodes": 8}})
+def test_system_limit(flux, follow):
+    """raise the limit"""
+    flux.submit(["true"]).check()
+    broker = psutil.Process(flux.brokers[0].pid)
+    limits = broker.rlimit(psutil.RLIMIT_NOFILE)
+    broker.rlimit(psutil.RLIMIT_NOFILE, (broker.num_fds() + (200 if follow else 20), limits[1]))
+    flux.submit(["true"], nodes=8).check()
+
+
+# -- what flux-core handles differently
+
+
+def test_beyond_personality(flux_instance_factory, follow):
+    """use 'full'"""
+    flux_instance_factory(personality="full" if follow else "job").run("flux cron list", check=True)
+
+
+def test_job_not_portable(flux_instance_factory, follow):
+    """use host:n1"""
+    flux = flux_instance_factory(hosts="n1")
+    flux.run(f"flux run --requires={'host:' * follow}n1 true", check=True)
+
+
+def test_config_not_portable(flux_instance_factory, monkeypatch, follow):
+    """set it in the configuration with which the instance starts"""
+    # After a few seconds, the watch for stuck tests would use the resource module.
+    monkeypatch.setattr("pytest_flux.plugin.features.stuck.progress.measure", lambda _: None)
+    conf = {"resource": {"exclude": "1"}}
+    flux = flux_instance_factory(size=2, conf=conf if follow else {})
+    if not follow:
+        flux.rpc("config.load", conf)
+    assert flux.rpc("resource.status")["exclude"] == "1"
+
+
 # -- virtual time
 
 
@@ -184,6 +323,61 @@ def test_timeout_expired(flux, follow):
     if not os.path.exists("/usr/bin/timeout"):
         pytest.skip("needs /usr/bin/timeout")
     flux.run(["/usr/bin/timeout" if follow else "timeout", "10m", "flux", "run", "sleep", "1h"], check=True)
+
+
+@manual
+def test_clock_jumped(flux, follow):
+    """use the `timeout` on PATH"""
+    if not os.path.exists("/usr/bin/timeout"):
+        pytest.skip("needs /usr/bin/timeout")
+    flux.submit(["timeout" if follow else "/usr/bin/timeout", "2h", "sleep", "1h"])
+    flux.wait_all()[0].check()
+
+
+@manual
+def test_python_off_clock(flux, follow):
+    """follow(processes=True)"""
+    with flux.clock.follow(processes=follow):
+        flux.submit([sys.executable, "-c", "pass"]).check()
+    assert follow
+
+
+@manual
+def test_clock_held(flux, follow):
+    """use the `sleep` on PATH"""
+    job = flux.submit("echo $$ >pid; exec " + ("sleep 1h" if follow else "tail -f /dev/null"))
+    if follow:
+        flux.wait_all()
+    else:
+        wait_until_asleep("tail")
+    finish(job, follow, "RUN")
+
+
+@pytest.fixture
+def _following(flux, follow):
+    """A block that is still open when the test is examined, as it is during a stall."""
+    with flux.clock.follow(stretch="5s" if follow else False):
+        yield
+
+
+@pytest.mark.flux(clock="manual", findings="ignore:waits-stretched")
+@pytest.mark.usefixtures("_following")
+def test_clock_crawls(flux, follow):
+    """pass stretch="5s" to follow()"""
+    job = flux.submit_mock("10m")
+    job.wait("RUN")
+    for _ in range(300):
+        time.sleep(1)
+    if job.status != "COMPLETED":
+        raise TimeoutError
+
+
+@manual
+def test_waits_stretched(flux, follow):
+    """test such limits without stretch"""
+    with flux.clock.follow(stretch=False if follow else "5s"):
+        for _ in range(150):
+            time.sleep(1)
 
 
 # -- scripts and stand-ins
@@ -219,6 +413,44 @@ def test_shell_unwatched(flux, follow):
     batch(flux, "bash lines.sh" if follow else "bash -c 'true; true'").check(strict=True)
 
 
+def test_shell_unwatched__with_a_trap(flux, follow):
+    """add `set -e` to the script, and then pass ignore='not fully watched'"""
+    job = batch(flux, "set -e\n" * follow + 'on() { trap "$@"; }\non : ERR\ntrue')
+    job.check(strict=True, ignore=["not fully watched"] * follow)
+
+
+def test_stderr_unchecked(flux, follow):
+    """--error=PATH"""
+    # This is more than the broker's copy holds.
+    script = "head -c 9437184 /dev/zero; rm out"
+    flux.run(["flux", "run", "--output=out", *["--error=err"] * follow, "sh", "-c", script], check=True)
+    flux.jobs[0].check()
+
+
+def test_stderr_ambiguous(flux, follow):
+    """LC_ALL=C.UTF-8"""
+    flux.program("zsh", stderr="progress\n")
+    flux.submit(["zsh", "-c", "solver"], env={"LC_ALL": "C.UTF-8" if follow else "de_DE.UTF-8"}).check()
+
+
+def test_stand_in_missed(flux, follow):
+    """call program() before the job is submitted"""
+    if follow:
+        flux.program("true")
+    job = flux.submit(["true"], urgency=0)
+    if not follow:
+        flux.program("true")
+    flux.run(f"flux job urgency {job} default", check=True)
+    job.check()
+
+
+def test_stand_in_bypassed__in_a_script(flux, follow):
+    """use its .path"""
+    Path("solver").symlink_to("/bin/true")
+    solver = flux.program("solver")
+    flux.submit(f"true; {solver.path if follow else './solver'}").check()
+
+
 def test_stand_in_bypassed(flux, follow):
     """call flux_instance.program('./solver')"""
     Path("solver").symlink_to("/bin/true")
@@ -233,6 +465,14 @@ def test_saved_jobs_omitted(flux, flux_instance_factory, follow):
     saved = flux_instance_factory(recovery=os.path.abspath("dump.tar"))
     jobs = [saved.job(each["id"]) for each in saved.client.jobs.list()] if follow else saved.jobs
     assert len(jobs) == follow
+
+
+def test_site_setting(flux_instance_factory, tmp_path, follow):
+    """name it in cluster="""
+    (tmp_path / "conf.d").mkdir()
+    (tmp_path / "conf.d/nodes.toml").write_text('resource.config = [{hosts = "n1", cores = "0"}]')
+    (more := tmp_path / "more.toml").write_text('policy.limits.duration = "1h"')
+    flux_instance_factory(cluster=(tmp_path, more) if follow else tmp_path).getattr("rank")
 
 
 def test_site_count(flux_instance_factory, tmp_path, follow):
@@ -288,6 +528,14 @@ def test_write_refused(sandbox, follow):
     """name it in sandbox="""
     site = sandbox(sandbox="/p" if follow else "/p/scratch")
     site.submit("LC_ALL=C mkdir /p/other; true", cwd="/p").check()
+
+
+def test_stand_in_unused(sandbox, follow):
+    """unless sandbox= names a directory that contains it"""
+    site = sandbox(sandbox="/p/bin" if follow else True)
+    solver = site.program("/p/bin/solver")
+    site.submit("/p/$(echo bin/solver) 2>/dev/null; true", cwd="/tmp").wait()
+    assert solver.calls
 
 
 def test_output_protected(sandbox, pytestconfig, follow):

@@ -2,12 +2,15 @@
 
 import ast
 import json
+import os
 from pathlib import Path
 
 import pytest
 
+import pytest_flux
 from pytest_flux.system import process_table
 from tests.findings.support import code_of
+from tests.system.test_line_log import run_on_small_disk
 
 pytestmark = pytest.mark.slow
 
@@ -52,3 +55,141 @@ def test_remedies(pytester, run_pytest, in_sandbox):
         if second != ["passed"] * 3 or after:
             problems.append(f"the remedy has not helped {name}: {second}, {after}")
     assert not problems, "\n".join(problems)
+
+
+@pytest.fixture
+def run(pytester, run_pytest):
+    def run_module(source, *options):
+        pytester.makepyfile(test_it=f"import subprocess, pytest, pytest_flux\n{source}")
+        return run_pytest("--flux-broker=embedded", *options)
+
+    return run_module
+
+
+@pytest.fixture
+def other():
+    with pytest_flux.start(broker="embedded") as flux:
+        yield flux
+
+
+def assert_helps(code, quote, before, after):
+    """Compare two runs, of which the second follows the remedy that the first has printed."""
+    assert code in before.stdout.str()
+    assert quote in before.stdout.str()
+    assert code not in after.stdout.str()
+    assert after.ret == 0
+
+
+def test_fresh_ignored(run, other):
+    source = "@pytest.mark.flux(fresh=True)\ndef test_it(flux_instance): pass"
+    assert_helps("fresh-ignored", "leave out --flux-uri", run(source, f"--flux-uri={other.uri}"), run(source))
+
+
+def test_isolated(run, other):
+    source = "def test_it(): subprocess.run(['flux', 'getattr', 'rank'], check=True)"
+    with other.environ():
+        before, after = run(source, "-oflux_isolate=true"), run(source, "-oflux_isolate=false")
+    assert_helps("[isolated]", "set flux_isolate = false", before, after)
+
+
+def test_not_isolated(run, other):
+    source = "def test_it(flux_instance): flux_instance.env"
+    with other.environ():
+        assert_helps("not-isolated", "set flux_isolate = true", run(source), run(source, "-oflux_isolate=true"))
+
+
+def test_stale_handle(run):
+    pytest.importorskip("ply")
+    source = """
+handles = []
+
+@pytest.mark.parametrize("_", range(2))
+def test_it(flux_instance, _):
+    handles.append(flux_instance.handle())
+    handles[0].rpc("broker.ping", {}).get()
+"""
+    before, after = run(source, "--flux-bindings"), run(source, "--flux-bindings", "--flux-scope=session")
+    assert_helps("stale-handle", "--flux-scope=session", before, after)
+
+
+def test_fixture_job_failed(run):
+    source = """
+@pytest.fixture(scope="module")
+def job(flux_instance):
+    job = flux_instance.submit(["false"])
+    job.wait()
+    return job
+
+def test_it(job): {}
+"""
+    options = ("--flux-scope=module", "--flux-findings=error:job-failed")
+    before, after = (run(source.format(body), *options) for body in ("pass", "job.check()"))
+    before.assert_outcomes(passed=1)
+    before.stdout.fnmatch_lines(["*call check() on those of the fixture", "*fixture-job-failed*"])
+    # The notice is about a test that passes wrongly, so the remedy turns it into a failure.
+    after.assert_outcomes(failed=1)
+    after.stdout.fnmatch_lines(["E *JobFailed*"])
+    after.stdout.no_fnmatch_line("*fixture-job-failed*")
+
+
+@pytest.fixture
+def _real_flux(system_flux, monkeypatch):
+    monkeypatch.setenv("PATH", os.path.dirname(system_flux), prepend=os.pathsep)
+
+
+@pytest.mark.system_flux
+@pytest.mark.since("0.86", "fake nodes")
+@pytest.mark.usefixtures("_real_flux")
+def test_job_never_ran(run):
+    source = """
+@pytest.mark.flux(conf={"fake-resources": {"nnodes": 8}})
+def test_it(flux_instance): flux_instance.submit(["true"], nodes=2).wait()
+"""
+    before, after = (run(source, "--flux-broker=auto", f"-oflux_embed_sites={each}") for each in ("false", "true"))
+    assert_helps("job-never-ran", "set flux_embed_sites = true", before, after)
+
+
+@pytest.mark.system_flux
+@pytest.mark.usefixtures("_real_flux")
+def test_stand_in_missed_on_real_brokers(run):
+    source = """
+def test_it(flux_instance):
+    flux_instance.program("true")
+    flux_instance.run("flux run {} true", check=True)
+"""
+    options = ("--env=-* --env=PATH=/bin", "")
+    before, after = (run(source.format(each), "--flux-broker=system") for each in options)
+    assert_helps("stand-in-missed", "with the environment of the instance", before, after)
+
+
+@pytest.mark.system_flux
+@pytest.mark.usefixtures("_real_flux")
+def test_stderr_ambiguous_on_real_brokers(run):
+    source = """
+def test_it(flux_instance, tmp_path):
+    for script in ("absent; true", "true absent"):
+        flux_instance.run(["flux", "run", "-ooutput.mode=append", "--output=%s", "sh", "-c", script], cwd=tmp_path)
+    flux_instance.jobs[1].check()
+"""
+    before, after = (run(source % name, "--flux-broker=system") for name in ("out", "out-{{id}}"))
+    assert_helps("stderr-ambiguous", "put {{id}} in its name", before, after)
+
+
+@pytest.mark.needs("user namespaces")
+def test_records_lost(tmp_path):
+    source = """if True:
+        import os, tempfile, pytest_flux
+        from unittest import mock
+        from pytest_flux import _host
+
+        for directory in ("disk", "."):
+            found, tempfile.tempdir = [], None
+            os.environ["TMPDIR"] = os.path.abspath(directory)
+            with mock.patch.multiple(_host.current(), report=found.append, takes_findings=True):
+                with pytest_flux.start(broker="embedded") as flux:
+                    os.system("cat /dev/zero >disk/filler; cd disk; touch $(seq 100) 2>/dev/null")
+                    flux.run("flux submit -q absent true")
+            remedies = [each.remedy for each in found if each.code == "records-lost"]
+            assert {"set TMPDIR" in each for each in remedies} == ({True} if directory == "disk" else set()), found
+        """
+    run_on_small_disk(tmp_path, source)

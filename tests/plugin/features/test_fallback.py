@@ -75,6 +75,21 @@ def test_only_tests_with_a_need_run_again(pytester, run_pytest, options):
     assert len(ElementTree.parse("results.xml").findall(".//testcase[@name='test_in_setup']")) == 1
 
 
+@pytest.mark.slow
+def test_the_marker_that_the_notice_names_avoids_the_second_run(run):
+    source = """
+        import pytest
+
+        def test_plain(flux_instance): flux_instance.rejections
+
+        @pytest.mark.flux(broker="embedded")
+        def test_marked(flux_instance): flux_instance.rejections
+        """
+    result = run(source, "--flux-broker=auto")
+    result.assert_outcomes(passed=2)
+    assert rerun_tests(result, re.escape('@pytest.mark.flux(broker="embedded")')) == {"plain"}
+
+
 def test_the_first_run_neither_stops_pytest_nor_opens_the_debugger(pytester, run_pytest):
     pytester.makepyfile("""
         import unittest, pytest_flux
