@@ -130,19 +130,6 @@ def test_stale_worker(flux, follow):
         pool.apply(int)
 
 
-def test_stale_worker__of_joblib(flux, request, follow):
-    """call joblib.externals.loky.get_reusable_executor(reuse=True).shutdown() inside the block"""
-    loky = pytest.importorskip("joblib.externals.loky")
-    request.addfinalizer(lambda: loky.get_reusable_executor(reuse=True).shutdown())
-    with flux.environ():
-        loky.get_reusable_executor(1).submit(int).result()
-    flux.program("solver")
-    with flux.environ():
-        if follow:
-            loky.get_reusable_executor(reuse=True).shutdown()
-        loky.get_reusable_executor(1).submit(int).result()
-
-
 def test_unsplit_command(flux, follow):
     """['flux', 'uptime']"""
     flux.run(["flux", "uptime"] if follow else ["flux uptime"], check=True)

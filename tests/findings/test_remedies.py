@@ -9,7 +9,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.system import process_table
-from tests.findings.support import code_of
+from tests.findings.support import avoids, code_of, produces
 from tests.system.test_line_log import run_on_small_disk
 
 pytestmark = pytest.mark.slow
@@ -149,6 +149,8 @@ def test_it(flux_instance): flux_instance.submit(["true"], nodes=2).wait()
     assert_helps("job-never-ran", "set flux_embed_sites = true", before, after)
 
 
+@produces("stand-in-missed")
+@avoids("stand-in-missed")
 @pytest.mark.system_flux
 @pytest.mark.usefixtures("_real_flux")
 def test_stand_in_missed_on_real_brokers(run):
