@@ -4,25 +4,28 @@ Clients write it, because brokers see no usage errors, and cannot tell a mistake
 beside the file of ``log.py``. A loop may fail without end, so the table is rewritten under a lock instead of growing:
 it counts repeats, and keeps only the first and latest calls. Its space is reserved before a test can fill the disk.
 
-The first line of the file is the table in JSON. It only explains failures, so every error here is ignored.
+The first line of the file is the table in JSON. It only explains failures, so every error here is ignored. Writers
+may be programs that have mocked ``os`` or ``json``, so this module uses neither for the file, and avoids
+``time.time()``.
 """
 
 from __future__ import annotations
 
-import json
+import posix
 from contextlib import contextmanager, suppress
 
 from pytest_flux import _host
 from pytest_flux.environment import scratch
 from pytest_flux.feature_support.acting_for import acting_for
 from pytest_flux.feature_support.rejection_log import job_of
+from pytest_flux.protocol.json_value import compact_ascii, loads
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system.unpatched import fcntl, open, os, time
+from pytest_flux.system.signal_errors import is_from_signal_handler
+from pytest_flux.system.unpatched import _thread, fcntl, open, os, time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from typing import BinaryIO
 
 COMMAND, REQUEST = "command-failed", "request-failed"
 
@@ -32,6 +35,12 @@ _RESERVED = 16_384
 _MOST_OF_A_CODE = 12
 _LONGEST = 300
 _LOCK_TIMEOUT = 1.0
+_RETRY_INTERVAL = 0.001
+
+_recording: set[int] = set()
+"""The threads that are adding a call. A signal handler or finalizer must not wait for its own thread."""
+_stuck: set[str] = set()
+"""The tables whose lock has timed out. We do not wait for it again until we have seen it free."""
 
 
 class FailedCall(NamedTuple):
@@ -55,17 +64,32 @@ class FailedCall(NamedTuple):
 
 def record(call: FailedCall, uri: str) -> None:
     """Add a call that this process has made to the instance at ``uri``, if that belongs to a test."""
-    name, message = _shorten(call.name), _shorten(call.message)
-    call = call._replace(name=name, message=message, job=job_of(os.environ), when=time.time())
-    starter = os.environ.get("PYTEST_FLUX_STARTED_BY", "").partition("-")[0] or os.getpid()
+    thread = _thread.get_ident()
+    if thread in _recording:
+        return
+    try:
+        _recording.add(thread)
+        if path := _find_table(uri):
+            name, message = _shorten(call.name), _shorten(call.message)
+            call = call._replace(name=name, message=message, job=job_of(os.environ), when=time.time_ns() / 1e9)
+            with _locked(path) as fd:
+                posix.pwrite(fd, compact_ascii(_merge(_load(fd), call)).encode() + b"\n", 0)
+    except (OSError, ValueError) as error:
+        if is_from_signal_handler(error):
+            raise
+    finally:
+        _recording.discard(thread)
+
+
+def _find_table(uri: str) -> str | None:
+    starter = os.environ.get("PYTEST_FLUX_STARTED_BY", "").partition("-")[0] or posix.getpid()
     # The environment leads from a nested instance to that of the test.
     for spools in (scratch.find_spools({}, uri), scratch.find_spools(os.environ, uri)):
-        for name in (f"{_FILE}-{starter}", _FILE):
-            with suppress(OSError, ValueError), _locked(f"{os.path.dirname(spools)}/{name}") as file:
-                calls = _merge(_load(file), call)
-                file.seek(0)
-                file.write(json.dumps(calls).encode() + b"\n")
-                return
+        directory = spools.rpartition("/")[0]
+        for path in (f"{directory}/{_FILE}-{starter}", f"{directory}/{_FILE}"):
+            if posix.access(path, os.W_OK):
+                return path
+    return None
 
 
 def _shorten(text: str) -> str:
@@ -88,42 +112,51 @@ def _merge(calls: list[FailedCall], new: FailedCall) -> list[FailedCall]:
     return others + own
 
 
-def _load(file: BinaryIO) -> list[FailedCall]:
-    line = file.readline()
-    # A test that has patched json may still stop its instance.
-    return [] if line == _EMPTY else [FailedCall(*fields) for fields in json.loads(line)]
+def _load(fd: int) -> list[FailedCall]:
+    line = posix.pread(fd, posix.fstat(fd).st_size, 0).partition(b"\n")[0]
+    return [FailedCall(*fields) for fields in loads(line)]
 
 
 @contextmanager
-def _locked(path: str) -> Iterator[BinaryIO]:
+def _locked(path: str) -> Iterator[int]:
     """Open a table that exists. Raises OSError."""
     # The socket of an instance may lie in a directory in which other users can create files.
-    with open(os.open(path, os.O_RDWR | os.O_NOFOLLOW), "r+b") as file:
-        if os.fstat(file.fileno()).st_uid != os.geteuid():
+    fd = posix.open(path, os.O_RDWR | os.O_NOFOLLOW)
+    try:
+        if posix.fstat(fd).st_uid != posix.geteuid():
             raise PermissionError(path)
-        _lock(file)
+        _lock(fd, path)
+        yield fd
+    finally:
         try:
-            yield file
-            file.flush()
-        finally:
             # Closing is not enough if another thread has forked meanwhile.
-            with suppress(OSError):
-                fcntl.flock(file, fcntl.LOCK_UN)
+            _try_flock(fd, fcntl.LOCK_UN)
+        finally:
+            posix.close(fd)
 
 
-def _lock(file: BinaryIO) -> None:
+def _lock(fd: int, path: str) -> None:
     """Raise TimeoutError instead of hanging, because the test may have suspended the holder of the lock."""
-    deadline = time.monotonic() + _LOCK_TIMEOUT
-    while time.monotonic() < deadline:
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            return
-        except BlockingIOError:
-            time.sleep(0.001)
-        except OSError:
-            # The file system has no locks, so simultaneous failures may overwrite each other.
-            return
-    raise TimeoutError
+    # Count the attempts, because the program may have frozen its clock.
+    retries = 0 if path in _stuck else round(_LOCK_TIMEOUT / _RETRY_INTERVAL)
+    while not _try_flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB):
+        if not retries:
+            _stuck.add(path)
+            raise TimeoutError
+        retries -= 1
+        time.sleep(_RETRY_INTERVAL)
+    _stuck.discard(path)
+
+
+def _try_flock(fd: int, operation: int) -> bool:
+    try:
+        fcntl.flock(fd, operation)
+    except OSError as error:
+        if is_from_signal_handler(error):
+            raise
+        # If the file system has no locks, simultaneous failures may overwrite each other.
+        return not isinstance(error, BlockingIOError)
+    return True
 
 
 class FailedCalls:
@@ -150,18 +183,17 @@ class FailedCalls:
 
     def read(self) -> list[FailedCall]:
         """Return the calls of the current test."""
-        with suppress(OSError, TypeError, ValueError), _locked(self._path) as file:
+        with suppress(OSError, TypeError, ValueError), _locked(self._path) as fd:
             # If pytest itself runs in a job, the test's programs have the variables of that job.
-            return [each._replace(job=None) if each.job == self._enclosing_job else each for each in _load(file)]
+            return [each._replace(job=None) if each.job == self._enclosing_job else each for each in _load(fd)]
         return []
 
     def clear(self) -> None:
         """Empty the table, but keep its space."""
         self.has_clients = False
-        with suppress(OSError), _locked(self._path) as file:
-            if file.readline() != _EMPTY:
-                file.seek(0)
-                file.write(_EMPTY)
+        with suppress(OSError), _locked(self._path) as fd:
+            if posix.pread(fd, len(_EMPTY), 0) != _EMPTY:
+                posix.pwrite(fd, _EMPTY, 0)
 
     def close(self) -> None:
         """Remove the table. Its calls are kept for the report of the current test."""

@@ -3,6 +3,7 @@
 import errno
 import fcntl
 import os
+import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -97,3 +98,45 @@ def test_a_damaged_table_recovers_with_the_next_test(table, record, tmp_path):
     table.clear()
     record("kept")
     assert counts(table) == [("kept", 1)]
+
+
+def test_a_suspended_writer_is_awaited_once(table, record, tmp_path, monkeypatch):
+    monkeypatch.setattr(failed_calls, "_LOCK_TIMEOUT", 0.01)
+    with next(tmp_path.iterdir()).open() as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        record("lost")
+        monkeypatch.setattr(failed_calls.time, "sleep", lambda _: pytest.fail("has waited again"))
+        record("lost")
+    record("kept")
+    assert counts(table) == [("kept", 1)]
+
+
+@pytest.fixture
+def interrupt(monkeypatch):
+    """Run a signal handler while the next call is being recorded."""
+    merge, previous = failed_calls._merge, signal.getsignal(signal.SIGUSR1)
+
+    def interrupted_merge(*arguments):
+        signal.raise_signal(signal.SIGUSR1)
+        return merge(*arguments)
+
+    monkeypatch.setattr(failed_calls, "_merge", interrupted_merge)
+    yield lambda handler: signal.signal(signal.SIGUSR1, handler)
+    signal.signal(signal.SIGUSR1, previous)
+
+
+def test_a_signal_handler_does_not_wait_for_its_own_thread(table, record, interrupt, monkeypatch):
+    monkeypatch.setattr(failed_calls.time, "sleep", lambda _: pytest.fail("has waited"))
+    interrupt(lambda *_: record("inner"))
+    record("outer")
+    assert counts(table) == [("outer", 1)]
+
+
+@pytest.mark.parametrize("kind", [TimeoutError, ValueError])
+def test_the_error_of_a_signal_handler_gets_through(table, record, interrupt, kind):
+    def give_up(number, frame):
+        raise kind
+
+    interrupt(give_up)
+    with pytest.raises(kind):
+        record("interrupted")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 
 from pytest_flux.embedded.bindings.constants import FLUX_NODEID_ANY, FLUX_NODEID_UPSTREAM
@@ -25,6 +24,7 @@ from pytest_flux.protocol.message import (
     RESPONSE,
     Message,
 )
+from pytest_flux.system.signal_errors import is_from_signal_handler
 
 NORESPONSE, STREAMING = 1, 2
 _IMMUTABLE = 1
@@ -75,10 +75,13 @@ class Rpc(Call):
             return
         self.unread_error = None
         # Whatever the program has patched or exhausted, it must get its own error.
-        with suppress(Exception):
+        try:
             from pytest_flux.embedded.bindings import failed_requests
 
             failed_requests.record(handle.wire.uri, self.topic, errnum, text)
+        except Exception as problem:
+            if is_from_signal_handler(problem):
+                raise
 
     def abandon(self) -> None:
         """Ignore further responses."""

@@ -347,3 +347,29 @@ def test_hint_on_real_brokers(reports, engine):
     found = reports(source.replace("ENGINE", repr(engine)), f"--flux-broker={engine}", failed=5)
     hinted = [name for name, report in found.items() if "--flux-broker=embedded" in report]
     assert hinted == ([] if engine == "embedded" else ["test_tool[1]"])
+
+
+def test_a_program_keeps_its_mocks_and_its_alarm(reports):
+    source = """
+        PROGRAM = '''
+        import flux, signal
+        from unittest import mock
+        from pytest_flux.findings import failed_calls
+
+        class Late(Exception): pass
+        def give_up(*_): raise Late
+
+        first, second = futures = [flux.Flux().rpc("absent.method").wait_for(60) for _ in range(2)]
+        with mock.patch("os.open") as opening, mock.patch("json.loads") as loading:
+            try: first.get()
+            except OSError: print(opening.called, loading.called)
+        signal.signal(signal.SIGALRM, give_up)
+        failed_calls._merge = lambda *_: signal.raise_signal(signal.SIGALRM)
+        try: second.get()
+        except Late: print("late")
+        '''
+
+        def test_it(site):
+            assert site.run([sys.executable, "-c", PROGRAM]).stdout == "False False\\nlate\\n"
+        """
+    reports(source, passed=1)
