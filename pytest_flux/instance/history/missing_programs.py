@@ -78,7 +78,7 @@ def remedy_for(
 def _link_to_flux(path: str) -> str:
     """The remedy for a missing path of `flux`, for which program() makes no stand-in."""
     if not os.path.isabs(path):
-        return ""
+        return "call `flux` without a path"
     directory = os.path.dirname(path)
     return (
         f"call `flux` without a path, or name {directory!r} in sandbox= and add a link: "

@@ -218,7 +218,11 @@ class _Search:
             place = self._scripts_of(job).place_of_exit(result.exit_code, may_guess=may_guess) if has_exited else ""
             fact = f"{failure.fact} {place}" if place else failure.fact
             # A pattern for a command that may fail must not hide that the script has stopped there.
-            if not self.ignores(fact, before=len(failure.fact)):
+            is_ignored = self.ignores(fact, before=len(failure.fact))
+            if result.status == "TIMEOUT" and not is_ignored:
+                # A pattern may name the limit that a step has requested, even if its allocation has cut it off.
+                is_ignored = self.ignores(failure.fact.replace(_describe_timeout(job), _describe_own_limit(job)))
+            if not is_ignored:
                 yield job, failure._replace(fact=fact, job=job.id, when=times.t_cleanup or started)
 
     def _printed_errors(self, job: JobDetails, *, has_finished: bool) -> Iterator[Finding]:
@@ -384,8 +388,12 @@ def _describe_timeout(job: JobDetails) -> str:
             start, allowed = enclosing._current().t_run, enclosing.time_limit
             if start is not None and allowed is not None and timedelta(seconds=end - start) + _ROUNDING >= allowed:
                 rounded = timedelta(seconds=round(runtime.total_seconds()))
-                return f"was cut off after {rounded}, when job {enclosing} exceeded its time limit"
-    return "exceeded its time limit" + (f" of {limit}" if limit else "")
+                return f"exceeded its time limit, which was only the {rounded} left in its allocation"
+    return _describe_own_limit(job)
+
+
+def _describe_own_limit(job: JobDetails) -> str:
+    return "exceeded its time limit" + (f" of {job.time_limit}" if job.time_limit else "")
 
 
 def _size(job: JobDetails) -> str:

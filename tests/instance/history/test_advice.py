@@ -29,7 +29,11 @@ def test_a_step_that_its_allocation_has_cut_off(site):
     script = "#!/bin/sh\nflux submit -t2h solver\nflux submit -t3h solver\nflux queue drain\n"
     own, cut_off, *_ = (each for each in problems_of(site, script, "-t3h") if each.startswith("step"))
     assert own.endswith("(solver) exceeded its time limit of 2:00:00")
-    assert cut_off.endswith(f"(solver) was cut off after 1:00:00, when job {site.jobs[0]} exceeded its time limit")
+    assert cut_off.endswith("(solver) exceeded its time limit, which was only the 1:00:00 left in its allocation")
+    for pattern in (r"\(solver\) exceeded", "exceeded its time limit of", "of [23]:00:00$"):
+        site.jobs[0].check(ignore=[pattern, "^job "])
+    with pytest.raises(JobFailed, match="left in its allocation"):
+        site.jobs[0].check(ignore=["job .* exceeded", "of 2:00:00"])
 
 
 @pytest.mark.skipif(os.path.basename(os.path.realpath("/bin/sh")) != "dash", reason="sh is not dash")
@@ -50,3 +54,10 @@ def test_sh_is_bash_at_most_sites(site, shell, line, is_named):
 @pytest.mark.parametrize("line", ["/opt/absent/bin/flux run true", "./flux run true", "flux run bin/flux"])
 def test_flux_gets_no_stand_in(site, line):
     assert "program(" not in str(problems_of(site, f"#!/bin/bash\n{line}\n"))
+
+
+def test_a_relative_path_of_flux_is_a_missing_program(site):
+    site.run("flux submit bin/flux", check=True)
+    with pytest.raises(JobFailed) as caught:
+        site.wait_all()[-1].check()
+    assert [each.code for each in caught.value.findings] == ["missing-program"]
