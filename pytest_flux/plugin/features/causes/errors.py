@@ -25,6 +25,7 @@ _OUTSIDE = Finding(
 )
 _NO_URI = _OUTSIDE._replace(fact="FLUX_URI leads to the test's instance only inside environ() and run()")
 _NO_SOCKET = _OUTSIDE._replace(fact="Flux finds the test's instance only inside environ() and run()")
+_EXITED = Finding(_OUTSIDE.code, "the code has used the socket of an instance that has exited")
 _OF_GUEST = Finding(
     "no-flux-uri",
     "the code needs FLUX_URI, which a login node lacks, and so does the environment of a guest",
@@ -55,7 +56,8 @@ _OF_AN_INSTANCE = r".*/((local|owner)-\d+|flux-proxy-[^/]*/local)"
 """The socket of a rank or a proxy. If that is missing, the code had an instance, which has since exited."""
 _OF_MESSAGES = {
     r"Unable to connect to Flux: broker socket \S*/run/flux/local ": _OUTSIDE,
-    rf"Unable to connect to Flux: (broker socket (?!{_OF_AN_INSTANCE} was)|No such file)": _NO_SOCKET,
+    rf"Unable to connect to Flux: broker socket {_OF_AN_INSTANCE} was": _EXITED,
+    r"Unable to connect to Flux: (broker socket|No such file)": _NO_SOCKET,
     # Our guard in environment/login_node.py makes libflux fail in this way.
     r"Unable to connect to Flux: Invalid argument": _BLOCKED_BINDINGS,
     r"in _execute_child\n( .*\n)*FileNotFoundError: .*: 'flux'$": _OUTSIDE,
@@ -103,23 +105,30 @@ def find(error: BaseException | None, stderr: str) -> Iterator[Finding]:
 
 
 def fit_to_environ(
-    found: Iterable[Finding], error: BaseException | None, instances: Collection[FluxInstance]
+    found: Iterable[Finding],
+    error: BaseException | None,
+    instances: Collection[FluxInstance],
+    fatal: Collection[str],
 ) -> Iterator[Finding]:
-    """Do not advise environ() where it cannot help: inside such a block, or to a guest who needs FLUX_URI."""
+    """Do not advise environ() where it cannot help: inside such a block, or to a guest who needs FLUX_URI.
+
+    A finding whose code is ``fatal`` decides the outcome of the test, so it only loses its remedy.
+    """
     is_inside = isinstance(error, ProgramFailed) or environ_blocks.is_inside(chain_of(error))
     is_guest = {instance.settings.role for instance in instances} == {"guest"}
     for each in found:
-        if each.fact == _NO_URI.fact and is_guest:
+        is_of_guest = is_guest and each.fact == _NO_URI.fact
+        if is_of_guest:
             yield _OF_GUEST._replace(is_blamed=each.is_blamed)
-        elif not is_inside:
-            yield each
-        elif each.fact == _OUTSIDE.fact:
+        if is_inside and each.fact == _OUTSIDE.fact:
             # The code has replaced the environment of its process.
             yield each._replace(remedy=_PASS_THE_ENVIRON)
-        elif each.code == _NO_BINDINGS.code:
+        elif is_inside and each.code == _NO_BINDINGS.code:
             yield each._replace(remedy=_INSTALL_BINDINGS)
-        elif each.code != _OUTSIDE.code:
+        elif each.code != _OUTSIDE.code or not (is_inside or is_of_guest or each.fact == _EXITED.fact):
             yield each
+        elif each.code in fatal:
+            yield each._replace(remedy="")
 
 
 def _is_of_program(error: BaseException) -> bool:

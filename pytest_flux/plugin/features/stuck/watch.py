@@ -33,6 +33,7 @@ from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.ticker import ticker
 from pytest_flux.plugin.verdict.collection import is_verbose, options_to_try, register_of
+from pytest_flux.plugin.verdict.filters import errors_of
 from pytest_flux.simtime.errors import was_moving_clock
 from pytest_flux.simtime.following import interruption
 from pytest_flux.simtime.patching.debuggers import is_in_debugger
@@ -272,7 +273,8 @@ class Watch:
         scene = Scene(instances, self.started, [frame for frame, _ in calls], programs, self._moving, records=records)
         verbose = is_verbose(self._item.config)
         try:
-            self.findings = self._register.show_for_stall(find_causes(scene, self._register.reported()))
+            found = find_causes(scene, self._register.reported(), errors_of(self._item))
+            self.findings = self._register.show_for_stall(found)
             to_try = options_to_try(self._item.config, self.findings)
             sections = [
                 ("load", overload),
