@@ -12,13 +12,13 @@ FLUX_PYTHON = """
 import sys
 from pytest_flux.embedded.commands.programs.env import become_python, python_path
 python_path.own_package = python_path.find_files = lambda *_: None
-become_python(["-c", sys.argv[1]])
+become_python(sys.argv[1:])
 """
 HIDE = "import sys; sys.modules['flux'] = None\n"
 
 
-def run(source, **variables):
-    command = [sys.executable, "-c", FLUX_PYTHON, HIDE + source]
+def run(source, *options, **variables):
+    command = [sys.executable, "-c", FLUX_PYTHON, *options, "-c", HIDE + source]
     return subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, timeout=60)
 
 
@@ -37,3 +37,18 @@ def test_the_program_sees_no_difference(tmp_path):
     output = run(source, PYTHONPATH=str(tmp_path)).stdout
     assert output.startswith("True ")
     assert "libexec" not in output
+
+
+@pytest.mark.parametrize("options", [[], ["-S"], ["-uE"], ["-X", "utf8", "-I"]])
+def test_no_trace_remains(options):
+    source = "import os; print(os.environ['PYTHONPATH'], sys.path, sys.modules)"
+    output = run(source, *options).stdout
+    assert "'os'" in output
+    assert "no-bindings" not in output
+    assert "child_environment" not in output
+
+
+@pytest.mark.parametrize("variables", [{}, {"PYTEST_FLUX_HOSTS_FILE": os.devnull}])
+def test_the_program_can_import_the_whole_package(variables):
+    done = run("import pytest_flux.system.child_environment; from pytest_flux import start", **variables)
+    assert done.returncode == 0, done.stderr

@@ -52,10 +52,20 @@ def python(options: Options, context: Context) -> int:
 def become_python(words: list[str]) -> str:
     """Run the instance's Python interpreter, which can import the package flux. Return the error if that fails."""
     _add_python_path()
-    if python_path.own_package() is None and python_path.find_files(os.environ) is None:
+    if python_path.own_package() is None and python_path.find_files(os.environ) is None and _runs_our_site(words):
         child_environment.contribute(os.environ, "bindings", _NO_BINDINGS)
     program = os.environ.get("PYTEST_FLUX_PYTHON") or sys.executable
     return f"execvp ({program}): {become(program, [program, *words])}"
+
+
+def _runs_our_site(words: list[str]) -> bool:
+    """Whether Python will run a ``sitecustomize`` on PYTHONPATH. If not, ours could not remove itself from there."""
+    for previous, word in zip(["", *words], words, strict=False):
+        if previous in ("-c", "-m") or not (word.startswith("-") or previous in ("-W", "-X")):
+            break
+        if word.startswith("-") and word[1:2] not in "WX" and set(word) & set("EIS"):
+            return False
+    return True
 
 
 def _add_python_path(*directories: str) -> None:

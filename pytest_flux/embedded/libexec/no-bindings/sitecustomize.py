@@ -11,6 +11,7 @@ import os
 import sys
 
 _HERE = os.path.dirname(os.path.abspath(__file__))
+_PACKAGE = os.path.normpath(f"{_HERE}/../../..")
 
 
 def _explain() -> None:
@@ -19,19 +20,26 @@ def _explain() -> None:
         print("flux-python: `import flux` needs the bindings: pip install 'pytest-flux[bindings]'", file=sys.stderr)
 
 
-def _run_hidden_module() -> None:
-    this = sys.modules.pop(__name__)
+def _leave_python_path() -> None:
+    """Use the copy of the package that has put us there. Unless it was loaded before, forget it afterwards."""
+    modules, finders = set(sys.modules), list(sys.meta_path)
+    package = type(sys)("pytest_flux")
+    package.__path__ = [_PACKAGE]
+    is_borrowed = sys.modules.setdefault(package.__name__, package) is package
     try:
-        __import__("sitecustomize")
-    except ImportError as error:
-        if error.name != "sitecustomize":
-            raise
+        from pytest_flux.environment.child_environment import withdraw
+
+        withdraw(os.environ, "bindings", _HERE)
     finally:
-        sys.modules.setdefault(__name__, this)
+        if is_borrowed:
+            sys.meta_path[:] = finders
+            for name in sys.modules.keys() - modules:
+                del sys.modules[name]
 
 
 atexit.register(_explain)
 sys.path[:] = [place for place in sys.path if place != _HERE]
-if "PYTHONPATH" in os.environ:
-    os.environ["PYTHONPATH"] = ":".join(place for place in os.environ["PYTHONPATH"].split(":") if place != _HERE)
-_run_hidden_module()
+_leave_python_path()
+# Give way to the module that this one hides. If there is none, `site` expects this ImportError.
+del sys.modules[__name__]
+__import__("sitecustomize")
