@@ -111,7 +111,7 @@ def test_the_warning_precedes_the_recovery(install, tmp_path):
     assert started == "broker started"
     with recorded() as found, pytest.raises(pytest_flux.InstanceError, match="broker started"):
         pytest_flux.start(recovery=dump, attrs={"cron.directory": str(tmp_path)})
-    assert [each.code for each in found] == ["recovery-runs-scripts"]
+    assert [each.code for each in found] == ["recovery-runs-scripts", "state-damaged"]
 
 
 @pytest.mark.slow
