@@ -250,10 +250,17 @@ A test that runs into one of these differences fails on the embedded broker, alt
 Compatible test suites
 ----------------------
 
-In a selection of 163 files from flux-core 0.88's suite, flux-core itself passes 5,524 tests, and the embedded broker
-passes 5,260 of those. This was measured with pytest-flux 1.0.0rc1, by running
-`these files <../tests/parity/selected_files.txt>`_ with the directory of our ``flux-broker`` first in
-``FLUX_EXEC_PATH_PREPEND``. They use flux-core's own commands, so this says nothing about our ``flux`` command.
+In a `selection of 163 files <../tests/parity/selected_files.txt>`_ from flux-core 0.88's suite, flux-core itself
+passes 5,555 tests and fails none. Compared test by test, the embedded broker of pytest-flux 1.0.0 passes 5,265 of
+those, and fails the other 290. Both skip two further tests, and three whole files.
+
+Each file ran once on each broker, as an ordinary user on a busy machine with two cores. For the embedded broker, the
+directory of our ``flux-broker`` came first in ``FLUX_EXEC_PATH_PREPEND``. The files use flux-core's own commands, so
+this says nothing about our ``flux`` command.
+
+Both counts depend on the set-up. Both runs used one source tree, without Fluxion and with MPICH's ``mpiexec.hydra``
+on ``PATH``. All of its test programs were built, including those in ``src/common/libtap``, ``libpmi``,
+``libsubprocess``, ``t`` and ``doc/man3/example``.
 
 The following suites run unmodified on the embedded broker with the ``bindings`` extra. Every test has the same
 outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too.
