@@ -25,8 +25,10 @@ PYTEST_DONT_REWRITE
 
 import sys
 
-# This is not in a module of its own, because every `flux` command would have to import that.
-_IS_SUPPORTED = sys.platform not in ("win32", "emscripten", "wasi")
+# This is not in a module of its own, because every `flux` command would have to import that. Tests of portable code
+# patch sys.platform, so that alone does not prove that this is Windows.
+_IS_WINDOWS = sys.platform == "win32" and sys.modules.get("posix") is None
+_IS_SUPPORTED = not _IS_WINDOWS and sys.platform not in ("emscripten", "wasi")
 
 if "pytest" in sys.modules:
     # This module must run before tests patch anything.

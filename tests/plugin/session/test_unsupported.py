@@ -134,3 +134,17 @@ def test_placeholders_resemble_the_real_names():
         if isinstance(real, type):
             for base in (Exception, OSError, LookupError, ValueError, pytest_flux.PytestFluxError):
                 assert issubclass(real, base) == issubclass(placeholder, base), name
+
+
+def test_a_patched_platform_alone_is_not_windows(pytester):
+    """Tests of portable code patch the name, and may import us for the first time meanwhile."""
+    program = """
+import shutil, subprocess, sys, tempfile
+from unittest import mock
+
+with mock.patch("sys.platform", "win32"):
+    import pytest_flux
+with pytest_flux.start(broker="embedded") as flux:
+    print(flux.getattr("size"))
+"""
+    assert pytester.runpython_c(program).outlines == ["1"]
