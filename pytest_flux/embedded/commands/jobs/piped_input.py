@@ -14,6 +14,7 @@ import stat
 from pytest_flux import pedantic
 from pytest_flux.pedantic import site_version
 from pytest_flux.pedantic.reporter import ask
+from pytest_flux.system.optional_features import has_no_writer
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,15 +34,6 @@ def is_buffered() -> bool:
     except OSError:
         return False
     return (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)) and site_version.buffers_input()
-
-
-def _is_closed() -> bool:
-    """Whether the writers of stdin have closed it, even if it still has data."""
-    # A socket that was only shut down for writing has an event of its own, on Linux.
-    events = select.POLLHUP | getattr(select, "POLLRDHUP", 0)
-    poll = select.poll()
-    poll.register(_STDIN, select.POLLIN | events)
-    return any(found & events for _, found in poll.poll(0))
 
 
 class PipedInput:
@@ -87,7 +79,7 @@ class PipedInput:
         if not size:
             return False
         is_bulk = unread > 0 and size >= select.PIPE_BUF
-        return is_bulk or not self._must_hold() or _is_closed()
+        return is_bulk or not self._must_hold() or has_no_writer(_STDIN)
 
     def report_if_waiting(self) -> None:
         """Report the leniency if the job has got a short piece of input, and nothing has followed it."""
