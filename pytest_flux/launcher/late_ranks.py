@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 # The seconds between the start of rank 0 and the first check, and between checks while it is still starting.
 _INTERVAL = 5.0
 _STATES_BEFORE_QUORUM = ("none", "load-builtins", "join", "config-sync", "init")
+_QUESTIONS: tuple[tuple[str, dict[str, Any]], ...] = (("state-machine.get", {}), ("attr.get", {"name": "size"}))
 
 
 class LateRanks:
@@ -65,21 +66,22 @@ class LateRanks:
             return
         self._check_later()
         # Only the broker knows whether it has enough ranks: its configuration may give the instance another size.
-        if self._query is None and self._lacks_quorum():
+        if self._query is None and self._lacks_quorum(self._size):
             path = f"{self._rundir}/local-0"
-            self._query = BrokerQuery(self._reactor, path, (("state-machine.get", {}),), self._take, interval=0.1)
+            self._query = BrokerQuery(self._reactor, path, _QUESTIONS, self._take, interval=0.1)
 
-    def _lacks_quorum(self) -> bool:
+    def _lacks_quorum(self, size: int) -> bool:
         from pytest_flux.launcher.bootstrap_config import configured_quorum
 
-        return self._size - len(self._unstarted) < configured_quorum(self._spec)
+        return self._size - len(self._unstarted) < min(size, configured_quorum(self._spec))
 
     def _take(self, answers: list[dict[str, Any]]) -> None:
         self._query = None
         if not answers or answers[0].get("state") in _STATES_BEFORE_QUORUM:
             return
         self.cancel()
-        if answers[0].get("state") == "quorum" and self._lacks_quorum():
+        # A broker that needs no other rank passes through this state too.
+        if answers[0].get("state") == "quorum" and self._lacks_quorum(int(answers[1]["value"])):
             self._report("for its quorum", "pass -Sbroker.quorum=1")
 
     def _report_pmi(self) -> None:
