@@ -92,7 +92,7 @@ class Faults:
     def add(self, *faults: Fault, optional: bool = False) -> None:
         """Plan faults. A fault that has nothing to wait for happens before this method returns.
 
-        Flux then shows a lost node as down, and a job's exception, unless a broker is suspended or that takes more
+        Flux then shows a lost node as offline, and a job's exception, unless a broker is suspended or that takes more
         than 10 seconds. A job that is being terminated may still be running.
 
         If one of the faults is impossible in this instance, none is planned. A fault that never happens is named in

@@ -13,9 +13,18 @@ from typing import TYPE_CHECKING
 
 from pytest_flux import findings
 from pytest_flux.fault_injection.base import Fault, Lasting, OfJob, TooLate
-from pytest_flux.fault_injection.target import Condition, Instance, has_clock, has_exited, is_due_to_exit, time_of
-from pytest_flux.feature_support.acting_for import acting_for
+from pytest_flux.fault_injection.started_programs import StartedPrograms
+from pytest_flux.fault_injection.target import (
+    Condition,
+    Instance,
+    has_clock,
+    has_exited,
+    is_due_to_exit,
+    may_be_of_flux,
+    time_of,
+)
 from pytest_flux.feature_support.conditions import is_true
+from pytest_flux.feature_support.error_chain import chain_of
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.clock import seconds_of
@@ -173,20 +182,27 @@ class Plan:
         One that the exit of rank 0 interrupts has not failed, so it still applies after a restart.
         """
         for invariant in list(self.conditions):
-            condition = invariant.condition
-            acting_for.has_failed_program = False
+            condition, programs = invariant.condition, StartedPrograms()
             try:
-                if not is_true(condition(self._flux), "faults.always()"):
+                with programs.recording():
+                    holds = is_true(condition(self._flux), "faults.always()")
+                if not holds:
                     raise Broken(self._describe_broken(condition))
             except BaseException as error:
-                # Whatever a condition makes of a command that could not reach rank 0 says nothing about the test.
-                is_misled = acting_for.has_failed_program and isinstance(error, Exception) and has_exited(self._flux)
-                if is_misled or is_due_to_exit(self._flux, error):
+                if self._is_interrupted(error, programs):
                     self.report_unchecked("rank 0 does not respond")
                     continue
                 self.conditions.remove(invariant)
                 self.last_broken = invariant
                 raise
+
+    def _is_interrupted(self, error: BaseException, programs: StartedPrograms) -> bool:
+        """Whatever a condition makes of a command or request that could not reach rank 0 says nothing about it."""
+        # The context of Broken is whatever the caller of check() is handling.
+        causes = [] if isinstance(error, Broken) else chain_of(error)[1:]
+        has_met_failure = programs.may_have_failed() or any(map(may_be_of_flux, causes))
+        is_misled = has_met_failure and isinstance(error, Exception) and has_exited(self._flux)
+        return is_misled or is_due_to_exit(self._flux, error)
 
     def report_unchecked(self, reason: str) -> None:
         """Say that the conditions have missed a check, if there are any."""

@@ -99,13 +99,16 @@ def has_clock(flux: Instance) -> bool:
         return False
 
 
-def is_due_to_exit(flux: Instance, error: BaseException) -> bool:
-    """Whether ``error`` may be that of a request or command, and rank 0 has exited or is shutting down."""
-    if not isinstance(error, (OSError, subprocess.CalledProcessError)):
-        return False
+def may_be_of_flux(error: BaseException) -> bool:
+    """Whether ``error`` may be that of a request or command."""
     # A failure to connect names a URI. Any other name is that of one of the user's files.
     name = getattr(error, "filename", None)
-    if (name is not None and "://" not in str(name)) or 0 in flux.lifecycle.run.ends.suspended:
+    return isinstance(error, (OSError, subprocess.CalledProcessError)) and (name is None or "://" in str(name))
+
+
+def is_due_to_exit(flux: Instance, error: BaseException) -> bool:
+    """Whether ``error`` may be that of a request or command, and rank 0 has exited or is shutting down."""
+    if not may_be_of_flux(error) or 0 in flux.lifecycle.run.ends.suspended:
         return False
     if not flux.is_running:
         return True

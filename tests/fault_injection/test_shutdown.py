@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
 import threading
 
 import pytest
@@ -35,9 +37,39 @@ def shut_down_during(flux, condition):
     exited.set()
 
 
+def shell(flux, script):
+    """Run a command as the tested code would, without ``flux.run()`` and without a check."""
+    return subprocess.run(script, shell=True, env=flux.env, capture_output=True, text=True)
+
+
+def wrapping_errors(function):
+    def condition(flux):
+        try:
+            return function(flux)
+        except OSError as error:
+            raise RuntimeError("the tool has failed") from error
+
+    return condition
+
+
+def false_beside_a_failing_thread(flux):
+    thread = threading.Thread(target=shell, args=(flux, "exit 1"))
+    thread.start()
+    thread.join()
+    return False
+
+
 @pytest.mark.parametrize(
     ("condition", "error"),
-    [(lambda _: False, Broken), (lambda _: {}["key"], KeyError), (lambda _: open("/absent"), FileNotFoundError)],  # noqa: SIM115
+    [
+        pytest.param(lambda _: False, Broken, id="false"),
+        pytest.param(lambda _: {}["key"], KeyError, id="error"),
+        pytest.param(lambda _: open("/absent"), FileNotFoundError, id="file"),  # noqa: SIM115
+        pytest.param(wrapping_errors(lambda _: open("/absent")), RuntimeError, id="wrapped file"),  # noqa: SIM115
+        pytest.param(lambda flux: flux.run("echo no").stdout == "yes", Broken, id="successful run"),
+        pytest.param(lambda flux: shell(flux, "echo no").stdout == "yes", Broken, id="successful subprocess"),
+        pytest.param(false_beside_a_failing_thread, Broken, id="other thread"),
+    ],
 )
 def test_a_failure_is_raised(flux_instance_factory, condition, error):
     flux = flux_instance_factory(broker="embedded")
@@ -53,8 +85,11 @@ def test_a_failure_is_raised(flux_instance_factory, condition, error):
         lambda flux: "forbidden" not in flux.run(["flux", "kvs", "ls"], check=True).stdout,
         lambda flux: flux.run("flux kvs ls >/dev/null && ! flux kvs get forbidden").returncode == 0,
         lambda flux: int(flux.run("flux kvs get forbidden || flux getattr rank").stdout) == 0,
+        lambda flux: shell(flux, "flux kvs ls >/dev/null && ! flux kvs get forbidden").returncode == 0,
+        lambda flux: int(shell(flux, "flux kvs get forbidden || flux getattr rank").stdout) == 0,
+        wrapping_errors(lambda flux: not flux.kvs.exists("forbidden")),
     ],
-    ids=["request", "command", "exit code", "parsed output"],
+    ids=["request", "command", "exit code", "parsed output", "subprocess", "parsed subprocess", "wrapped error"],
 )
 def test_an_interrupted_condition_applies_after_a_restart(flux_instance_factory, condition):
     flux = flux_instance_factory(broker="embedded")
@@ -68,10 +103,26 @@ def test_an_interrupted_condition_applies_after_a_restart(flux_instance_factory,
         flux.faults.check()
 
 
-def test_a_failed_command_is_no_excuse_while_rank_0_runs(flux_instance_factory):
+def test_os_system_may_have_failed(flux_instance_factory, engine):
+    flux = flux_instance_factory(broker=engine)
+    with flux.environ(), recorded() as found:
+        shut_down_during(flux, lambda _: os.system("flux getattr rank") == 0)
+        flux.faults.check()
+    assert "not-examined" in [each.code for each in found]
+
+
+@pytest.mark.parametrize(
+    ("condition", "error"),
+    [
+        pytest.param(lambda flux: flux.run(["false"]).returncode == 0, Broken, id="run"),
+        pytest.param(lambda flux: shell(flux, "exit 1").returncode == 0, Broken, id="subprocess"),
+        pytest.param(wrapping_errors(lambda flux: flux.rpc("missing.service")), RuntimeError, id="wrapped error"),
+    ],
+)
+def test_a_failure_is_no_excuse_while_rank_0_runs(flux_instance_factory, condition, error):
     flux = flux_instance_factory(broker="embedded")
-    with pytest.raises(Broken):  # noqa: PT012 - the watcher may find it first
-        flux.faults.always(lambda flux: flux.run(["false"]).returncode == 0)
+    with pytest.raises(error):  # noqa: PT012 - the watcher may find it first
+        flux.faults.always(condition)
         flux.faults.check()
 
 

@@ -62,15 +62,6 @@ def simplify(report: pytest.TestReport, info: pytest.ExceptionInfo[BaseException
         pytest_private.remove_traceback_note(report)
 
 
-def chain_of(error: BaseException | None) -> list[BaseException]:
-    """An error, followed by those that have led to it."""
-    chain: list[BaseException] = []
-    while error is not None and error not in chain:
-        chain.append(error)
-        error = error.__cause__ or error.__context__
-    return chain
-
-
 def lacks_bindings(error: BaseException) -> bool:
     """Whether this is an error with which `import flux` fails if no Flux is installed."""
     # Libraries raise these messages of Python and the dynamic loader again, without the attribute `name`.

@@ -78,6 +78,17 @@ def test_a_live_stand_in_is_not_displaced(flux):
     assert call(old, "flux run sh -c 'solver; mesher'") == "firstmesh"
 
 
+def test_a_function_that_resubmits_its_program_gets_the_stand_in(flux):
+    old = flux.env
+
+    def restart_once(launch):
+        return {"stdout": "fake" if "--restart" in launch.argv else call(old, "flux run solver --restart")}
+
+    solver = flux.program("solver", restart_once)
+    assert call(old, "flux run solver") == "fake"
+    assert [each.argv for each in solver.calls] == [["solver"], ["solver", "--restart"]]
+
+
 def test_the_steps_of_a_running_allocation(flux):
     script = "echo >ready; read x <go; flux run solver; flux run --env=-PYTEST_FLUX_STAND_INS solver"
     os.mkfifo("ready")

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pytest_flux.feature_support.error_chain import chain_of
 from pytest_flux.findings.codes import NOTICE
 from pytest_flux.findings.text import is_notice
 from pytest_flux.plugin.features.causes import remedies, search
@@ -16,7 +17,6 @@ from pytest_flux.plugin.features.causes.unknown import OF_WAITING_JOBS
 from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.timeout_pause import paused_timeout
-from pytest_flux.plugin.session.tracebacks import chain_of
 from pytest_flux.plugin.verdict import filters
 
 if TYPE_CHECKING:

@@ -16,11 +16,11 @@ from contextlib import suppress
 from types import CodeType, FrameType, FunctionType, ModuleType
 from typing import Any
 
+from pytest_flux.feature_support.error_chain import chain_of
 from pytest_flux.findings import Finding
 from pytest_flux.findings.exceptions import describe
 from pytest_flux.instance.errors import of_failed_program
 from pytest_flux.plugin.features.causes import errors
-from pytest_flux.plugin.session.tracebacks import chain_of
 from pytest_flux.simtime.following.collector import paused_collector
 from pytest_flux.simtime.following.packages import TOOLS
 from pytest_flux.system import process_table, unpatched

@@ -14,6 +14,7 @@ from traceback import format_exception_only
 import pytest
 
 from pytest_flux.environment import dead_uri, enclosing_job
+from pytest_flux.feature_support.error_chain import chain_of
 from pytest_flux.findings import Finding, text
 from pytest_flux.instance.errors import InstanceError, ProgramFailed
 from pytest_flux.launcher.engine import find_system_socket
@@ -22,7 +23,6 @@ from pytest_flux.plugin.features.environ import hiding
 from pytest_flux.plugin.features.environ.removed_uri import RemovedUri
 from pytest_flux.plugin.session import users_flux
 from pytest_flux.plugin.session.state import state_of
-from pytest_flux.plugin.session.tracebacks import chain_of
 from pytest_flux.plugin.settings import options
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.system.unpatched import os, subprocess
