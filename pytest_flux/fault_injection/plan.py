@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import itertools
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux import findings
 from pytest_flux.fault_injection.base import Fault, Lasting, OfJob, TooLate
-from pytest_flux.fault_injection.started_programs import StartedPrograms
+from pytest_flux.fault_injection.started_programs import count_started_programs
 from pytest_flux.fault_injection.target import (
     Condition,
     Instance,
@@ -181,28 +182,24 @@ class Plan:
 
         One that the exit of rank 0 interrupts has not failed, so it still applies after a restart.
         """
+        # If our caller is handling an error, that becomes the context of those below, but has not caused them.
+        unrelated = sys.exc_info()[1]
         for invariant in list(self.conditions):
-            condition, programs = invariant.condition, StartedPrograms()
+            condition, programs = invariant.condition, count_started_programs()
             try:
-                with programs.recording():
-                    holds = is_true(condition(self._flux), "faults.always()")
-                if not holds:
+                if not is_true(condition(self._flux), "faults.always()"):
                     raise Broken(self._describe_broken(condition))
             except BaseException as error:
-                if self._is_interrupted(error, programs):
+                # Even an exit status of 0 proves nothing: `flux jobs | wc -l` succeeds without rank 0.
+                has_run_program = count_started_programs() > programs
+                is_in_doubt = has_run_program or any(map(may_be_of_flux, chain_of(error, until=unrelated)))
+                is_misled = is_in_doubt and not isinstance(error, KeyboardInterrupt) and has_exited(self._flux)
+                if is_misled or is_due_to_exit(self._flux, error):
                     self.report_unchecked("rank 0 does not respond")
                     continue
                 self.conditions.remove(invariant)
                 self.last_broken = invariant
                 raise
-
-    def _is_interrupted(self, error: BaseException, programs: StartedPrograms) -> bool:
-        """Whatever a condition makes of a command or request that could not reach rank 0 says nothing about it."""
-        # The context of Broken is whatever the caller of check() is handling.
-        causes = [] if isinstance(error, Broken) else chain_of(error)[1:]
-        has_met_failure = programs.may_have_failed() or any(map(may_be_of_flux, causes))
-        is_misled = has_met_failure and isinstance(error, Exception) and has_exited(self._flux)
-        return is_misled or is_due_to_exit(self._flux, error)
 
     def report_unchecked(self, reason: str) -> None:
         """Say that the conditions have missed a check, if there are any."""

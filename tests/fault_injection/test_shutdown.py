@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import subprocess
+import sys
 import threading
 
 import pytest
@@ -52,7 +54,7 @@ def wrapping_errors(function):
     return condition
 
 
-def false_beside_a_failing_thread(flux):
+def false_beside_a_program(flux):
     thread = threading.Thread(target=shell, args=(flux, "exit 1"))
     thread.start()
     thread.join()
@@ -66,9 +68,7 @@ def false_beside_a_failing_thread(flux):
         pytest.param(lambda _: {}["key"], KeyError, id="error"),
         pytest.param(lambda _: open("/absent"), FileNotFoundError, id="file"),  # noqa: SIM115
         pytest.param(wrapping_errors(lambda _: open("/absent")), RuntimeError, id="wrapped file"),  # noqa: SIM115
-        pytest.param(lambda flux: flux.run("echo no").stdout == "yes", Broken, id="successful run"),
-        pytest.param(lambda flux: shell(flux, "echo no").stdout == "yes", Broken, id="successful subprocess"),
-        pytest.param(false_beside_a_failing_thread, Broken, id="other thread"),
+        pytest.param(false_beside_a_program, Broken, id="other thread"),
     ],
 )
 def test_a_failure_is_raised(flux_instance_factory, condition, error):
@@ -87,9 +87,19 @@ def test_a_failure_is_raised(flux_instance_factory, condition, error):
         lambda flux: int(flux.run("flux kvs get forbidden || flux getattr rank").stdout) == 0,
         lambda flux: shell(flux, "flux kvs ls >/dev/null && ! flux kvs get forbidden").returncode == 0,
         lambda flux: int(shell(flux, "flux kvs get forbidden || flux getattr rank").stdout) == 0,
+        lambda flux: int(shell(flux, "(flux getattr rank; flux kvs get forbidden) | wc -l").stdout) == 1,
         wrapping_errors(lambda flux: not flux.kvs.exists("forbidden")),
     ],
-    ids=["request", "command", "exit code", "parsed output", "subprocess", "parsed subprocess", "wrapped error"],
+    ids=[
+        "request",
+        "command",
+        "exit code",
+        "parsed output",
+        "subprocess",
+        "parsed subprocess",
+        "pipeline",
+        "wrapped",
+    ],
 )
 def test_an_interrupted_condition_applies_after_a_restart(flux_instance_factory, condition):
     flux = flux_instance_factory(broker="embedded")
@@ -103,12 +113,57 @@ def test_an_interrupted_condition_applies_after_a_restart(flux_instance_factory,
         flux.faults.check()
 
 
-def test_os_system_may_have_failed(flux_instance_factory, engine):
+@pytest.mark.parametrize("give_up", [lambda: False, pytest.fail, sys.exit], ids=["false", "fail", "exit"])
+def test_it_does_not_matter_what_follows_a_program(flux_instance_factory, engine, give_up):
     flux = flux_instance_factory(broker=engine)
     with flux.environ(), recorded() as found:
-        shut_down_during(flux, lambda _: os.system("flux getattr rank") == 0)
+        shut_down_during(flux, lambda _: os.system("flux getattr rank") == 0 or give_up())
         flux.faults.check()
     assert "not-examined" in [each.code for each in found]
+
+
+@pytest.mark.parametrize("error", [ValueError, KeyboardInterrupt])
+def test_what_the_last_check_does_not_excuse(flux_instance_factory, error):
+    """Neither an error that the test is handling, nor a program before Ctrl-C, is an excuse."""
+    flux, main = flux_instance_factory(broker="embedded"), threading.current_thread()
+
+    def condition(flux):
+        if threading.current_thread() is not main:
+            return True
+        if error is KeyboardInterrupt:
+            shell(flux, "true")
+        flux.brokers[0].kill()
+        flux.brokers[0].wait()
+        raise error
+
+    flux.faults.always(condition)
+    try:
+        flux.rpc("missing.service")
+    except FluxError:
+        with pytest.raises(error):
+            flux.faults.check()
+    else:
+        pytest.fail("the service exists")
+
+
+@dataclasses.dataclass(frozen=True)
+class Unusual(Exception):
+    code: int
+
+    def __eq__(self, other):
+        return self.code == other.code
+
+    __hash__ = Exception.__hash__
+
+
+def test_the_error_of_a_condition_arrives_unchanged(flux_instance_factory):
+    def condition(_):
+        raise Unusual(1) from KeyError()
+
+    flux = flux_instance_factory(broker="embedded")
+    with pytest.raises(Unusual):  # noqa: PT012 - the watcher may find it first
+        flux.faults.always(condition)
+        flux.faults.check()
 
 
 @pytest.mark.parametrize(
