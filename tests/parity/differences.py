@@ -151,6 +151,24 @@ DIFFERENCES = {
         "content-sqlite is the only `content.backing-module`.",
         lost="t0011 5-8; t0044 40; t2010 13-16,18,21-22; t3200 13-15; t4379 1",
     ),
+    "a temporary database has a journal": Difference(
+        COSMETIC,
+        "Without a statedir, content-sqlite uses `journal_mode=MEMORY`.",
+        "It uses `OFF`.",
+        lost="t0012 32-33,35",
+    ),
+    "content-sqlite names an invalid option": Difference(
+        COSMETIC,
+        "If content-sqlite rejects the value of an option, `flux module load` names the option.",
+        "It prints `Invalid argument`.",
+        lost="t0012 37-38",
+    ),
+    "nested resources keep their order": Difference(
+        STRICT,
+        "A nested instance keeps the order of its job's hosts in `resource.R`, even if `-Shostlist` gives another.",
+        "The ranks follow the attribute.",
+        lost="t4182 1",
+    ),
     "no ZeroMQ": Difference(
         STRICT, "There are no ZeroMQ sockets or attributes.", lost="t0013 23-25,27-30,36,38,41-45,48-49; t0019 2,5-14"
     ),

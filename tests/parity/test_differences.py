@@ -96,6 +96,26 @@ def _backing_store(instance: FluxInstance) -> None:
     assert _refusal(instance, "content.register-backing", {"name": "x"})[0] in (errno.EBUSY, errno.ENOTSUP)
 
 
+@_shows("a temporary database has a journal")
+def _journal_mode(instance: FluxInstance) -> None:
+    assert instance.rpc("content-sqlite.stats-get")["config"]["journal_mode"] == "MEMORY"
+
+
+@_shows("content-sqlite names an invalid option")
+def _invalid_journal_mode() -> None:
+    with pytest_flux.start(broker="embedded", personality="minimal") as fresh:
+        done = fresh.run("flux module load content && flux module load content-sqlite journal_mode=FOO")
+    assert "content-sqlite: invalid journal_mode" in done.stderr
+
+
+@_shows("nested resources keep their order")
+def _order_of_nested_hosts() -> None:
+    broker = "exec flux broker -Shostlist=n1,n0 -Shostname=n$((1 - FLUX_TASK_RANK)) flux kvs get resource.R"
+    with pytest_flux.start(broker="embedded", size=2, hosts="n[0-1]") as fresh:
+        done = fresh.run(["flux", "run", "-N2", "sh", "-c", broker], check=True)
+    assert json.loads(done.stdout)["execution"]["nodelist"] == ["n[0-1]"]
+
+
 @_shows("no ZeroMQ")
 def _zeromq(instance: FluxInstance) -> None:
     with pytest.raises(FluxError) as caught:
@@ -355,7 +375,7 @@ def test_difference_is_there(instance: FluxInstance, tmp_path: Path, name: str) 
 
 def test_every_lost_test_has_one_cause() -> None:
     lost = [test for difference in DIFFERENCES.values() for test in difference.lost_tests()]
-    assert len(lost) == len(set(lost)) == 278
+    assert len(lost) == len(set(lost)) == 284
 
 
 def test_each_check_belongs_to_a_listed_difference() -> None:
