@@ -256,7 +256,7 @@ those, and fails the other 290. Both skip two further tests, and three whole fil
 
 Each file ran once on each broker, as an ordinary user on a busy machine with two cores. For the embedded broker, the
 directory of our ``flux-broker`` came first in ``FLUX_EXEC_PATH_PREPEND``. The files use flux-core's own commands, so
-this says nothing about our ``flux`` command. Load may explain some failures: ten of those tests passed when their
+this says nothing about our ``flux`` command. Load may explain some failures: nine of those tests passed when their
 files ran again, one at a time, on the embedded broker of pytest-flux 1.1.
 
 Both counts depend on the set-up. Both runs used one source tree, without Fluxion and with MPICH's ``mpiexec.hydra``

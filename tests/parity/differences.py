@@ -163,6 +163,12 @@ DIFFERENCES = {
         "It prints `Invalid argument`.",
         lost="t0012 37-38",
     ),
+    "the newest blob stays in the cache": Difference(
+        COSMETIC,
+        "The content cache keeps its newest blob, even if that exceeds `purge-target-size`.",
+        "It is dropped after `purge-old-entry` seconds.",
+        lost="t0012 20",
+    ),
     "nested resources keep their order": Difference(
         STRICT,
         "A nested instance keeps the order of its job's hosts in `resource.R`, even if `-Shostlist` gives another.",

@@ -108,6 +108,15 @@ def _invalid_journal_mode() -> None:
     assert "content-sqlite: invalid journal_mode" in done.stderr
 
 
+@_shows("the newest blob stays in the cache")
+def _newest_blob() -> None:
+    with pytest_flux.start(broker="embedded", personality="minimal") as fresh:
+        fresh.run("flux module load content purge-target-size=100 && flux module load content-sqlite", check=True)
+        for letter in "ab":
+            fresh.run("flux content store && flux content flush", input=letter * 256, check=True)
+        assert fresh.rpc("content.stats-get")["size"] == 256
+
+
 @_shows("nested resources keep their order")
 def _order_of_nested_hosts() -> None:
     broker = "exec flux broker -Shostlist=n1,n0 -Shostname=n$((1 - FLUX_TASK_RANK)) flux kvs get resource.R"
@@ -375,7 +384,7 @@ def test_difference_is_there(instance: FluxInstance, tmp_path: Path, name: str) 
 
 def test_every_lost_test_has_one_cause() -> None:
     lost = [test for difference in DIFFERENCES.values() for test in difference.lost_tests()]
-    assert len(lost) == len(set(lost)) == 284
+    assert len(lost) == len(set(lost)) == 285
 
 
 def test_each_check_belongs_to_a_listed_difference() -> None:
