@@ -5,6 +5,7 @@ from __future__ import annotations
 import heapq
 import itertools
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -44,6 +45,11 @@ class Broken(AssertionError, PytestFluxError):
     """A condition of :meth:`Faults.always` was false. The message names the condition and the time."""
 
     __module__ = "pytest_flux.faults"
+
+
+def _may_be_of_signal(error: BaseException) -> bool:
+    """Whether Ctrl-C or pytest-timeout may have raised ``error``. Signal handlers run only in the main thread."""
+    return not isinstance(error, Exception) and threading.current_thread() is threading.main_thread()
 
 
 def _as_selector(job: object) -> int | str:
@@ -193,7 +199,7 @@ class Plan:
                 # Even an exit status of 0 proves nothing: `flux jobs | wc -l` succeeds without rank 0.
                 has_run_program = count_started_programs() > programs
                 is_in_doubt = has_run_program or any(map(may_be_of_flux, chain_of(error, until=unrelated)))
-                is_misled = is_in_doubt and not isinstance(error, KeyboardInterrupt) and has_exited(self._flux)
+                is_misled = is_in_doubt and not _may_be_of_signal(error) and has_exited(self._flux)
                 if is_misled or is_due_to_exit(self._flux, error):
                     self.report_unchecked("rank 0 does not respond")
                     continue

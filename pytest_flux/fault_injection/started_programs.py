@@ -10,6 +10,8 @@ import functools
 import sys
 from _thread import _local
 
+_EVENTS = frozenset({"subprocess.Popen", "os.system", "os.posix_spawn", "os.fork", "os.forkpty"})
+
 
 class _Thread(_local):
     programs = 0
@@ -29,7 +31,7 @@ def _install_hook() -> None:
     """Python cannot remove an audit hook, so only the runs that check a condition get this one."""
 
     def audit(event: str, _arguments: object) -> None:
-        if event in ("subprocess.Popen", "os.system"):
+        if event in _EVENTS:
             _this_thread.programs += 1
 
     sys.addaudithook(audit)

@@ -122,15 +122,27 @@ def test_it_does_not_matter_what_follows_a_program(flux_instance_factory, engine
     assert "not-examined" in [each.code for each in found]
 
 
-@pytest.mark.parametrize("error", [ValueError, KeyboardInterrupt])
+def test_a_program_counts_without_subprocess(flux_instance_factory):
+    def condition(_):
+        pid = os.posix_spawnp("flux", ["flux", "getattr", "rank"], os.environ)
+        return os.waitpid(pid, 0)[1] == 0
+
+    flux = flux_instance_factory(broker="embedded")
+    with flux.environ(), recorded() as found:
+        shut_down_during(flux, condition)
+        flux.faults.check()
+    assert "not-examined" in [each.code for each in found]
+
+
+@pytest.mark.parametrize("error", [ValueError, KeyboardInterrupt, pytest.fail.Exception])
 def test_what_the_last_check_does_not_excuse(flux_instance_factory, error):
-    """Neither an error that the test is handling, nor a program before Ctrl-C, is an excuse."""
+    """Neither an error that the test is handling, nor a program before Ctrl-C or a timeout, is an excuse."""
     flux, main = flux_instance_factory(broker="embedded"), threading.current_thread()
 
     def condition(flux):
         if threading.current_thread() is not main:
             return True
-        if error is KeyboardInterrupt:
+        if error is not ValueError:
             shell(flux, "true")
         flux.brokers[0].kill()
         flux.brokers[0].wait()
