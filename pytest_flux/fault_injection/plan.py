@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import heapq
 import itertools
-import sys
-import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -25,6 +23,7 @@ from pytest_flux.fault_injection.target import (
     may_be_of_flux,
     time_of,
 )
+from pytest_flux.feature_support.acting_for import acting_for
 from pytest_flux.feature_support.conditions import is_true
 from pytest_flux.feature_support.error_chain import chain_of
 from pytest_flux.protocol.base_error import PytestFluxError
@@ -45,11 +44,6 @@ class Broken(AssertionError, PytestFluxError):
     """A condition of :meth:`Faults.always` was false. The message names the condition and the time."""
 
     __module__ = "pytest_flux.faults"
-
-
-def _may_be_of_signal(error: BaseException) -> bool:
-    """Whether Ctrl-C or pytest-timeout may have raised ``error``. Signal handlers run only in the main thread."""
-    return not isinstance(error, Exception) and threading.current_thread() is threading.main_thread()
 
 
 def _as_selector(job: object) -> int | str:
@@ -183,24 +177,25 @@ class Plan:
         if self.journal is not None and not self.is_over:
             self.journal.catch_up()
 
-    def check_conditions(self) -> None:
+    def check_conditions(self, *, in_background: bool = False) -> None:
         """Raise Broken if a condition is false. A condition that has failed is not called again.
 
-        One that the exit of rank 0 interrupts has not failed, so it still applies after a restart.
+        One that the exit of rank 0 interrupts has not failed, so it still applies after a restart. A test cannot keep
+        the calls ``in_background`` away from that exit, so those get the benefit of more doubts.
         """
-        # If our caller is handling an error, that becomes the context of those below, but has not caused them.
-        unrelated = sys.exc_info()[1]
         for invariant in list(self.conditions):
             condition, programs = invariant.condition, count_started_programs()
+            acting_for.has_failed_program = False
             try:
                 if not is_true(condition(self._flux), "faults.always()"):
                     raise Broken(self._describe_broken(condition))
             except BaseException as error:
-                # Even an exit status of 0 proves nothing: `flux jobs | wc -l` succeeds without rank 0.
-                has_run_program = count_started_programs() > programs
-                is_in_doubt = has_run_program or any(map(may_be_of_flux, chain_of(error, until=unrelated)))
-                is_misled = is_in_doubt and not _may_be_of_signal(error) and has_exited(self._flux)
-                if is_misled or is_due_to_exit(self._flux, error):
+                if in_background:
+                    # Even an exit status of 0 proves nothing: `flux jobs | wc -l` succeeds without rank 0.
+                    is_in_doubt = count_started_programs() > programs or any(map(may_be_of_flux, chain_of(error)))
+                else:
+                    is_in_doubt = acting_for.has_failed_program and isinstance(error, Exception)
+                if (is_in_doubt and has_exited(self._flux)) or is_due_to_exit(self._flux, error):
                     self.report_unchecked("rank 0 does not respond")
                     continue
                 self.conditions.remove(invariant)

@@ -152,7 +152,7 @@ class Watcher:
         # After a fault, the conditions are checked in the next round, once its consequences have happened.
         if not has_acted:
             try:
-                self._plan.check_conditions()
+                self._plan.check_conditions(in_background=True)
             except BaseException as error:  # noqa: BLE001 - raised in the test
                 # The plan has removed the condition, so nobody else would find the error.
                 self._fail(error)

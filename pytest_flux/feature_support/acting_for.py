@@ -18,6 +18,8 @@ class _ActingFor(_local):
     """Sets whether not even ``advance()`` may jump over this thread."""
     plugin = False
     """Whether the requests of this thread are ours: see ``own_requests.py``."""
+    has_failed_program = False
+    """Whether ``run()`` has returned a failure since this thread last called a condition of ``faults.always()``."""
 
 
 acting_for = _ActingFor()

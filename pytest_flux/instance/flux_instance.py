@@ -17,6 +17,7 @@ from pytest_flux.client.timeouts import optional_seconds, time_for_response
 from pytest_flux.environment import environ_changes
 from pytest_flux.environment.launcher_variables import without_copied, without_inherited
 from pytest_flux.environment.login_node import SYSTEM_URI
+from pytest_flux.feature_support.acting_for import acting_for
 from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.instance import admin, overlay_status
@@ -492,6 +493,7 @@ class FluxInstance(Hinting):
         if check and done.returncode:
             raise ProgramFailed(done.returncode, done.args, done.stdout, done.stderr)
         if done.returncode:
+            acting_for.has_failed_program = True
             findings.report(of_failed_program(done.args, done.returncode, done.stderr))
         return done
 

@@ -136,14 +136,13 @@ def test_a_program_counts_without_subprocess(flux_instance_factory):
 
 @pytest.mark.parametrize("error", [ValueError, KeyboardInterrupt, pytest.fail.Exception])
 def test_what_the_last_check_does_not_excuse(flux_instance_factory, error):
-    """Neither an error that the test is handling, nor a program before Ctrl-C or a timeout, is an excuse."""
+    """Neither a program of the condition, nor an error that the test is handling, is an excuse there."""
     flux, main = flux_instance_factory(broker="embedded"), threading.current_thread()
 
     def condition(flux):
         if threading.current_thread() is not main:
             return True
-        if error is not ValueError:
-            shell(flux, "true")
+        shell(flux, "true")
         flux.brokers[0].kill()
         flux.brokers[0].wait()
         raise error
