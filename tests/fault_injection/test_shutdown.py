@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import os
+import shlex
 import subprocess
 import sys
 import threading
@@ -195,7 +196,8 @@ def test_a_failure_is_no_excuse_while_rank_0_runs(flux_instance_factory, conditi
 @pytest.mark.parametrize("in_watcher", [False, True])
 def test_a_missing_service_is_excused_only_during_the_shutdown(flux_instance_factory, engine, tmp_path, in_watcher):
     # This script keeps rank 0 responding in the middle of its shutdown.
-    script = f"touch {tmp_path}/leaving; until test -e {tmp_path}/done; do sleep 0.05; done"
+    place = shlex.quote(str(tmp_path))
+    script = f"touch {place}/leaving; until test -e {place}/done; do sleep 0.05; done"
     flux = flux_instance_factory(broker=engine, personality="minimal", attrs={"broker.rc3_path": script})
     main, called = threading.current_thread(), threading.Event()
 
