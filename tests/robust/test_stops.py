@@ -119,7 +119,8 @@ def test_report_does_not_ask_a_suspended_rank_0(run: Run, pytester: pytest.Pytes
 
         def test_it(flux_instance):
             os.kill(flux_instance.brokers[0].pid, signal.SIGSTOP)
-            assert flux_instance.is_suspended
+            while not flux_instance.is_suspended:
+                os.sched_yield()
             raise KeyError
         """,
         "--junitxml=out.xml",

@@ -12,6 +12,7 @@ import pytest_flux
 from pytest_flux.feature_support import stand_in_list
 from pytest_flux.instance.programs import moment
 from pytest_flux.protocol.errors import FluxError
+from tests.parity.instances import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -106,6 +107,19 @@ def test_the_steps_of_a_running_allocation(flux):
 def test_a_suspended_leader_is_not_asked(flux, monkeypatch):
     old = flux.env
     monkeypatch.setattr(moment, "instance_time", lambda _: pytest.fail("rank 0 was asked"))
+    flux.brokers[0].stop()
+    try:
+        # The signal takes effect only when the broker is next scheduled.
+        eventually(lambda: flux.is_suspended, "rank 0 is suspended")
+        flux.program("solver", stdout="fake")
+    finally:
+        flux.brokers[0].cont()
+    assert call(old, "flux run solver") == "fake"
+
+
+def test_a_leader_that_is_suspended_too_late_to_notice(flux, monkeypatch):
+    old = flux.env
+    monkeypatch.setattr(type(flux.lifecycle), "may_respond", True)
     flux.brokers[0].stop()
     try:
         flux.program("solver", stdout="fake")
