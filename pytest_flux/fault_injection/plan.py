@@ -26,6 +26,7 @@ from pytest_flux.fault_injection.target import (
 from pytest_flux.feature_support.acting_for import acting_for
 from pytest_flux.feature_support.conditions import is_true
 from pytest_flux.feature_support.error_chain import chain_of
+from pytest_flux.findings.exceptions import describe
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.simtime.clock import seconds_of
@@ -44,6 +45,13 @@ class Broken(AssertionError, PytestFluxError):
     """A condition of :meth:`Faults.always` was false. The message names the condition and the time."""
 
     __module__ = "pytest_flux.faults"
+
+
+def _describe_excused(error: BaseException) -> str:
+    """Name an error that may be the user's own, so that excusing it does not hide it."""
+    if may_be_of_flux(error):
+        return ""
+    return f" (result of the interrupted call: {error if type(error) is Broken else describe(error)})"
 
 
 def _as_selector(job: object) -> int | str:
@@ -196,7 +204,7 @@ class Plan:
                 else:
                     is_in_doubt = acting_for.has_failed_program and isinstance(error, Exception)
                 if (is_in_doubt and has_exited(self._flux)) or is_due_to_exit(self._flux, error):
-                    self.report_unchecked("rank 0 does not respond")
+                    self.report_unchecked(f"rank 0 does not respond{_describe_excused(error)}")
                     continue
                 self.conditions.remove(invariant)
                 self.last_broken = invariant

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -121,6 +122,23 @@ def test_it_does_not_matter_what_follows_a_program(flux_instance_factory, engine
         shut_down_during(flux, lambda _: os.system("flux getattr rank") == 0 or give_up())
         flux.faults.check()
     assert "not-examined" in [each.code for each in found]
+
+
+@pytest.mark.parametrize(
+    ("follow_up", "ending"),
+    [
+        pytest.param(lambda _: False, r" \(result of the interrupted call: delayed is false.*\)", id="false"),
+        pytest.param(lambda _: {}["key"], r" \(.*: KeyError: 'key' \(.*test_shutdown\.py:\d+ .*\)\)", id="bug"),
+        pytest.param(lambda flux: flux.getattr("rank"), "", id="request"),
+    ],
+)
+def test_the_notice_names_what_it_excuses(flux_instance_factory, follow_up, ending):
+    flux = flux_instance_factory(broker="embedded")
+    with recorded() as found:
+        shut_down_during(flux, lambda flux: shell(flux, "true") and follow_up(flux))
+        flux.faults.check()
+    first = next(each.fact for each in found if each.code == "not-examined")
+    assert re.fullmatch(f"the conditions .*, because rank 0 does not respond{ending}", first)
 
 
 def test_a_program_counts_without_subprocess(flux_instance_factory):
