@@ -47,11 +47,11 @@ class Broken(AssertionError, PytestFluxError):
     __module__ = "pytest_flux.faults"
 
 
-def _describe_excused(error: BaseException) -> str:
-    """Name an error that may be the user's own, so that excusing it does not hide it."""
-    if may_be_of_flux(error):
-        return ""
-    return f" (result of the interrupted call: {error if type(error) is Broken else describe(error)})"
+def _describe_safely(error: BaseException) -> str:
+    """Python cannot format an exception whose ``__getattr__`` fails."""
+    with suppress(Exception):
+        return describe(error)
+    return type(error).__name__
 
 
 def _as_selector(job: object) -> int | str:
@@ -204,7 +204,8 @@ class Plan:
                 else:
                     is_in_doubt = acting_for.has_failed_program and isinstance(error, Exception)
                 if (is_in_doubt and has_exited(self._flux)) or is_due_to_exit(self._flux, error):
-                    self.report_unchecked(f"rank 0 does not respond{_describe_excused(error)}")
+                    # The error may be the user's own, so excusing it must not hide it.
+                    self.report_unchecked(f"rank 0 does not respond; a call ended with {_describe_safely(error)}")
                     continue
                 self.conditions.remove(invariant)
                 self.last_broken = invariant

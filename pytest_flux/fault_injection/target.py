@@ -101,9 +101,11 @@ def has_clock(flux: Instance) -> bool:
 
 def may_be_of_flux(error: BaseException) -> bool:
     """Whether ``error`` may be that of a request or command."""
+    if not isinstance(error, (OSError, subprocess.CalledProcessError)):
+        return False
     # A failure to connect names a URI. Any other name is that of one of the user's files.
     name = getattr(error, "filename", None)
-    return isinstance(error, (OSError, subprocess.CalledProcessError)) and (name is None or "://" in str(name))
+    return name is None or "://" in str(name)
 
 
 def is_due_to_exit(flux: Instance, error: BaseException) -> bool:

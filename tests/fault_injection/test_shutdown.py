@@ -124,21 +124,42 @@ def test_it_does_not_matter_what_follows_a_program(flux_instance_factory, engine
     assert "not-examined" in [each.code for each in found]
 
 
+class ApiError(Exception):
+    """It offers the keys of a response as attributes."""
+
+    def __getattr__(self, name):
+        raise (AttributeError if name.startswith("__") else KeyError)(name)
+
+
+class UnprintableError(Exception):
+    def __getattr__(self, name):
+        raise KeyError(name)
+
+
+def raising(error):
+    def condition(_):
+        raise error
+
+    return condition
+
+
 @pytest.mark.parametrize(
-    ("follow_up", "ending"),
+    ("follow_up", "description"),
     [
-        pytest.param(lambda _: False, r" \(result of the interrupted call: delayed is false.*\)", id="false"),
-        pytest.param(lambda _: {}["key"], r" \(.*: KeyError: 'key' \(.*test_shutdown\.py:\d+ .*\)\)", id="bug"),
-        pytest.param(lambda flux: flux.getattr("rank"), "", id="request"),
+        pytest.param(lambda _: False, "Broken: delayed is false", id="false"),
+        pytest.param(lambda _: {}["key"], r"KeyError: 'key' \(.*test_shutdown\.py:\d+ ", id="bug"),
+        pytest.param(lambda _: subprocess.check_call(["false"]), "CalledProcessError: .*'false'", id="program"),
+        pytest.param(raising(ApiError), "ApiError", id="attributes"),
+        pytest.param(raising(UnprintableError), "UnprintableError", id="unprintable"),
     ],
 )
-def test_the_notice_names_what_it_excuses(flux_instance_factory, follow_up, ending):
+def test_the_notice_names_what_it_excuses(flux_instance_factory, follow_up, description):
     flux = flux_instance_factory(broker="embedded")
     with recorded() as found:
         shut_down_during(flux, lambda flux: shell(flux, "true") and follow_up(flux))
         flux.faults.check()
     first = next(each.fact for each in found if each.code == "not-examined")
-    assert re.fullmatch(f"the conditions .*, because rank 0 does not respond{ending}", first)
+    assert re.search(f"because rank 0 does not respond; a call ended with .*{description}", first)
 
 
 def test_a_program_counts_without_subprocess(flux_instance_factory):
@@ -202,6 +223,7 @@ def test_the_error_of_a_condition_arrives_unchanged(flux_instance_factory):
         pytest.param(lambda flux: flux.run(["false"]).returncode == 0, Broken, id="run"),
         pytest.param(lambda flux: shell(flux, "exit 1").returncode == 0, Broken, id="subprocess"),
         pytest.param(wrapping_errors(lambda flux: flux.rpc("missing.service")), RuntimeError, id="wrapped error"),
+        pytest.param(raising(ApiError), ApiError, id="attributes"),
     ],
 )
 def test_a_failure_is_no_excuse_while_rank_0_runs(flux_instance_factory, condition, error):
