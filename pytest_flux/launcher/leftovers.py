@@ -126,14 +126,16 @@ def _recorded(rundir: str) -> list[str]:
     links, paths = f"{rundir}/{scratch.NAME}/{scratch.OUTSIDE}", []
     for link in _entries(links):
         try:
-            path = os.readlink(f"{links}/{link}")
+            recorded = os.readlink(f"{links}/{link}")
+            is_discarded = not os.path.lexists(recorded)
+            path = recorded + scratch.DISCARDED if is_discarded else recorded
             status = os.lstat(path)
         except OSError:
             continue
-        parent, name = os.path.split(path)
+        parent, name = os.path.split(recorded)
         is_socket = stat.S_ISSOCK(status.st_mode) and parent == rundir
         is_rundir = _matches(_RECORDED_DIRECTORY, name) and _is_private_directory(status)
-        if is_socket or (is_rundir and _is_marked(path, rundir)):
+        if is_socket or (is_rundir and (is_discarded or _is_marked(path, rundir))):
             paths.append(path)
     return paths
 

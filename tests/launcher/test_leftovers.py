@@ -1,16 +1,20 @@
 """An existing run directory is left as it was found, however the instance ends."""
 
 import os
+import shutil
+import signal
 import socket
 import subprocess
 import sys
 import time
 from pathlib import Path
+from unittest import mock
 
 import psutil
 import pytest
 
 import pytest_flux
+from pytest_flux.embedded.broker.boot.rundir import Cleanup
 from pytest_flux.environment import scratch
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
 from pytest_flux.launcher import leftovers, sweeper
@@ -141,6 +145,49 @@ def test_the_nested_directories_of_the_next_session_are_spared(rundir):
     assert nested.exists()
     remove_leftovers(second.nested())
     assert not nested.exists()
+
+
+KILLED_BEFORE_RMDIR = """
+import os, signal, sys
+from pytest_flux.embedded.broker.boot.rundir import Cleanup
+
+os.rmdir = lambda _: os.kill(os.getpid(), signal.SIGKILL)
+Cleanup.of(sys.argv[1]).remove()
+"""
+
+
+def recorded_directory(rundir, parent):
+    nested = parent / "flux-abcdef"
+    nested.mkdir(0o700)
+    (nested / "data").touch()
+    scratch.record(str(rundir), str(nested))
+    return nested
+
+
+def test_a_broker_is_killed_when_it_has_just_emptied_its_directory(rundir, tmp_path):
+    prepared, nested = claimed(rundir), recorded_directory(rundir, tmp_path)
+    assert subprocess.run([sys.executable, "-c", KILLED_BEFORE_RMDIR, nested]).returncode == -signal.SIGKILL
+    assert [os.listdir(each) for each in tmp_path.glob("flux-abcdef*")] == [[]]
+    remove_leftovers([prepared])
+    assert not list(tmp_path.glob("flux-abcdef*"))
+
+
+def test_a_nested_directory_that_cannot_be_removed_keeps_its_name(rundir, tmp_path):
+    claimed(rundir)
+    nested = recorded_directory(rundir, tmp_path)
+    with mock.patch("pytest_flux.embedded.broker.boot.rundir.remove_tree", side_effect=PermissionError):
+        assert not Cleanup.of(str(nested)).remove()
+    assert list(tmp_path.glob("flux-abcdef*")) == [nested]
+
+
+def test_a_broker_does_not_rename_a_directory_that_has_replaced_its_own(rundir, tmp_path):
+    claimed(rundir)
+    nested = recorded_directory(rundir, tmp_path)
+    cleanup = Cleanup.of(str(nested))
+    nested.rename(tmp_path / "moved")
+    shutil.copytree(tmp_path / "moved", nested, symlinks=True)
+    cleanup.remove()
+    assert (nested / "data").exists()
 
 
 KILLS_DURING_REMOVAL = f"""
