@@ -4,7 +4,7 @@ Each nested broker creates a rundir in TMPDIR, and rank 0 also a statedir. A dir
 descends from this process names it, has generated its name, and would have removed it at an orderly exit. If the
 broker does not answer, its directories stay.
 
-Nested embedded brokers keep their files in the directory of their job.
+Nested embedded brokers need none of this: see ``environment/temporary_rundir.py``.
 """
 
 from __future__ import annotations

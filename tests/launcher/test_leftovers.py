@@ -172,6 +172,14 @@ def test_a_broker_is_killed_when_it_has_just_emptied_its_directory(rundir, tmp_p
     assert not list(tmp_path.glob("flux-abcdef*"))
 
 
+def test_a_discarded_directory_is_removed_even_if_its_old_name_is_in_use(rundir, tmp_path):
+    prepared, nested = claimed(rundir), recorded_directory(rundir, tmp_path)
+    nested.rename(f"{nested}{scratch.DISCARDED}")
+    nested.mkdir(0o700)
+    remove_leftovers([prepared])
+    assert list(tmp_path.glob("flux-abcdef*")) == [nested]
+
+
 def test_a_nested_directory_that_cannot_be_removed_keeps_its_name(rundir, tmp_path):
     claimed(rundir)
     nested = recorded_directory(rundir, tmp_path)
