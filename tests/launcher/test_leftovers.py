@@ -188,6 +188,27 @@ def test_a_nested_directory_that_cannot_be_removed_keeps_its_name(rundir, tmp_pa
     assert list(tmp_path.glob("flux-abcdef*")) == [nested]
 
 
+def test_renaming_replaces_no_directory_of_others(rundir, tmp_path):
+    claimed(rundir)
+    nested = recorded_directory(rundir, tmp_path)
+    other = Path(f"{nested}{scratch.DISCARDED}")
+    other.mkdir()
+    assert Cleanup.of(str(nested)).remove()
+    assert list(tmp_path.glob("flux-abcdef*")) == [other]
+
+
+def test_renaming_back_replaces_no_directory_of_others(rundir, tmp_path):
+    def take_the_name_and_fail(*_):
+        nested.mkdir()
+        raise PermissionError
+
+    claimed(rundir)
+    nested = recorded_directory(rundir, tmp_path)
+    with mock.patch("pytest_flux.embedded.broker.boot.rundir.remove_tree", take_the_name_and_fail):
+        assert not Cleanup.of(str(nested)).remove()
+    assert not os.listdir(nested)
+
+
 def test_a_broker_does_not_rename_a_directory_that_has_replaced_its_own(rundir, tmp_path):
     claimed(rundir)
     nested = recorded_directory(rundir, tmp_path)

@@ -62,7 +62,7 @@ class Cleanup(NamedTuple):
             remove_tree(path, self.identity)
         except OSError:
             if path != self.path:
-                os.rename(path, self.path)
+                _rename_exclusively(path, self.path)
             raise
 
     def _rename_if_recorded(self) -> str:
@@ -74,9 +74,15 @@ class Cleanup(NamedTuple):
         with suppress(OSError):
             status = os.lstat(self.path)
             if (status.st_dev, status.st_ino) == self.identity and os.path.islink(f"{self.path}/{scratch.MARK}"):
-                os.rename(self.path, self.path + scratch.DISCARDED)
+                _rename_exclusively(self.path, self.path + scratch.DISCARDED)
                 return self.path + scratch.DISCARDED
         return self.path
+
+
+def _rename_exclusively(directory: str, target: str) -> None:
+    """rename(2) replaces an empty directory, so create our own first. Raises OSError if the name is taken."""
+    os.mkdir(target, 0o700)
+    os.rename(directory, target)
 
 
 def _check_database_unused(path: str) -> None:
