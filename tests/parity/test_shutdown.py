@@ -188,10 +188,13 @@ def test_shutdown_tells_what_happens(engine: Engine) -> None:
                 break
             except FileNotFoundError:
                 continue
+        # flux-core starts the shutdown before it subscribes to its own log, and so can miss the first transitions.
+        # This command's request is queued behind that subscription.
+        flux.rpc("runat.push", {"name": "cleanup", "commands": ["flux getattr rank"]}).get(WAIT)
         shutdown = flux.rpc("shutdown.start", {"loglevel": 6}, streaming=True, timeout=WAIT)
         lines = [answer["log"] for answer in shutdown]
         # It is told to the end; the broker waits for who is told.
-        assert any(line.startswith("broker.info[0]: cleanup-none: cleanup->shutdown") for line in lines)
+        assert any(line.startswith("broker.info[0]: cleanup-success: cleanup->shutdown") for line in lines), lines
         assert "broker.err[1]: rc3.0: bad\n" in lines or "broker.err[0]: rc3.0: bad\n" in lines
         assert lines[-1].startswith("broker.info[0]: rc3-success: finalize->goodbye")
         outcome = running.finish()
