@@ -22,9 +22,6 @@ OUTSIDE = "outside"
 MARK = ".pytest-flux-nested"
 """The link in a recorded directory that leads back to the run directory with the record."""
 
-DISCARDED = ".pytest-flux-discarded"
-"""The suffix that a broker adds to the name of a recorded directory while it removes that directory."""
-
 FINDINGS = "pytest-flux-findings"
 """The file of ``findings/log.py``."""
 

@@ -127,23 +127,15 @@ def _recorded(rundir: str) -> list[str]:
     for link in _entries(links):
         try:
             path = os.readlink(f"{links}/{link}")
+            status = os.lstat(path)
         except OSError:
             continue
-        paths += [each for each in (path, path + scratch.DISCARDED) if _may_remove(each, rundir)]
+        parent, name = os.path.split(path)
+        is_socket = stat.S_ISSOCK(status.st_mode) and parent == rundir
+        is_rundir = _matches(_RECORDED_DIRECTORY, name) and _is_private_directory(status)
+        if is_socket or (is_rundir and _is_marked(path, rundir)):
+            paths.append(path)
     return paths
-
-
-def _may_remove(path: str, rundir: str) -> bool:
-    """Whether a recorded path is a socket in ``rundir``, or the run directory of a nested instance."""
-    try:
-        status = os.lstat(path)
-    except OSError:
-        return False
-    parent, name = os.path.split(path)
-    if stat.S_ISSOCK(status.st_mode):
-        return parent == rundir
-    is_rundir = _matches(_RECORDED_DIRECTORY, name.removesuffix(scratch.DISCARDED)) and _is_private_directory(status)
-    return is_rundir and (name.endswith(scratch.DISCARDED) or _is_marked(path, rundir))
 
 
 def _is_marked(path: str, rundir: str) -> bool:

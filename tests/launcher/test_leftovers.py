@@ -1,20 +1,16 @@
 """An existing run directory is left as it was found, however the instance ends."""
 
 import os
-import shutil
-import signal
 import socket
 import subprocess
 import sys
 import time
 from pathlib import Path
-from unittest import mock
 
 import psutil
 import pytest
 
 import pytest_flux
-from pytest_flux.embedded.broker.boot.rundir import Cleanup
 from pytest_flux.environment import scratch
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
 from pytest_flux.launcher import leftovers, sweeper
@@ -137,6 +133,18 @@ def test_a_forged_record_does_not_remove_an_empty_directory(rundir, tmp_path):
     assert victim.exists()
 
 
+def test_a_name_like_that_of_a_nested_directory_proves_nothing(rundir, tmp_path):
+    prepared, nested = claimed(rundir), tmp_path / "flux-abcdef"
+    nested.mkdir(0o700)
+    scratch.record(str(rundir), str(nested))
+    other = tmp_path / "flux-abcdef.pytest-flux-discarded"
+    other.mkdir(0o700)
+    (other / "data").touch()
+    remove_leftovers([prepared, *prepared.nested()])
+    assert not nested.exists()
+    assert (other / "data").exists()
+
+
 def test_the_nested_directories_of_the_next_session_are_spared(rundir):
     first, second, nested = claimed(rundir), claimed(rundir), rundir / "flux-abcdef"
     nested.mkdir(0o700)
@@ -145,78 +153,6 @@ def test_the_nested_directories_of_the_next_session_are_spared(rundir):
     assert nested.exists()
     remove_leftovers(second.nested())
     assert not nested.exists()
-
-
-KILLED_BEFORE_RMDIR = """
-import os, signal, sys
-from pytest_flux.embedded.broker.boot.rundir import Cleanup
-
-os.rmdir = lambda _: os.kill(os.getpid(), signal.SIGKILL)
-Cleanup.of(sys.argv[1]).remove()
-"""
-
-
-def recorded_directory(rundir, parent):
-    nested = parent / "flux-abcdef"
-    nested.mkdir(0o700)
-    (nested / "data").touch()
-    scratch.record(str(rundir), str(nested))
-    return nested
-
-
-def test_a_broker_is_killed_when_it_has_just_emptied_its_directory(rundir, tmp_path):
-    prepared, nested = claimed(rundir), recorded_directory(rundir, tmp_path)
-    assert subprocess.run([sys.executable, "-c", KILLED_BEFORE_RMDIR, nested]).returncode == -signal.SIGKILL
-    assert [os.listdir(each) for each in tmp_path.glob("flux-abcdef*")] == [[]]
-    remove_leftovers([prepared])
-    assert not list(tmp_path.glob("flux-abcdef*"))
-
-
-def test_a_discarded_directory_is_removed_even_if_its_old_name_is_in_use(rundir, tmp_path):
-    prepared, nested = claimed(rundir), recorded_directory(rundir, tmp_path)
-    nested.rename(f"{nested}{scratch.DISCARDED}")
-    nested.mkdir(0o700)
-    remove_leftovers([prepared])
-    assert list(tmp_path.glob("flux-abcdef*")) == [nested]
-
-
-def test_a_nested_directory_that_cannot_be_removed_keeps_its_name(rundir, tmp_path):
-    claimed(rundir)
-    nested = recorded_directory(rundir, tmp_path)
-    with mock.patch("pytest_flux.embedded.broker.boot.rundir.remove_tree", side_effect=PermissionError):
-        assert not Cleanup.of(str(nested)).remove()
-    assert list(tmp_path.glob("flux-abcdef*")) == [nested]
-
-
-def test_renaming_replaces_no_directory_of_others(rundir, tmp_path):
-    claimed(rundir)
-    nested = recorded_directory(rundir, tmp_path)
-    other = Path(f"{nested}{scratch.DISCARDED}")
-    other.mkdir()
-    assert Cleanup.of(str(nested)).remove()
-    assert list(tmp_path.glob("flux-abcdef*")) == [other]
-
-
-def test_renaming_back_replaces_no_directory_of_others(rundir, tmp_path):
-    def take_the_name_and_fail(*_):
-        nested.mkdir()
-        raise PermissionError
-
-    claimed(rundir)
-    nested = recorded_directory(rundir, tmp_path)
-    with mock.patch("pytest_flux.embedded.broker.boot.rundir.remove_tree", take_the_name_and_fail):
-        assert not Cleanup.of(str(nested)).remove()
-    assert not os.listdir(nested)
-
-
-def test_a_broker_does_not_rename_a_directory_that_has_replaced_its_own(rundir, tmp_path):
-    claimed(rundir)
-    nested = recorded_directory(rundir, tmp_path)
-    cleanup = Cleanup.of(str(nested))
-    nested.rename(tmp_path / "moved")
-    shutil.copytree(tmp_path / "moved", nested, symlinks=True)
-    cleanup.remove()
-    assert (nested / "data").exists()
 
 
 KILLS_DURING_REMOVAL = f"""

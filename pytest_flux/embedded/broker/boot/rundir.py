@@ -51,38 +51,10 @@ class Cleanup(NamedTuple):
             return True
         try:
             _check_database_unused(f"{self.path}/{DATABASE}")
-            self._remove_tree()
+            remove_tree(self.path, self.identity)
         except OSError:
             return False
         return True
-
-    def _remove_tree(self) -> None:
-        path = self._rename_if_recorded()
-        try:
-            remove_tree(path, self.identity)
-        except OSError:
-            if path != self.path:
-                _rename_exclusively(path, self.path)
-            raise
-
-    def _rename_if_recorded(self) -> str:
-        """Return the path to remove.
-
-        If we are killed, the enclosing instance removes the rest, but only with proof that the directory is ours. The
-        mark is deleted before the directory, so the name has to serve as that proof.
-        """
-        with suppress(OSError):
-            status = os.lstat(self.path)
-            if (status.st_dev, status.st_ino) == self.identity and os.path.islink(f"{self.path}/{scratch.MARK}"):
-                _rename_exclusively(self.path, self.path + scratch.DISCARDED)
-                return self.path + scratch.DISCARDED
-        return self.path
-
-
-def _rename_exclusively(directory: str, target: str) -> None:
-    """rename(2) replaces an empty directory, so create our own first. Raises OSError if the name is taken."""
-    os.mkdir(target, 0o700)
-    os.rename(directory, target)
 
 
 def _check_database_unused(path: str) -> None:
