@@ -5,6 +5,9 @@ either engine. If an embedded instance gives another result, that follows a line
 of the difference (``differences.py``). A result is the output of the script, then the sorted lines of standard error,
 the exit code if that is not 0, and the processes that the script leaves running.
 
+A shell prints ``Terminated`` or the like only if the signal hits a running child. A script that expects such a line
+must therefore wait in one long ``sleep``, not in a loop of short ones.
+
 ``python -m tests.parity.scripting [PATTERN]`` runs all scripts, or those whose title has the pattern, on the real
 Flux that PYTEST_FLUX_SYSTEM names, and writes their results into the files.
 """
