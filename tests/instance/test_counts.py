@@ -19,6 +19,12 @@ NEEDS_GPUS = pytest.mark.since(SIMPLE_GPUS.since, "its sched-simple has no GPUs"
 FREE = "flux resource list -s free -no '{nnodes} {ncores} {ngpus}'"
 
 
+@pytest.fixture(autouse=True)
+def no_bashrc(monkeypatch):
+    """A top-level bash whose input is a socket, as in a broker's cleanup, assumes rshd and reads ~/.bashrc."""
+    monkeypatch.setenv("SHLVL", "1")
+
+
 @pytest.fixture
 def one_cpu():
     """Bind this process, and so its instances, to one CPU where that is possible."""
