@@ -1,5 +1,6 @@
 """Commands that end the jobs before rc3: cancel those that are running, and start no others."""
 
+import os
 from typing import Any
 
 from flux.modprobe import task
@@ -17,4 +18,5 @@ COMMANDS = (
 @task("push-cleanup", ranks="0")  # type: ignore[untyped-decorator]
 def end_jobs_first(context: Any) -> None:  # noqa: ANN401 - Flux has no types
     """Register the commands that end all jobs. The broker runs them before rc3."""
-    context.rpc("runat.push", {"name": "cleanup", "commands": list(COMMANDS)}).get()
+    if "FLUX_DISABLE_JOB_CLEANUP" not in os.environ:
+        context.rpc("runat.push", {"name": "cleanup", "commands": list(COMMANDS)}).get()
