@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.client.releases import is_real_broker
 from pytest_flux.client.resources import ResourceList
 from pytest_flux.findings import Finding
 from pytest_flux.protocol.config_tables import queue_policies
 from pytest_flux.protocol.constraint import Node, compile_constraint
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_request import counted, requested
-from pytest_flux.protocol.job_state import CLEANUP, DEPEND, PRIORITY, SCHED
+from pytest_flux.protocol.job_state import CLEANUP, DEPEND, PRIORITY, RUN, SCHED
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, system_attributes
 from pytest_flux.protocol.resource_set import ResourceSet
 
@@ -27,11 +28,14 @@ def why_active(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[A
     The fact completes the sentence "the job is ...". A normal wait is only a guess at the cause of a stall.
     """
     state, names = job["state"], [event["name"] for event in events]
+    is_recovered = _is_recovered(flux, timeout)
     if state == DEPEND:
         dependencies = ", ".join(map(_dependency, job.get("dependencies", ())))
         fact = f"waiting for its dependency {dependencies}" if dependencies else "waiting for a dependency"
+        if is_recovered:
+            fact += ", and a recovered instance runs no jobs"
         return Finding("job-pending", fact, is_guess=True)
-    if state in (PRIORITY, SCHED) and _is_recovered(flux, timeout):
+    if state in (PRIORITY, SCHED) and is_recovered:
         fact = "waiting because a recovered instance runs no jobs, unlike one that is restarted with statedir="
         remedy = "replace recovery=DIR with statedir=DIR, or recovery=DUMP with attrs={'content.restore': DUMP}"
         return Finding("nodes-unavailable", fact, remedy)
@@ -45,7 +49,13 @@ def why_active(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[A
             return Finding("job-held", "held because its priority is 0")
         return _pending_reason(flux, job["id"], jobspec, timeout)
     where = f" on {ranks_text(job['ranks'])}" if job.get("ranks") else ""
-    if names.count("prolog-start") > names.count("prolog-finish"):
+    is_in_prolog = names.count("prolog-start") > names.count("prolog-finish")
+    if is_recovered:
+        fact = "active because a recovered instance runs no jobs, prologs or epilogs"
+        if state == RUN and is_real_broker(flux, timeout):
+            fact += '; with broker="embedded", a job that was running is FAILED'
+        return Finding("job-pending" if is_in_prolog or state == CLEANUP else "job-running", fact, is_guess=True)
+    if is_in_prolog:
         return Finding("job-pending", f"waiting for its prolog{where}", is_guess=True)
     if state == CLEANUP:
         has_epilog = names.count("epilog-start") > names.count("epilog-finish")

@@ -51,15 +51,20 @@ def version_without(flux: Connection, feature: Feature) -> str:
     from pytest_flux.protocol.release import parse_release
 
     version: str = flux.rpc("attr.get", {"name": "version"}).get()["value"]
-    if feature.is_in(parse_release(version)):
+    # An embedded broker reports the version of the site that it models.
+    if feature.is_in(parse_release(version)) or not is_real_broker(flux):
         return ""
+    return version
+
+
+def is_real_broker(flux: Connection, timeout: float | None = None) -> bool:
+    """Whether the broker is flux-core's. Raises OSError."""
     try:
-        # An embedded broker reports the version of the site that it models. Only it has this method.
-        flux.rpc("connector-local.lenient", {"text": "", "forwarded": False}).get()
+        # Only an embedded broker has this method.
+        flux.rpc("connector-local.lenient", {"text": "", "forwarded": False}).get(timeout)
     except FluxError as error:
-        if error.errnum in (errno.ENOSYS, errno.EPERM):
-            return version
-    return ""
+        return error.errnum in (errno.ENOSYS, errno.EPERM)
+    return False
 
 
 def require_journal(flux: Connection) -> None:
