@@ -158,7 +158,7 @@ def _marked(mark: bytes) -> Iterator[psutil.Process]:
 def record(pattern: str = "") -> None:
     """See the module."""
     os.environ["PATH"] = os.path.dirname(os.environ["PYTEST_FLUX_SYSTEM"]) + os.pathsep + os.environ["PATH"]
-    with pytest_flux.start(size=2, broker="system") as instance:
+    with pytest_flux.start(size=2, cores=2, broker="system") as instance:
         for path in sorted(DIRECTORY.glob("*.txt")):
             scripts = read(path)
             for index, script in enumerate(scripts):

@@ -24,10 +24,10 @@ SCRIPTS = [
 
 @pytest.fixture(scope="module")
 def instance(engine: Engine) -> Iterator[FluxInstance]:
-    """Two brokers that all scripts share: each ends what it has left."""
+    """Two brokers that all scripts share: each ends what it has left. Some need two cores on each node."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", engine.environ()["PATH"])
-        with pytest_flux.start(size=2, broker=engine.name, scheduler="simple") as running:
+        with pytest_flux.start(size=2, cores=2, broker=engine.name, scheduler="simple") as running:
             yield running
 
 
