@@ -1,4 +1,4 @@
-"""Find out quickly, without changing it, whether saved state is empty or has lost its end.
+"""Find out quickly, without changing it, whether saved state is empty, has lost its end, or is no dump.
 
 Each function returns a description of the damage, or "" if it has found none. Errors of reading a file are left to
 the broker, which reports them when it starts.
@@ -12,7 +12,7 @@ from typing import IO
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.storage.dump_archive import PIECE, Pieces, UnsupportedFormat, read_archive
-from pytest_flux.storage.tar import BLOCK
+from pytest_flux.storage.tar import BLOCK, Member, TarDecoder
 from pytest_flux.system.current_process import open_descriptors
 from pytest_flux.system.unpatched import open, os
 
@@ -23,15 +23,19 @@ _TAR_SIGNATURE, _TAR_SIGNATURE_OFFSET = b"ustar", 257
 _CPIO_SIGNATURE = b"0707"
 _SQLITE_SIGNATURE = b"SQLite format 3\0"
 _SQLITE_HEADER_SIZE = 100
+_MOST_FILES_OF_A_STATEDIR = 100
 
 
 def find_archive_damage(path: str) -> str:
-    """Examine a dump. Beyond EXAMINED_MAX, look only at its end, and only if it is not compressed."""
+    """Examine a dump. Beyond EXAMINED_MAX, look for damage only at its end, and only if it is not compressed."""
     # Reading a pipe would take the data away from the broker.
     if not os.path.isfile(path):
         return ""
     # Python may have been built without the module for a compression that an installed Flux can read.
     with suppress(OSError, ImportError, UnsupportedFormat), open(path, "rb") as file:
+        if _is_packed_statedir(file):
+            return "the archive contains a statedir, not a dump; unpack it, and use that directory instead"
+        file.seek(0)
         if os.fstat(file.fileno()).st_size <= EXAMINED_MAX:
             return _examine_members(file)
         if file.read(BLOCK).startswith(_TAR_SIGNATURE, _TAR_SIGNATURE_OFFSET):
@@ -40,6 +44,22 @@ def find_archive_damage(path: str) -> str:
             if bytes(2 * BLOCK) not in file.read():
                 return "the archive is truncated: it has no end marker"
     return ""
+
+
+def _is_packed_statedir(file: IO[bytes]) -> bool:
+    """Look for the database among the first members. A dump writes the dots of a key as slashes, so it has none."""
+    decoder, size = TarDecoder(), 0
+    with suppress(ProtocolError):
+        for piece in Pieces(file):
+            for event in decoder.receive(piece):
+                if decoder.members > _MOST_FILES_OF_A_STATEDIR:
+                    return False
+                if isinstance(event, Member) and os.path.basename(event.name) == "content.sqlite":
+                    return True
+            size += len(piece)
+            if size > EXAMINED_MAX:
+                break
+    return False
 
 
 def _examine_members(file: IO[bytes]) -> str:
@@ -91,7 +111,12 @@ def find_database_damage(path: str) -> str:
         return "the database has no valid header"
     page_size, pages = int.from_bytes(header[16:18], "big"), int.from_bytes(header[28:32], "big")
     expected = pages * (1 << 16 if page_size == 1 else page_size)
-    return f"the database is truncated: it has {size} of {expected} bytes" if size < expected else ""
+    if size < expected:
+        return f"the database is truncated: it has {size} of {expected} bytes"
+    # The first page has only the schema. Until SQLite's first checkpoint, all tables are in the log.
+    if pages == 1:
+        return "the database has no tables; if it is a copy, also copy the file content.sqlite-wal"
+    return ""
 
 
 def _is_open_here(status: os.stat_result) -> bool:

@@ -40,6 +40,9 @@ NOT_DAMAGED = {
     "tar and checksum": DUMP + b"0123abcd  dump.tar\n",
     "gzip and checksum": GZIP + b"0123abcd  dump.tar\n",
     "zip": b"PK\x03\x04" + DUMP,
+    "pzstd": b"\x50\x2a\x4d\x18" + DUMP,
+    "legacy lz4": b"\x02\x21\x4c\x18" + DUMP,
+    "lzop": b"\x89LZO" + DUMP,
     "cpio": b"070707" + DUMP,
     "no archive": b"some text\n",
 }
@@ -67,6 +70,43 @@ def test_archives_over_the_limit(tmp_path, monkeypatch):
     assert "no end marker" in examine(tmp_path, members)
     assert examine(tmp_path, members + bytes(1024) + b"checksum\n") == ""
     assert examine(tmp_path, gzip.compress(members)) == ""
+
+
+def pack(names, mode="w", size=10):
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode=mode) as archive:
+        for name in names:
+            member = tarfile.TarInfo(name)
+            member.size = size
+            archive.addfile(member, io.BytesIO(os.urandom(size)))
+    return packed.getvalue()
+
+
+@pytest.mark.parametrize("mode", ["w", "w:gz"])
+@pytest.mark.parametrize("directory", ["", "./", "var/lib/flux/"])
+def test_a_packed_statedir(tmp_path, mode, directory):
+    names = [f"{directory}content.sqlite-wal", f"{directory}content.sqlite"]
+    assert "a statedir, not a dump; unpack it" in examine(tmp_path, pack(names, mode))
+
+
+@pytest.mark.parametrize("mode", ["w", "w:gz"])
+def test_a_packed_statedir_over_the_limit(tmp_path, monkeypatch, mode):
+    monkeypatch.setattr(damage, "EXAMINED_MAX", PIECE)
+    assert "statedir" in examine(tmp_path, pack(["state/content.sqlite"], mode, size=2 * PIECE))
+
+
+def test_a_key_with_the_name_of_the_database(tmp_path):
+    assert examine(tmp_path, pack(["backup/content/sqlite"])) == ""
+
+
+def test_a_database_without_its_log(tmp_path):
+    (copy := tmp_path / "copy").mkdir()
+    with closing(sqlite3.connect(tmp_path / "content.sqlite")) as database:
+        database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE objects (hash)")
+        subprocess.run(["cp", "content.sqlite", "content.sqlite-wal", copy], cwd=tmp_path, check=True)
+    assert damage.find_database_damage(str(copy / "content.sqlite")) == ""
+    (copy / "content.sqlite-wal").unlink()
+    assert "also copy the file content.sqlite-wal" in damage.find_database_damage(str(copy / "content.sqlite"))
 
 
 def test_a_pipe_is_not_opened(tmp_path):
