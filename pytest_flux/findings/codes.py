@@ -17,6 +17,8 @@ ERROR = "error"
 
 OBSERVED = "observed"
 """The title of all causes."""
+OF_CALLS = frozenset({"command-failed", "request-failed"})
+"""The causes that come from the table of ``failed_calls.py``, and need no search."""
 _NOT_PORTABLE = "may not pass on a real Flux"
 
 PEDANTIC_OPTION = "--flux-pedantic"
