@@ -251,20 +251,20 @@ Compatible test suites
 ----------------------
 
 In a `selection of 163 files <../tests/parity/selected_files.txt>`_ from flux-core 0.88's suite, flux-core itself
-passes 5,555 tests and fails none. Compared test by test, the embedded broker of pytest-flux 1.0.0 passes 5,265 of
-those, and fails the other 290. Both skip two further tests, and three whole files.
+passes 5,553 tests and fails 2. **The embedded broker of pytest-flux 1.1.2 passes 5,269 of those 5,553.**
+``tests/parity/differences.py`` gives the cause of each of the other 284.
 
-Each file ran once on each broker, as an ordinary user on a busy machine with two cores. For the embedded broker, the
-directory of our ``flux-broker`` came first in ``FLUX_EXEC_PATH_PREPEND``. The files use flux-core's own commands, so
-this says nothing about our ``flux`` command. Load may explain some failures: nine of those tests passed when their
-files ran again, one at a time, on the embedded broker of pytest-flux 1.1.
+The counts depend on the setup. Each file ran once on each broker, three files at a time, as an ordinary user on two
+otherwise idle cores. The run did not include the programs in flux-core's ``doc/man3/example``. The files use
+flux-core's own commands, so the result says nothing about our ``flux`` command.
 
-Both counts depend on the set-up. Both runs used one source tree, without Fluxion and with MPICH's ``mpiexec.hydra``
-on ``PATH``. All of its test programs were built, including those in ``src/common/libtap``, ``libpmi``,
-``libsubprocess``, ``t`` and ``doc/man3/example``.
+To repeat the comparison, build flux-core with its test programs, including those in ``src/common/libtap``,
+``libpmi``, ``libsubprocess`` and ``t``. For the embedded broker, put the directory of our ``flux-broker`` first in
+``FLUX_EXEC_PATH_PREPEND``.
 
 The following suites run unmodified on the embedded broker with the ``bindings`` extra. Every test has the same
-outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too.
+outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too. The
+versions of the suites were not recorded, and newer ones can have other tests, as flux-mcp does.
 
 .. list-table::
    :header-rows: 1
@@ -313,9 +313,8 @@ outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failu
        flux-core 0.88 rejects the default task count; pass
        ``ResourceSpecV1(process_count=1, cpu_cores_per_process=1)``
 
-With ``--pedantic``, five more tests fail. Four pysqa tests have races: they expect a job to be running just after
-submitting it, or cancel a job after canceling its dependency. One flux-schedbench test configures the
-``[modules]`` table, which embedded brokers ignore.
+With ``--pedantic``, two more tests fail. pysqa's ``test_flux_dependencies`` has a race: it cancels a job after
+canceling its dependency. One flux-schedbench test configures the ``[modules]`` table, which embedded brokers ignore.
 
 maestrowf needs a queue named ``pdebug``, and named queues must be started explicitly:
 
@@ -324,8 +323,9 @@ maestrowf needs a queue named ``pdebug``, and named queues must be started expli
     $ flux-start -s2 --conf='queues.pdebug={{}}' --conf='policy.jobspec.defaults.system.queue="pdebug"' \\
         sh -c 'flux queue start --all && pytest tests/integration/test_flux.py'
 
-flux-accounting and flux-schedbench must be configured first (``./configure`` looks for flux-core). They also need the
-``PYTHONPATH`` from their ``t/Makefile.am``.
+flux-accounting and flux-schedbench must be configured first (``./configure`` looks for flux-core), and need the
+``PYTHONPATH`` from their ``t/Makefile.am``. flux-accounting must also be built, because some of its scripts call a
+compiled program.
 
 Some suites have extra requirements: ``'pytest<8'`` (Parsl), ``pytest-cov`` (maestrowf), ``'fastmcp<3'`` (flux-mcp),
 and ``mpi4py mpich pysqa==0.4.4 h5py pygraphviz networkx ipython`` (executorlib).
@@ -340,7 +340,7 @@ def render() -> dict[str, str]:
         "findings.rst": _findings(),
         "embedded.rst": _embedded(),
         "environment.rst": _environment(),
-        "install.rst": _versions(),
+        "platforms.rst": _versions(),
     }
 
 
@@ -365,9 +365,9 @@ def _versions() -> str:
     rows = "".join(
         f"   * - {each.title}\n     - {each.since}\n     - {each.otherwise}\n"
         for each in sorted(features, key=lambda each: parse_release(each.since))
-        if parse_release(each.since) >= parse_release(release_features.SUPPORT.since)
+        if parse_release(each.since) > parse_release(release_features.SUPPORT.since)
     )
-    start, header, rest = (DOCS / "install.rst").read_text(encoding="utf-8").partition("- With older releases\n")
+    start, header, rest = (DOCS / "platforms.rst").read_text(encoding="utf-8").partition("- With older releases\n")
     return start + header + rows + rest[rest.index("\n\n") + 1 :]
 
 

@@ -108,7 +108,7 @@ def _uses_release(source: str, release: str) -> bool:
     return any(isinstance(value, str) and re.search(rf"\b{re.escape(release)}\b", value) for value in values)
 
 
-@pytest.mark.parametrize("page", ["reference.rst", "embedded.rst", "install.rst"])
+@pytest.mark.parametrize("page", ["reference.rst", "embedded.rst", "platforms.rst"])
 def test_written_pages_are_current(page: str) -> None:
     pages = runpy.run_path(str(DOCS / "reference.py"))["render"]()
     assert (DOCS / page).read_text(encoding="utf-8") == pages[page], "run: python docs/reference.py"

@@ -29,8 +29,10 @@ class Difference(NamedTuple):
 
     ``system_only`` matches lines that only real brokers print on stderr, and ``varying`` the parts of a tool's output
     that differ. ``lost`` lists, by file and number, the tests of flux-core's suite that fail for this reason; a test
-    that fails because an earlier one did is listed with that one. ``since`` and ``until`` are the first and last
-    flux-core releases that differ, if not all supported releases do.
+    that fails because an earlier one did is listed with that one. The tests of ``t4000`` are numbered differently in
+    each run, so they are listed as test 1 of the script in ``t/issues/`` that they run: ``t4182``, ``t4379`` and
+    ``t4583``. ``since`` and ``until`` are the first and last flux-core releases that differ, if not all supported
+    releases do.
     """
 
     kind: str
@@ -76,7 +78,7 @@ DIFFERENCES = {
         RACE,
         "Rank 0 notices a dead child immediately.",
         "It notices at the next message to that child.",
-        lost="t4583 1",
+        lost="t4583 1",  # run by t4000
     ),
     "other ranks notice losses at once": Difference(
         UNDETECTED,
@@ -149,7 +151,7 @@ DIFFERENCES = {
     "one backing store": Difference(
         STRICT,
         "content-sqlite is the only `content.backing-module`.",
-        lost="t0011 5-8; t0044 40; t2010 13-16,18,21-22; t3200 13-15; t4379 1",
+        lost="t0011 5-8; t0044 40; t2010 13-16,18,21-22; t3200 13-15; t4379 1",  # t4379 is run by t4000
     ),
     "a temporary database has a journal": Difference(
         COSMETIC,
@@ -173,7 +175,7 @@ DIFFERENCES = {
         STRICT,
         "A nested instance keeps the order of its job's hosts in `resource.R`, even if `-Shostlist` gives another.",
         "The ranks follow the attribute.",
-        lost="t4182 1",
+        lost="t4182 1",  # run by t4000
     ),
     "no ZeroMQ": Difference(
         STRICT, "There are no ZeroMQ sockets or attributes.", lost="t0013 23-25,27-30,36,38,41-45,48-49; t0019 2,5-14"
@@ -242,7 +244,11 @@ DIFFERENCES = {
         " t3001 1-3,5-7",
     ),
     "tasks end with their shell": Difference(
-        LENIENT, "Killing a job shell kills its tasks.", "They keep running.", lost="t2406 21,37; t2612 4"
+        LENIENT,
+        "Killing a job shell kills its tasks.",
+        "They keep running.",
+        # Those of t2406 kill a task that has already ended with its shell.
+        lost="t2406 21,37,39-40,45; t2612 4",
     ),
     "signals reach what a task has left": Difference(
         LENIENT,
@@ -686,6 +692,12 @@ DIFFERENCES = {
         UNDETECTED,
         "A statedir has every submitted job after rank 0 has been killed.",
         "The jobs since the last checkpoint are lost.",
+    ),
+    "the output of a failing task is kept": Difference(
+        UNDETECTED,
+        "When `-o exit-on-error` or `-o exit-timeout=0` ends a job of several tasks, the output of the failing task "
+        "is complete.",
+        "The lines that this task has just printed are lost, unless the output goes to a file.",
     ),
     "jobs are scheduled at once": Difference(RACE, "A job has R as soon as it is submitted."),
     "eventlogs are committed at once": Difference(
