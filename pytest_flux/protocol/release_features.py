@@ -1,6 +1,6 @@
 """Everything that depends on the release of an installed flux-core.
 
-The table in ``docs/install.rst`` is generated from this module. Code names a feature, never a release. Differences
+The table in ``docs/platforms.rst`` is generated from this module. Code names a feature, never a release. Differences
 that a client can see in a broker's answers, and hide from the user, are handled in ``client/releases.py``.
 """
 
