@@ -4,19 +4,21 @@ Clients write it, because brokers see no usage errors, and cannot tell a mistake
 beside the file of ``log.py``. A loop may fail without end, so the table is rewritten under a lock instead of growing:
 it counts repeats, and keeps only the first and latest calls. Its space is reserved before a test can fill the disk.
 
-The first line of the file is the table in JSON. It only explains failures, so every error here is ignored. Writers
-may be programs that have mocked ``os`` or ``json``, so this module uses neither for the file, and avoids
+The first line of the file is the table in JSON. A writer must fail in its own way, so it ignores every error here.
+Writers may be programs that have mocked ``os`` or ``json``, so this module uses neither for the file, and avoids
 ``time.time()``.
 """
 
 from __future__ import annotations
 
+import errno
 import posix
 from contextlib import contextmanager, suppress
 
 from pytest_flux import _host
 from pytest_flux.environment import scratch
 from pytest_flux.feature_support.acting_for import acting_for
+from pytest_flux.feature_support.error_chain import chain_of
 from pytest_flux.feature_support.rejection_log import job_of
 from pytest_flux.protocol.json_value import compact_ascii, loads
 from pytest_flux.protocol.record import NamedTuple
@@ -28,6 +30,16 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 COMMAND, REQUEST = "command-failed", "request-failed"
+C_BINDINGS = "c-bindings"
+"""The code of an entry that is no call: a program has loaded Flux's C module, whose requests are not recorded."""
+
+DISCONNECTED = (errno.ECONNREFUSED, errno.ECONNRESET, errno.ENOTCONN, errno.EPIPE)
+"""The errors of a connection that was refused or lost."""
+
+_JOB_ID = (
+    # RFC 19. In ASCII, a word such as "future" or "frame2" is valid F58 too. The first ids have eight digits.
+    r"\b(?:(?:ƒ|f(?![a-z]+\d*\b))[1-9A-HJ-NP-Za-km-z]{4,11}|\d{8,20}|0x[0-9a-f]{7,16}|(?:[0-9a-f]{4}\.){3}[0-9a-f]{4})\b"
+)
 
 _FILE = "pytest-flux-failed-calls"
 _EMPTY = b"[]\n"
@@ -57,9 +69,33 @@ class FailedCall(NamedTuple):
     job: int | None = None
     repeats: int = 1
     when: float = 0.0
+    is_disconnected: bool = False
+    """Whether the connection was refused or lost. For dropped calls, whether that applies to all of them."""
+    has_other_ids: bool = False
+    """Whether some of the repeats concerned other jobs."""
 
     def _identity(self) -> tuple[object, ...]:
-        return self.code, self.name, self.status, self.message, self.caller, self.job
+        import re
+
+        name, message = (re.sub(_JOB_ID, "\0", text) for text in (self.name, self.message))
+        return self.code, name, self.status, message, self.caller, self.job is None, self.is_disconnected
+
+    def _plus(self, other: FailedCall) -> FailedCall:
+        """Count the repeats of a call with the same identity."""
+        differs = (self.name, self.message, self.job) != (other.name, other.message, other.job)
+        has_other_ids = differs or self.has_other_ids or other.has_other_ids
+        return self._replace(repeats=self.repeats + other.repeats, has_other_ids=has_other_ids)
+
+
+def is_disconnection(error: BaseException | None) -> bool:
+    """Whether an error is due to a connection that was refused or lost."""
+    for each in chain_of(error):
+        if isinstance(each, OSError):
+            # A broker that has exited may have removed its socket.
+            has_no_socket = each.errno == errno.ENOENT and str(each.filename).startswith("local://")
+            if each.errno in DISCONNECTED or has_no_socket:
+                return True
+    return False
 
 
 def record(call: FailedCall, uri: str) -> None:
@@ -100,15 +136,17 @@ def _merge(calls: list[FailedCall], new: FailedCall) -> list[FailedCall]:
     """Add a call. The first one of its code stays in front, and the others are ordered by their last repeat."""
     others = [each for each in calls if each.code != new.code]
     own = [each for each in calls if each.code == new.code]
-    index = next((index for index, each in enumerate(own) if each._identity() == new._identity()), None)
+    identity = new._identity()
+    index = next((index for index, each in enumerate(own) if each._identity() == identity), None)
     if index is None:
         own.append(new)
     elif index == 0:
-        own[0] = own[0]._replace(repeats=own[0].repeats + 1)
+        own[0] = own[0]._plus(new)
     else:
-        own.append(new._replace(repeats=own.pop(index).repeats + 1))
+        own.append(new._plus(own.pop(index)))
     if len(own) > _MOST_OF_A_CODE:
-        own[1:3] = [FailedCall(new.code, repeats=own[1].repeats + own[2].repeats)]
+        is_disconnected = own[1].is_disconnected and own[2].is_disconnected
+        own[1:3] = [FailedCall(new.code, repeats=own[1].repeats + own[2].repeats, is_disconnected=is_disconnected)]
     return others + own
 
 
@@ -165,6 +203,8 @@ class FailedCalls:
     def __init__(self) -> None:
         self.has_clients = False
         """Whether the current test has handed out the environment of the instance."""
+        self.is_lost = False
+        """Whether the table could not be read during the current test."""
         self._path = ""
         self._enclosing_job: int | None = None
 
@@ -186,11 +226,12 @@ class FailedCalls:
         with suppress(OSError, TypeError, ValueError), _locked(self._path) as fd:
             # If pytest itself runs in a job, the test's programs have the variables of that job.
             return [each._replace(job=None) if each.job == self._enclosing_job else each for each in _load(fd)]
+        self.is_lost = True
         return []
 
     def clear(self) -> None:
         """Empty the table, but keep its space."""
-        self.has_clients = False
+        self.has_clients = self.is_lost = False
         with suppress(OSError), _locked(self._path) as fd:
             if posix.pread(fd, len(_EMPTY), 0) != _EMPTY:
                 posix.pwrite(fd, _EMPTY, 0)

@@ -388,9 +388,4 @@ class Filters(Repeatable):
             raise ValueError(f"expected ACTION or ACTION:CODE; valid actions: {', '.join(self._ACTIONS)}")
         if colon and code not in CODES:
             raise ValueError(f"unknown code {code!r}; {nearest(code, CODES)}")
-        if action == "error" and code in ("command-failed", "request-failed"):
-            raise ValueError(
-                f"{code} only explains failed tests, and cannot be an error, because not every failure is recorded; "
-                "use error:rejected-submission, error:job-failed or check(strict=True)"
-            )
         return action + colon + code

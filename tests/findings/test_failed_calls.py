@@ -31,6 +31,35 @@ def counts(table):
     return [(each.name, each.repeats) for each in table.read()]
 
 
+@pytest.mark.parametrize(
+    ("first", "second", "is_repeat"),
+    [
+        ("ƒ2UzHM", "ƒayJyxh", True),
+        ("f2UzHM", "fayJYXH", True),
+        ("16777216", "1258291200000", True),
+        ("0x1000000", "0x12500000000", True),
+        ("job.0000.0000.0100.0000.R", "job.0000.0125.0000.0000.R", True),
+        ("finished", "future", False),
+        ("frame1", "frame2", False),
+        ("--count=1", "--count=2", False),
+    ],
+)
+def test_only_job_ids_may_differ_between_repeats(table, record, first, second, is_repeat):
+    record(f"flux jobs {first}")
+    record(f"flux jobs {second}")
+    assert [(each.repeats, each.has_other_ids) for each in table.read()] == (
+        [(2, True)] if is_repeat else [(1, False)] * 2
+    )
+
+
+@pytest.mark.parametrize("other", [None, 1, 2, 5])
+def test_dropped_calls_are_disconnected_only_if_all_were(table, tmp_path, other):
+    for number in range(20):
+        call = FailedCall(COMMAND, f"flux kvs get {number}", is_disconnected=number != other)
+        failed_calls.record(call, f"local://{tmp_path}/local-0")
+    assert [each.name for each in table.read() if not each.is_disconnected] == ([] if other is None else [""])
+
+
 def test_first_and_latest_calls_are_kept(table, record, tmp_path):
     [file] = tmp_path.iterdir()
     reserved = file.stat().st_size

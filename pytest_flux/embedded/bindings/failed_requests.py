@@ -1,4 +1,4 @@
-"""Record the failed requests whose error reaches the user's code, for the report of a failed test."""
+"""Record the failed requests whose error reaches the user's code, for the report and the filters of a test."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def record(uri: str, topic: str, errnum: int, text: str | None) -> None:
     if (frame := _find_caller(errnum)) is not None:
         caller = f"{frame.f_code.co_filename}:{frame.f_lineno}"
         call = failed_calls.FailedCall(failed_calls.REQUEST, topic, errnum, text or os.strerror(errnum), caller)
-        failed_calls.record(call, uri)
+        failed_calls.record(call._replace(is_disconnected=errnum in failed_calls.DISCONNECTED), uri)
 
 
 def _find_caller(errnum: int) -> FrameType | None:

@@ -27,6 +27,8 @@ COLOR = Option(
 
 last_error = ""
 """The latest error message of this process. If the command then fails, ``flux.py`` records the message."""
+last_cause: BaseException | None = None
+"""The exception that was being handled when that message was written."""
 
 
 class CommandError(Exception):
@@ -177,8 +179,8 @@ def print_error(text: str) -> None:
 
 def note_error(text: str) -> None:
     """Set the error to record. Pass "" after a rejected submission, which has a record of its own."""
-    global last_error  # noqa: PLW0603 - a process runs one command
-    last_error = text
+    global last_error, last_cause
+    last_error, last_cause = text, sys.exc_info()[1]
 
 
 def run_command(command: Command, argv: Sequence[str], parent: Options | None = None) -> int:

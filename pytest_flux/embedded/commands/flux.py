@@ -41,7 +41,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         status = _dispatch(sys.argv[1:])
         if status and command.last_error:
-            _record_failure(status, command.last_error)
+            _record_failure(status, command.last_error, command.last_cause)
         _flush()
     except KeyboardInterrupt:
         end_by_signal("SIGINT", _flush)
@@ -58,18 +58,18 @@ def main(argv: Sequence[str] | None = None) -> int:
     return end_program(status)
 
 
-def _record_failure(status: int, text: str) -> None:
-    """Record the error for the report of a failed test, because the caller may hide it."""
+def _record_failure(status: int, text: str, cause: BaseException | None) -> None:
+    """Record the error for the report and the filters of a test, because the caller may hide it."""
     # The command must fail in its own way, even if it has run out of descriptors or memory.
     try:
         import shlex
 
-        from pytest_flux.findings.failed_calls import COMMAND, FailedCall, record
+        from pytest_flux.findings.failed_calls import COMMAND, FailedCall, is_disconnection, record
 
         # argparse prints the usage before the error.
         lines = [line for line in text.splitlines() if line and not line.startswith(("usage: ", " "))]
         call = FailedCall(COMMAND, shlex.join(["flux", *sys.argv[1:]]), status, lines[0] if lines else text.strip())
-        record(call, login_node.instance_uri(os.environ))
+        record(call._replace(is_disconnected=is_disconnection(cause)), login_node.instance_uri(os.environ))
     except Exception:  # noqa: BLE001
         pass
 

@@ -14,8 +14,9 @@ _REPORTS = pytest.StashKey[list[pytest.TestReport]]()
 
 
 def findings_of(report: pytest.TestReport) -> list[Finding]:
-    """The findings that a report carries."""
-    return [Finding(**fields) for fields in getattr(report, "flux_findings", ())]
+    """The findings that a report carries, including the hidden errors of a passed test, which the summary omits."""
+    names = ("flux_findings", "flux_hidden_errors")
+    return [Finding(**fields) for name in names for fields in getattr(report, name, ())]
 
 
 def pytest_flux_logreport(config: pytest.Config, report: pytest.TestReport) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from pytest_flux.findings import Finding, log, text
-from pytest_flux.findings.codes import CAUSE, CODES, ERROR, GUEST_OPTION, PEDANTIC_OPTION
+from pytest_flux.findings.codes import CAUSE, CODES, ERROR, GUEST_OPTION, OF_CALLS, PEDANTIC_OPTION
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options
 from pytest_flux.plugin.verdict import filters
@@ -24,6 +24,8 @@ class Register:
     shown: list[Finding] = field(default_factory=list)
     suspected: list[Finding] = field(default_factory=list)
     """The findings that have explained a stall. A filter can make them errors, even if the test has recovered."""
+    hidden_errors: list[Finding] = field(default_factory=list)
+    """The failed commands and requests of a test that has passed, for the HTML page."""
     raised: set[tuple[str, str]] = field(default_factory=set)
     crashed: set[str] = field(default_factory=set)
     first_report: pytest.TestReport | None = None
@@ -42,16 +44,21 @@ class Register:
 
     def show(self, findings: Iterable[Finding]) -> list[Finding]:
         """Filter and order findings, and keep them for the terminal summary and the HTML page."""
-        kinds = filters.kinds_of(self.item.config, self.item)
-        found = text.arrange(each for each in findings if kinds[each.code] != filters.IGNORE)
+        found = self._arrange(findings)
         self.shown += found
         return found
+
+    def _arrange(self, findings: Iterable[Finding]) -> list[Finding]:
+        kinds = filters.kinds_of(self.item.config, self.item)
+        return text.arrange(each for each in findings if kinds[each.code] != filters.IGNORE)
 
     def show_for_stall(self, findings: Iterable[Finding]) -> list[Finding]:
         """Like :meth:`show`, while the test is still running."""
         found = self.show(findings)
         is_explained = any(not (each.is_guess or text.is_notice(each)) for each in found)
-        self.suspected += [each for each in found if not (is_explained and each.is_guess)]
+        # Failed calls are judged after the test function, so that a slow test gets the verdict of a fast one.
+        suspects = [each for each in found if each.code not in OF_CALLS]
+        self.suspected += [each for each in suspects if not (is_explained and each.is_guess)]
         return found
 
     def describe_errors(self, phase: Phase) -> str:
@@ -71,6 +78,10 @@ class Register:
     def add_evidence(self, phase: Phase, evidence: Evidence) -> None:
         """Add the findings to the report of a failure, and to the teardown report, which every test has."""
         found = [each for each in phase.findings if phase.failed or CODES[each.code].kind != CAUSE]
+        if phase.failed:
+            found += phase.hidden_errors
+        elif phase.hidden_errors:
+            self._show_for_passed_test(phase.hidden_errors, evidence)
         shown = self.show(found) if found else []
         if phase.failed:
             new = [each for each in shown if not any(_repeats(each, listed) for listed in phase.listed)]
@@ -82,9 +93,17 @@ class Register:
             if unique:
                 evidence.attach("flux_findings", *(each._asdict() for each in unique.values()))
                 evidence.attach("flux_options_to_try", *options_to_try(self.item.config, self.shown))
+            if hidden := [each for each in self.hidden_errors if (each.code, each.fact) not in unique]:
+                evidence.attach("flux_hidden_errors", *(each._asdict() for each in hidden))
             state_of(self.item.config).findings.clear()
             state_of(self.item.config).pedantic_facts.clear()
             del self.item.stash[_REGISTER]
+
+    def _show_for_passed_test(self, hidden_errors: list[Finding], evidence: Evidence) -> None:
+        self.hidden_errors = self._arrange(hidden_errors)
+        if shows_passed_tests(self.item.config):
+            for title, lines in text.report_sections(self.hidden_errors, is_verbose=is_verbose(self.item.config)):
+                evidence.add_section(Position.FINDINGS, f"flux: {title}", "\n".join(lines))
 
 
 _REGISTER = pytest.StashKey[Register]()
@@ -119,6 +138,11 @@ def _is_given(config: pytest.Config, option: str) -> bool:
 def is_verbose(config: pytest.Config) -> bool:
     """Whether reports should be complete instead of short."""
     return bool(config.getoption("verbose", 0) > 0)
+
+
+def shows_passed_tests(config: pytest.Config) -> bool:
+    """Whether pytest prints the reports of passed tests, as with ``-rP``."""
+    return not {"P", "A"}.isdisjoint(config.getoption("reportchars", ""))
 
 
 def _repeats(finding: Finding, listed: Finding) -> bool:

@@ -8,7 +8,7 @@ from itertools import zip_longest
 
 import pytest
 
-from pytest_flux.findings.codes import CAUSE, CODES, COVERED_BY_BARE_ERROR, ERROR, NOTICE
+from pytest_flux.findings.codes import CAUSE, CODES, COVERED_BY_BARE_ERROR, ERROR, NOTICE, OF_CALLS
 from pytest_flux.plugin.settings import markers, options
 from pytest_flux.settings.table import OPTIONS
 
@@ -61,8 +61,8 @@ def errors_of(item: pytest.Item) -> frozenset[str]:
 
 
 def has_a_cause(codes: Iterable[str]) -> bool:
-    """Whether one of the codes is a cause. If such a code is an error, passing tests must be searched too."""
-    return any(CODES[code].kind == CAUSE for code in codes)
+    """Whether one of the codes is a cause that needs a search. If it is an error, passing tests are searched too."""
+    return any(CODES[code].kind == CAUSE and code not in OF_CALLS for code in codes)
 
 
 def set_by_markers(item: pytest.Item) -> frozenset[str]:

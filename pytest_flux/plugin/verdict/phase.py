@@ -29,6 +29,8 @@ class Phase:
     """Why we have interrupted the test. It replaces the error, so set it in ``pytest_flux_phase_ended``."""
     findings: list[Finding] = field(default_factory=list)
     """The findings of a search. They count in addition to those that were reported."""
+    hidden_errors: list[Finding] = field(default_factory=list)
+    """The failed commands and requests of a test function that has passed. They are only shown."""
     listed: list[Finding] = field(default_factory=list)
     """The findings that the text of the failure contains, so that no section needs to repeat them."""
     failures: list[tuple[str, str]] = field(default_factory=list)

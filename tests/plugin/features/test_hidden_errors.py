@@ -112,6 +112,35 @@ def test_short_report_has_the_first_and_latest_errors(reports):
 
 
 @pytest.mark.slow
+def test_errors_that_differ_in_a_job_id_are_repeats(reports):
+    source = """
+        def test_tool(site):
+            for digit in "234":
+                quiet("jobs", f"f11111{digit}")
+            quiet("tree")
+            site.run("flux jobs f111115")
+            assert False
+    """
+    unknown, other = listed(reports(source)["test_tool"])
+    assert unknown == "`flux jobs f111112` failed 4 times with exit code 1: JobID f111112 unknown (the job id varies)"
+    assert other.startswith("`flux tree` failed")
+
+
+def test_exceptions_that_cannot_be_compared(reports):
+    source = """
+        class Diverged(Exception):
+            __hash__ = Exception.__hash__
+
+            def __eq__(self, other):
+                raise ValueError("ambiguous")
+
+        def test_tool(flux_instance):
+            raise Diverged from Diverged()
+    """
+    assert "ambiguous" not in reports(source)["test_tool"]
+
+
+@pytest.mark.slow
 @produces("request-failed")
 def test_requests(reports):
     source = """
@@ -316,13 +345,6 @@ def test_sandbox(reports):
             assert False
     """
     assert len(listed(reports(source)["test_tool"])) == 2
-
-
-@pytest.mark.parametrize("code", ["command-failed", "request-failed"])
-def test_error_filter_is_refused(run, code):
-    result = run("def test_it(flux_instance): pass", f"--flux-findings=error:{code}")
-    assert result.ret == pytest.ExitCode.USAGE_ERROR
-    result.stderr.fnmatch_lines([f"*{code} only explains failed tests*"])
 
 
 @pytest.mark.slow

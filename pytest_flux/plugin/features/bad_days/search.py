@@ -205,10 +205,14 @@ class BadDays:
         """Faults make jobs fail on purpose, so the search does not apply filters for causes."""
         is_shown = self._attempt is not None and self._attempt.has_instance and not self._attempt.is_hidden
         if is_shown and phase.is_test_call and phase.outcome == "passed":
+            from pytest_flux.findings.codes import OF_CALLS
             from pytest_flux.plugin.features.causes.unknown import OF_JOBS, Unknown, resolve
 
-            skipped = Unknown(OF_JOBS, "--flux-bad-days does not examine the jobs of a day with faults")
-            phase.findings += resolve([skipped], filters.errors_of(phase.item))
+            skipped = [
+                Unknown(OF_JOBS, "--flux-bad-days does not examine the jobs of a day with faults"),
+                Unknown(OF_CALLS, "--flux-bad-days does not examine the commands and requests of a day with faults"),
+            ]
+            phase.findings += resolve(skipped, filters.errors_of(phase.item))
 
     def pytest_flux_add_evidence(self, phase: Phase, evidence: Evidence) -> None:
         """Add the day to the report of a failure."""

@@ -8,22 +8,25 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pytest_flux.feature_support.error_chain import chain_of
-from pytest_flux.findings.codes import NOTICE
+from pytest_flux.findings.codes import NOTICE, OF_CALLS
 from pytest_flux.findings.text import is_notice
-from pytest_flux.plugin.features.causes import remedies, search
+from pytest_flux.plugin.features.causes import failed_calls, remedies, search
 from pytest_flux.plugin.features.causes.jobs import mark_retry
 from pytest_flux.plugin.features.causes.search import Scene
 from pytest_flux.plugin.features.causes.unknown import OF_WAITING_JOBS
 from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.timeout_pause import paused_timeout
+from pytest_flux.plugin.settings import options
 from pytest_flux.plugin.verdict import filters
+from pytest_flux.plugin.verdict.collection import shows_passed_tests
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from pytest_flux.findings import Finding
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.plugin.verdict.phase import Phase
 
 _ONLY_OF_LAST_RUN = ("no-jobs", "stand-in-unused")
 """A test that starts its instance again may still do what these findings miss."""
@@ -112,6 +115,15 @@ class Examination:
             # A failure that was retried keeps its own code too, for the filters that name that.
             found += [each for each in map(mark_retry, found) if each.code == "retried"]
         return [each for each in found if each.code != _ONCE_PER_RUN or self._is_first_to_hear()]
+
+    def add_failed_calls(self, phase: Phase) -> None:
+        """Read the failed commands and requests of a passed test, if a filter or a report needs them."""
+        config = self.item.config
+        instances = dict.fromkeys(list(self._of_ended), "instance") | users.instances_of(self.item)
+        if instances:
+            errors = filters.errors_of(self.item) & OF_CALLS
+            if errors or shows_passed_tests(config) or options.value_of(config, "report"):
+                failed_calls.add_to_passed_test(phase, instances, errors)
 
     def _is_first_to_hear(self) -> bool:
         """Tests that filter the code do not count: an error must fail each, and an ignored notice tells nobody."""

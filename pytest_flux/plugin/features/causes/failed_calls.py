@@ -10,9 +10,12 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pytest_flux.environment.login_node import instance_uri
+from pytest_flux.feature_support.bindings_choice import loaded_c_version
 from pytest_flux.findings import Finding, failed_calls
-from pytest_flux.findings.failed_calls import COMMAND, FailedCall
+from pytest_flux.findings.codes import OF_CALLS
+from pytest_flux.findings.failed_calls import C_BINDINGS, COMMAND, REQUEST, FailedCall
 from pytest_flux.findings.text import is_notice
+from pytest_flux.plugin.features.causes.unknown import Unknown, resolve
 from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.settings import resolve_settings
 from pytest_flux.protocol.fluid import f58
@@ -39,16 +42,52 @@ def find(
     places = {f"{frame.f_code.co_filename}:{line}" for each in printed for frame, line in walk_tb(each.__traceback__)}
     names = {each.lifecycle.findings.failed_calls: name for each, name in instances.items() if len(instances) > 1}
     for table, call in failed_calls.read_all():
-        if not call.name or not (call.caller in places or any(map(_pattern_of(call).search, texts))):
-            fact = "".join(each if each.isprintable() else repr(each)[1:-1] for each in _describe(call))
-            # Correct tools probe and retry, so a failed call is never proof of a cause.
-            yield Finding(call.code, fact, "", call.job, call.when, is_guess=True, instance=names.get(table, ""))
+        if call.code == C_BINDINGS:
+            continue
+        is_one_error = call.name and not call.has_other_ids
+        if not (is_one_error and (call.caller in places or any(map(_pattern_of(call).search, texts)))):
+            yield _finding_of(call, names.get(table, ""))
+
+
+def add_to_passed_test(phase: Phase, instances: Mapping[FluxInstance, str], errors: frozenset[str]) -> None:
+    """Add the failed calls in a test's instances, and a notice if a code in ``errors`` has no complete record."""
+    calls = failed_calls.read_all()
+    unknown: list[Unknown] = []
+    for instance, name in instances.items():
+        table = instance.lifecycle.findings.failed_calls
+        own = [call for each, call in calls if each is table]
+        for call in own:
+            if call.code == C_BINDINGS:
+                continue
+            finding = _finding_of(call, name if len(instances) > 1 else "")
+            # A correct tool loses its connection in an outage, or by chance when its batch job ends.
+            if call.code in errors and not call.is_disconnected:
+                phase.findings.append(finding)
+            else:
+                phase.hidden_errors.append(finding)
+        if instance.lifecycle.engine() != "embedded":
+            reason = "only embedded instances that were started for tests record failed commands and requests"
+            unknown.append(Unknown(OF_CALLS, reason))
+        elif table.is_lost:
+            unknown.append(Unknown(OF_CALLS, "the record of failed commands and requests could not be read"))
+        elif any(call.code == C_BINDINGS for call in own) or (REQUEST in errors and loaded_c_version()):
+            unknown.append(Unknown(frozenset({REQUEST}), "the C bindings of an installed Flux record no requests"))
+    phase.findings += resolve(unknown, errors)
+
+
+def _finding_of(call: FailedCall, instance: str) -> Finding:
+    fact = "".join(each if each.isprintable() else repr(each)[1:-1] for each in _describe(call))
+    if call.has_other_ids:
+        fact += " (the job id varies)"
+    # Correct tools probe and retry, so a failed call is never proof of a cause.
+    return Finding(call.code, fact, "", call.job, call.when, is_guess=True, instance=instance)
 
 
 def _printed(error: BaseException | None) -> list[BaseException]:
     """The exceptions that pytest prints. ``raise ... from None`` hides the earlier ones."""
     chain: list[BaseException] = []
-    while error is not None and error not in chain:
+    # The user's exceptions may define __eq__.
+    while error is not None and all(error is not each for each in chain):
         chain.append(error)
         error = error.__cause__ if error.__suppress_context__ else error.__context__
     return chain

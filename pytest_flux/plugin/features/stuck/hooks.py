@@ -125,6 +125,7 @@ class StuckTests:
             examination, self._examination = self._examination_of(item), None
             if phase.outcome == "passed":
                 phase.findings += examination.of_passed_test(partial(self._scene_of, phase))
+                examination.add_failed_calls(phase)
             elif phase.failed:
                 phase.findings += examination.of_ended_instances(phase.error)
 

@@ -54,7 +54,13 @@ def _try_c_module() -> bool:
     _load()
     from pytest_flux.feature_support.bindings_choice import keeps_c_module
 
-    return keeps_c_module()
+    if not keeps_c_module():
+        return False
+    from pytest_flux.environment.login_node import instance_uri
+    from pytest_flux.findings.failed_calls import C_BINDINGS, FailedCall, record
+
+    record(FailedCall(C_BINDINGS), instance_uri(os.environ))
+    return True
 
 
 def _load() -> None:
