@@ -161,10 +161,11 @@ def test_errors(flux: Flux, engine: Engine) -> None:
     )
     if differs(engine, "no auxiliary channels"):
         assert ask(flux, "rexec.exec", {"cmd": {**command, "channels": ["X"]}, "flags": 0})[0] == errno.ENOTSUP
-    nobody = "pid 4000000 does not belong to any subprocess"
-    assert ask(flux, "rexec.kill", {"pid": 4000000, "signum": 15}) == (errno.ESRCH, nobody)
-    assert ask(flux, "rexec.wait", {"pid": 4000000}) == (errno.ESRCH, nobody)
-    assert ask(flux, "rexec.attach", {"pid": 4000000, "flags": 3}) == (errno.ENOENT, nobody)
+    pid = 1 << 30  # above any real process id
+    nobody = f"pid {pid} does not belong to any subprocess"
+    assert ask(flux, "rexec.kill", {"pid": pid, "signum": 15}) == (errno.ESRCH, nobody)
+    assert ask(flux, "rexec.wait", {"pid": pid}) == (errno.ESRCH, nobody)
+    assert ask(flux, "rexec.attach", {"pid": pid, "flags": 3}) == (errno.ENOENT, nobody)
     for flags in (8, 64):
         refused = ask(flux, "rexec.exec", {"cmd": command, "flags": 0, "local_flags": flags})
         assert refused == (errno.EINVAL, "error launching process: Invalid argument")

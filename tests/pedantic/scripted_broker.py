@@ -7,8 +7,8 @@ from types import SimpleNamespace
 from pytest_flux.embedded.broker.races import clients, tracker, windows
 from pytest_flux.protocol.message import REQUEST, Message, encode_json
 
-CLIENT, OTHER, QUICK = 100, 200, 300
-"""Process ids. QUICK runs `flux job`."""
+CLIENT, OTHER, QUICK, THIRD = range(1 << 30, (1 << 30) + 4)
+"""Process ids that no real process can have: the races ignore the broker's own. QUICK runs `flux job`."""
 
 
 class ScriptedBroker:

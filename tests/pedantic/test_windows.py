@@ -15,7 +15,7 @@ from pytest_flux.embedded.broker.races.steps import GROUPS, LOSS, OUTPUT, RELEAS
 from pytest_flux.protocol.message import CONTROL, FLAG_NORESPONSE, FLAG_STREAMING, REQUEST, RESPONSE, Message
 from pytest_flux.system.process_table import has_proc
 from tests.findings.support import avoids, recorded
-from tests.pedantic.scripted_broker import CLIENT, OTHER, QUICK, ScriptedBroker
+from tests.pedantic.scripted_broker import CLIENT, OTHER, QUICK, THIRD, ScriptedBroker
 
 WATCH = "job-info.eventlog-watch"
 LOG = "".join(f'{{"name":"{name}"}}\n' for name in ("submit", "validate", "memo", "memo"))
@@ -277,7 +277,7 @@ def test_a_request_that_a_delay_would_help_waits_equally_long(broker, step, topi
     broker.advance(0.1)
     broker.send(topic, pid, id=1)
     broker.send("broker.ping", pid)
-    broker.send("attr.get", 400)
+    broker.send("attr.get", THIRD)
     assert broker.taken == [step] * is_overdue
     broker.advance(0.09)
     assert broker.races.holds_steps
