@@ -122,10 +122,17 @@ def _files(stage: Stage) -> list[str]:
 
 
 def _is_excused(stage: Stage, path: Path) -> bool:
-    """Whether this is the empty statedir of a real rank 0 that was killed before it could tell the name."""
+    """Whether this is an empty directory that may stay (docs/architecture/ownership.rst). If so, remove it."""
+    # A nested broker was killed between deleting the link that proves the directory ours, and the directory itself.
+    is_nested = path in stage.nested_rundirs and _is_killed(stage.row)
+    return (is_nested or _may_be_untold_statedir(stage, path)) and not stage.processes() and remove_if_empty(path)
+
+
+def _may_be_untold_statedir(stage: Stage, path: Path) -> bool:
+    """Whether this may be the statedir of a real rank 0 that was killed before it could tell the name."""
     if differs(stage.engine, "a killed broker leaves no statedir") or not re.fullmatch(r"flux-\w{6}", path.name):
         return False
-    return stage.row.moment == "starting" and not stage.processes() and remove_if_empty(path)
+    return stage.row.moment == "starting"
 
 
 def _unless(is_kept: bool, problem: str) -> list[str]:

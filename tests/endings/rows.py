@@ -52,3 +52,8 @@ def all_pairs(seed: str) -> list[Row]:
                 rows.append(Row(launcher, ending, moment, directory, chance.random() ** 3))
     chance.shuffle(rows)
     return rows
+
+
+def one_per_ending(rows: list[Row]) -> list[Row]:
+    """A sample of shuffled rows that still has every ending of each launcher."""
+    return list({(row.launcher, row.ending): row for row in rows}.values())

@@ -18,6 +18,7 @@ from typing import TypeVar
 
 import psutil
 
+from pytest_flux.environment import scratch
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
 from pytest_flux.launcher.signal_pipe import COPY_INTERVAL, STOP_SIGNALS
 from tests.conftest import LEFT_OUT
@@ -60,6 +61,7 @@ class Stage:
             # flux-core kills a batch job that is slow to stop, and its directories stay (docs/instance-details.rst).
             # So unless we are the ones who kill it, the job gets a TMPDIR that we do not check.
             (self.work / "nested").mkdir()
+        self.nested_rundirs: list[Path] = []
         self._seen: list[psutil.Process] = []
         self._terminal, device = os.openpty()
         with open(self.work / "output", "wb") as output:
@@ -99,6 +101,9 @@ class Stage:
         """Return the exit code of the launcher."""
         self._reach_moment()
         self._seen = self._family()
+        if self.row.moment == "nested":
+            # Once its link is gone, a nested broker's directory looks like any other.
+            self.nested_rundirs = [path for path in self.tmpdir.iterdir() if os.path.islink(path / scratch.MARK)]
         self._end()
         if self.row.moment == "stopping" and self.row.ending != "exit-timeout":
             if self.row.ending in SIGNALS:
