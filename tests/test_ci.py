@@ -1,12 +1,15 @@
 """``.ci/run`` reports each gate that fails or cannot run. Every program that it starts is a stub here."""
 
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+import pytest_flux
 from tests import sampling
 from tests.releases import check
 
@@ -109,6 +112,7 @@ def test_the_release_check_runs_the_named_steps_and_reports_all_failures(monkeyp
     assert capsys.readouterr().out.endswith("steps passed: passes\n")
     with pytest.raises(SystemExit, match="raises: one\nfails: two"):
         check.main([])
+    assert re.findall(r"^ +\d+ s  (\w+)$", capsys.readouterr().out, re.MULTILINE) == [*steps, "total"]
     with pytest.raises(SystemExit):
         check.main(["typo"])
     assert "unknown step 'typo'" in capsys.readouterr().err
@@ -118,6 +122,68 @@ def test_the_release_check_says_that_it_has_not_tested_windows(monkeypatch, caps
     monkeypatch.setenv("PATH", str(tmp_path))
     check.main(["windows"])
     assert capsys.readouterr().out.endswith("steps passed: none\nnot run: windows\n")
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("git"), reason="needs Git")
+def test_the_release_check_finds_changes_to_code_that_kills_or_removes(tmp_path):
+    def git(*arguments):
+        environ = {"PATH": os.environ["PATH"], "HOME": str(tmp_path)}
+        argv = ["git", "-c", "user.name=a", "-c", "user.email=a", *arguments]
+        subprocess.run(argv, cwd=tmp_path, env=environ, check=True)
+
+    # For each file: its text in the release, and now.
+    harmless = {
+        "_version.py": ("1", "2"),
+        "text.py": ("", "name.removeprefix('a')"),
+        "unchanged.py": ("os.kill(pid, 9)", "os.kill(pid, 9)"),
+    }
+    relevant = {
+        "condition.py": ("if ours:" + "\n" * 9 + "os.rmdir(path)", "if True:" + "\n" * 9 + "os.rmdir(path)"),
+        "deleted.py": ("shutil.rmtree(path)", None),
+        "launcher/timer.py": ("delay = 1", "delay = 2"),
+        "lost_call.py": ("process.terminate()", "pass"),
+        "named.py": ("is_ours = False", "is_ours = True"),
+        "new.py": (None, "os.killpg(group, 9)"),
+        "script": ("", 'rm -r "$1"'),
+    }
+    package, page = tmp_path / "pytest_flux", tmp_path / "docs/architecture/ownership.rst"
+    (package / "launcher").mkdir(parents=True)
+    page.parent.mkdir(parents=True)
+    page.write_text("``named.py:is_ours`` decides.")
+    for name, (old, _) in (harmless | relevant).items():
+        if old is not None:
+            (package / name).write_text(old)
+    git("init")
+    git("add", ".")
+    git("commit", "-m", "Release")
+    with pytest.raises(check.StepFailed, match="not an earlier release"):
+        check.changed_cleanup_code("HEAD", tmp_path)
+    for name, (_, new) in (harmless | relevant).items():
+        if new is None:
+            (package / name).unlink()
+        else:
+            (package / name).write_text(new)
+    assert check.changed_cleanup_code("HEAD", tmp_path) == [f"pytest_flux/{name}" for name in relevant]
+
+
+@pytest.mark.parametrize(
+    ("changed", "seed", "rows"),
+    [([], pytest_flux.__version__, "a sample of the rows"), (["pytest_flux/killer.py"], "", "all rows")],
+)
+def test_real_endings_are_sampled_unless_such_code_has_changed(monkeypatch, capsys, changed, seed, rows):
+    for name in check.SEEDS:
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr(check, "last_release", lambda: "abc")
+    monkeypatch.setattr(check, "changed_cleanup_code", lambda _: changed)
+    monkeypatch.setattr(check, "find_installations", lambda: {"/bin/flux": check.FOLLOWED})
+    with mock.patch.object(check, "subprocess", **{"run.return_value.returncode": 0}) as fake:
+        check.main(["endings"])
+    embedded, real = (call.kwargs["env"] for call in fake.run.call_args_list)
+    assert embedded["ENDINGS_SEED"] == real["ENDINGS_SEED"] == pytest_flux.__version__
+    assert real[sampling.VARIABLE] == seed
+    output = capsys.readouterr().out
+    assert f"since abc: {' '.join(changed) or 'none'}\non a real Flux, the step endings runs {rows}\n" in output
 
 
 def test_a_sample_depends_only_on_its_seed(monkeypatch):

@@ -24,8 +24,13 @@ from tests.releases.comparison.installing import last_release
 
 ROOT = Path(__file__).parents[2]
 VARIABLE = "PYTEST_FLUX_SYSTEM"
+SEEDS = (sampling.VARIABLE, "ENDINGS_SEED")
 # The README's last example is an excerpt from a module with these imports.
 IMPORTS = "from datetime import timedelta\nimport pytest\nimport tool\n"
+# Code that may end a process or remove a file: a call with such a name, the name of a signal, or a shell command.
+DESTRUCTIVE = re.compile(
+    r"(kill|signal|terminate|remove(?!prefix|suffix)|rmdir|rmtree|unlink)\w*\(|\bSIG[A-Z]{3,4}\b|\b(kill|rm) [-$\"]"
+)
 
 
 class StepFailed(Exception):
@@ -98,11 +103,13 @@ def run_readme(wheel, directory, path):
     run_tests("test_tool.py", IMPORTS + last)
 
 
-def run_tox(name, *arguments, flux=""):
+def run_tox(name, *arguments, flux="", sampled=True):
     argv = [sys.executable, "-m", "tox", "run", "--skip-missing-interpreters=false", "-e", name]
     # A bare `--` would replace the default arguments by none.
     argv += ["--", *arguments] if arguments else []
-    environ = {sampling.VARIABLE: pytest_flux.__version__, **os.environ, VARIABLE: flux}
+    environ = {**dict.fromkeys(SEEDS, pytest_flux.__version__), **os.environ, VARIABLE: flux}
+    if not sampled:
+        environ[sampling.VARIABLE] = ""
     if subprocess.run(argv, cwd=ROOT, env=environ).returncode:
         yield f"`{shlex.join(argv[2:])}` failed" + (f" with {flux}" if flux else "")
 
@@ -113,7 +120,9 @@ def is_current(version):
 
 def check_readme(scratch):
     path = os.environ["PATH"]
-    for number, search in enumerate([path, *(f"{os.path.dirname(flux)}:{path}" for flux in find_installations())]):
+    # The first run already uses the Flux that is on PATH.
+    others = [flux for flux in find_installations() if flux != shutil.which("flux")]
+    for number, search in enumerate([path, *(f"{os.path.dirname(flux)}:{path}" for flux in others)]):
         run_readme(build(scratch / "dist"), scratch / str(number), search)
     return []
 
@@ -133,11 +142,43 @@ def run_system_tests(_scratch):
             yield from run_tox("system", "tests/plugin/test_examples.py", flux=flux)
 
 
+def changed_cleanup_code(release, root=ROOT):
+    """The package's files that have changed since a release, and that may end processes or remove directories.
+
+    The launcher and the files that ownership.rst names always count, because they also decide when to do so, and
+    to whom. DESTRUCTIVE finds other code, so a page that is out of date hides no new call.
+    """
+
+    def git(*arguments):
+        return subprocess.check_output(["git", *arguments], cwd=root, text=True, errors="replace")
+
+    changed = git("diff", "--name-only", "--no-renames", release, "--", "pytest_flux").splitlines()
+    # In a shallow clone, the last release appears to be the latest commit.
+    require("pytest_flux/_version.py" in changed, f"{release} is not an earlier release; fetch Git's whole history")
+    untracked = git("ls-files", "--others", "--exclude-standard", "pytest_flux").splitlines()
+    page = (root / "docs/architecture/ownership.rst").read_text(encoding="utf-8")
+    named = {f"pytest_flux/{path}" for path in re.findall(r"``([\w/]+\.py)", page)}
+    found = []
+    for path in sorted(changed + untracked):
+        # The diff adds the lines that were deleted.
+        text = git("diff", release, "--", path)
+        if (root / path).exists():
+            text += (root / path).read_text(encoding="utf-8", errors="replace")
+        if path.startswith("pytest_flux/launcher/") or path in named or DESTRUCTIVE.search(text):
+            found.append(path)
+    return found
+
+
 def run_endings(_scratch):
+    release = last_release()
+    changed = changed_cleanup_code(release)
+    print(f"code that ends processes or removes directories, changed since {release:.8}:", *changed or ["none"])
+    sampled = not changed and os.environ.get(sampling.VARIABLE) != ""
+    print(f"on a real Flux, the step endings runs {'a sample of the rows' if sampled else 'all rows'}", flush=True)
     yield from run_tox("system", "-m", "soak and not system_flux", "tests/endings")
     for flux, version in find_installations().items():
         if is_current(version):
-            yield from run_tox("system", "-m", "soak and system_flux", "tests/endings", flux=flux)
+            yield from run_tox("system", "-m", "soak and system_flux", "tests/endings", flux=flux, sampled=sampled)
 
 
 def run_windows(_scratch):
@@ -167,7 +208,7 @@ def main(arguments=None):
         parser.error(f"unknown step {unknown[0]!r}; valid steps: {', '.join(STEPS)}")
     if seed := os.environ.get(sampling.VARIABLE, pytest_flux.__version__):
         print(f"on a real Flux, the combinations and the corpus are sampled ({sampling.VARIABLE}={seed})", flush=True)
-    problems, not_run = [], []
+    problems, not_run, seconds = [], [], {}
     with tempfile.TemporaryDirectory(prefix="release-") as scratch:
         for name in names:
             started = time.monotonic()
@@ -179,8 +220,11 @@ def main(arguments=None):
                 print(f"=== {name}: not run, {reason}", flush=True)
                 not_run.append(name)
                 continue
-            print(f"=== {name}: {'; '.join(found) or 'passed'} ({time.monotonic() - started:.0f} s)", flush=True)
+            seconds[name] = time.monotonic() - started
+            print(f"=== {name}: {'; '.join(found) or 'passed'} ({seconds[name]:.0f} s)", flush=True)
             problems += [f"{name}: {problem}" for problem in found]
+    for name, duration in [*seconds.items(), ("total", sum(seconds.values()))]:
+        print(f"{duration:5.0f} s  {name}", flush=True)
     if problems:
         sys.exit("\n".join(["release check failed:", *problems]))
     passed = ", ".join(name for name in names if name not in not_run) or "none"
