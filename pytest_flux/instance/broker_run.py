@@ -19,6 +19,7 @@ from pytest_flux.instance.log import InstanceLog, LogText, progress, startup_err
 from pytest_flux.instance.old_releases import report_recovery_risk, report_reused_database
 from pytest_flux.instance.ownership import mark
 from pytest_flux.instance.recovery import check_restored, report_damage
+from pytest_flux.launcher.broker_options import parse_attributes
 from pytest_flux.launcher.detached import DetachedSession
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.rundir import link_target
@@ -321,7 +322,7 @@ class BrokerRun:
         """The directory with the instance's state; None if the state is lost when rank 0 ends, or has been lost."""
         if self.preparation is None:
             return None
-        path = dict(setting.partition("=")[::2] for setting in self.preparation.spec.setattrs).get("statedir")
+        path = parse_attributes(self.preparation.spec.setattrs).get("statedir")
         if path is not None and self.is_over and not os.path.isdir(path):
             return None
         return path

@@ -14,6 +14,7 @@ from pytest_flux.environment import command_link, environ_changes, following, py
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.instance.settings import CORES_OF_PERSONALITY, Settings, SettingsError, check_counts
+from pytest_flux.launcher.broker_options import parse_attributes
 from pytest_flux.launcher.engine import find_engine, system_sockets
 from pytest_flux.launcher.requirements import falls_back
 from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
@@ -164,7 +165,7 @@ def _with_sandbox(settings: Settings, spec: LaunchSpec, environ: Mapping[str, st
     from pytest_flux.sandbox import SandboxError
     from pytest_flux.sandbox.policy import make_policy, parse_directories
 
-    attributes = dict(setting.partition("=")[::2] for setting in spec.setattrs)
+    attributes = parse_attributes(spec.setattrs)
     # ``environ`` no longer names the enclosing instance.
     uris = [_host.current().inherited_uri(), *(os.environ.get(name, "") for name in ("FLUX_URI", SYSTEM_URI))]
     enclosing = [uri.removeprefix("local://") for uri in uris if uri.startswith("local:///")]
@@ -202,7 +203,7 @@ def _with_private_statedir(spec: LaunchSpec, directory: str, environ: Mapping[st
 
 def _with_attributes(spec: LaunchSpec, attributes: Mapping[str, str]) -> LaunchSpec:
     """Add attributes to the spec, except those that it already has: some attributes cannot be set twice."""
-    present = {setting.partition("=")[0] for setting in spec.setattrs}
+    present = parse_attributes(spec.setattrs)
     added = (f"{name}={value}" for name, value in attributes.items() if name not in present)
     return spec._replace(setattrs=(*added, *spec.setattrs))
 

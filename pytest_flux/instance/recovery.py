@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from pytest_flux.client.releases import ask
 from pytest_flux.findings import Finding
 from pytest_flux.instance.old_releases import report_or_print
+from pytest_flux.launcher.broker_options import parse_attributes
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
 from pytest_flux.system.unpatched import os
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
 def report_damage(spec: LaunchSpec) -> None:
     """Report an empty or truncated dump or database. Call this before the launch: flux-core rewrites an empty one."""
-    attributes = dict(setting.partition("=")[::2] for setting in spec.setattrs)
+    attributes = parse_attributes(spec.setattrs)
     archive, statedir = attributes.get("content.restore"), attributes.get("statedir")
     if spec.recovery:
         target = spec.recovery_target or SYSTEM_STATEDIR

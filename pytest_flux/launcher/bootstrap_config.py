@@ -14,7 +14,7 @@ from pytest_flux.embedded.broker.boot.table import bootstrap_hosts
 from pytest_flux.embedded.broker.core.config import ConfigError
 from pytest_flux.embedded.broker.resource import discovery
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
-from pytest_flux.launcher.counts import parse_broker_options
+from pytest_flux.launcher.broker_options import all_attributes, parse_broker_options
 from pytest_flux.launcher.named_hosts import ask_flux
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, hostnames
 from pytest_flux.protocol.release_features import GENERATED_TABLE
@@ -47,7 +47,7 @@ def fake_hosts(size: int) -> str:
 
 def configured_quorum(spec: LaunchSpec) -> int:
     """The number of brokers that rank 0 waits for. Invalid values are left for the broker to report."""
-    value = _attributes(spec).get("broker.quorum", "")
+    value = all_attributes(spec).get("broker.quorum", "")
     if not (value.isascii() and value.isdigit() and len(value) < 10):
         return spec.size or 1
     # Brokers still accept "0", which was once the set of ranks.
@@ -79,7 +79,7 @@ def can_generate_table(spec: LaunchSpec, engine: Engine, rundir: str) -> bool:
         spec.may_generate_table
         and spec == LaunchSpec()._replace(**{name: getattr(spec, name) for name in _FIELDS})
         and "test-pmi-clique" not in spec.test_options
-        and all(name.startswith(_ATTRIBUTES) for name in _attributes(spec))
+        and all(name.startswith(_ATTRIBUTES) for name in all_attributes(spec))
         and all(value.startswith(_TABLES) and "=" in value for value in (*spec.conf, *options.all("conf")))
         and not any(map(os.environ.get, ("FLUX_CONF_DIR", "FLUX_PMI_CLIENT_METHODS")))
         and _is_valid(rundir, spec.hosts or fake_hosts(spec.size or 1))
@@ -104,13 +104,6 @@ def write_config(
     _write(f"{directory}/bootstrap.toml", "[bootstrap]", *paths, f"hosts = [{{ host = {_quote(hosts)} }}]")
     _write(f"{rundir}/R", json.dumps(resources))
     _write(f"{directory}/resource.toml", "[resource]", f"path = {_quote(f'{rundir}/R')}", "noverify = true")
-
-
-def _attributes(spec: LaunchSpec) -> dict[str, str]:
-    settings = list(spec.setattrs)
-    if (options := parse_broker_options(spec)) is not None:
-        settings += options.all("setattr")
-    return dict(setting.partition("=")[::2] for setting in settings)
 
 
 def _table(rundir: str, hosts: str) -> dict[str, Any]:

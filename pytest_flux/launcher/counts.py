@@ -10,10 +10,10 @@ import contextlib
 
 from pytest_flux.embedded.broker.resource import discovery
 from pytest_flux.environment import scratch, topology
+from pytest_flux.launcher.broker_options import all_attributes, parse_broker_options
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.hwloc import encode_topology
 from pytest_flux.protocol.json_value import value_at
-from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.system.unpatched import open, os
@@ -26,12 +26,6 @@ if TYPE_CHECKING:
     from pytest_flux.launcher.engine import Engine
     from pytest_flux.launcher.spec import LaunchSpec
 
-_BROKER_OPTIONS = (
-    Option("verbose", "v", "[LEVEL]", optional=True),
-    Option("setattr", "S", "ATTR=VAL"),
-    Option("config-path", "c", "PATH"),
-    Option("conf", argument="VALUE"),
-)
 _RESOURCE_KEYS = ("fake-resources", "resource.config", "resource.path")
 
 
@@ -97,21 +91,13 @@ def find_other_source(spec: LaunchSpec, environ: Mapping[str, str]) -> Source | 
     return None
 
 
-def parse_broker_options(spec: LaunchSpec) -> Options | None:
-    """Parse ``--broker-opts`` as a broker would. None if they are invalid."""
-    try:
-        return OptionParser("flux-broker", _BROKER_OPTIONS, "").parse(spec.broker_opts)
-    except OptionExit:
-        return None
-
-
 def read_sources(spec: LaunchSpec, environ: Mapping[str, str]) -> Sources | None:
     """Find the configuration and the saved state of a spec. None if the options for the broker are invalid."""
     options = parse_broker_options(spec)
     if options is None:
         return None
     path = spec.config_path or options.get("config-path") or environ.get("FLUX_CONF_DIR")
-    attributes = dict(setting.partition("=")[::2] for setting in (*spec.setattrs, *options.all("setattr")))
+    attributes = all_attributes(spec)
     # An archive replaces the database of the statedir.
     name = "statedir" if attributes.get("content.restore", "auto") == "auto" else "content.restore"
     return Sources(path, _read_config(path, (*options.all("conf"), *spec.conf)), name, attributes.get(name, ""))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 
 from pytest_flux.findings import Finding
+from pytest_flux.launcher.broker_options import parse_attributes
 from pytest_flux.protocol.release_features import NEW_CHECKPOINTS, TEMPORARY_STATEDIR
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
 from pytest_flux.system.unpatched import os
@@ -63,8 +64,9 @@ def _statedir_of(spec: LaunchSpec) -> str:
 
 
 def _attributes_of(spec: LaunchSpec) -> dict[str, str]:
+    # An old broker has options that our parser would reject.
     options = (option.removeprefix("-S").removeprefix("--setattr=") for option in spec.broker_opts)
-    return dict(setting.partition("=")[::2] for setting in itertools.chain(spec.setattrs, options))
+    return parse_attributes(itertools.chain(spec.setattrs, options))
 
 
 def _restores_archive(attributes: Mapping[str, str]) -> bool:
