@@ -163,7 +163,7 @@ CODES = {
     "state-damaged": Code(
         NOTICE,
         "saved state that is damaged",
-        "The instance was recovered from an empty or truncated dump or database, so jobs and keys may be missing. "
+        "The instance was recovered from an empty or incomplete dump or database, so jobs and keys may be missing. "
         "The check has `limits <instance-details.rst#detecting-damaged-state>`_.",
     ),
     "marker-without-instance": Code(

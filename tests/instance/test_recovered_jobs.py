@@ -1,0 +1,111 @@
+"""What a recovery shows of the jobs that were active, and that it leaves them alone."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import pytest_flux
+from pytest_flux.client.releases import version_without
+from pytest_flux.protocol.release_features import RECOVERY_WITHOUT_EXECUTION
+
+pytestmark = pytest.mark.slow
+
+PAGE = Path(__file__).parents[2] / "docs" / "recovery.rst"
+SITE = """
+[job-manager]
+plugins = [{{load = "perilog.so"}}]
+prolog.command = ["sh", "-c", "! test -e {directory}/block || exec sleep 600"]
+"""
+# The names of the jobs are the rows of the table in the manual.
+SAVE = """set -e
+running=$(flux submit --job-name=running sleep 600)
+flux job wait-event $running start
+flux submit --job-name="its dependent (afterok)" --dependency=afterok:$running true
+flux submit --job-name="its dependent (afterany)" --dependency=afterany:$running true
+touch block
+flux job wait-event $(flux submit --job-name="in its prolog" true) prolog-start
+flux job wait-event $(flux submit --job-name=pending -n2 true) priority
+flux kvs put --sync saved=1
+flux dump -q dump.tar
+kill -9 $(flux getattr broker.pid)
+"""
+
+
+@pytest.fixture
+def crashed(tmp_path):
+    """The statedir of an instance that was killed with active jobs. Its dump is beside it."""
+    (tmp_path / "site.toml").write_text(SITE.format(directory=tmp_path))
+    (statedir := tmp_path / "state").mkdir()
+    options = ["--broker=embedded", "-s1", "--test-cores=2", "--config-path=site.toml", f"-Sstatedir={statedir}"]
+    command = [sys.executable, "-m", "pytest_flux", *options, "sh", "-c", SAVE]
+    done = subprocess.run(command, cwd=tmp_path, stdin=subprocess.DEVNULL, capture_output=True, timeout=120)
+    assert (tmp_path / "dump.tar").exists(), done.stderr
+    return statedir
+
+
+def statuses(flux):
+    return dict(
+        line.split(":") for line in flux.run("flux jobs -ano {name}:{status}", check=True).stdout.splitlines()
+    )
+
+
+def saved_statuses(statedir):
+    with pytest_flux.open_dump(statedir) as saved:
+        return {job.name: job.status for job in saved.jobs()}
+
+
+def documented(column):
+    table = PAGE.read_text(encoding="utf-8").partition("Jobs that were active")[2].split("\n\n=")[1]
+    rows = [re.split(r" {2,}", line) for line in table.partition("\n\n")[0].splitlines()[3:-1]]
+    return {row[0]: row[column] for row in rows}
+
+
+def column_of(flux, engine):
+    if engine == "embedded":
+        return 1
+    return 3 if version_without(flux.client, RECOVERY_WITHOUT_EXECUTION) else 2
+
+
+def test_the_table_of_the_manual(engine, crashed):
+    with pytest_flux.start(broker=engine, recovery=crashed.parent / "dump.tar") as flux:
+        expected = documented(column_of(flux, engine))
+        for job in flux.client.jobs.list(["name"]):
+            flux.job(job["id"]).wait("INACTIVE" if expected[job["name"]] == "FAILED" else expected[job["name"]])
+        assert statuses(flux) == expected
+
+
+def test_a_timeout_names_the_recovery(engine, crashed):
+    with pytest_flux.start(broker=engine, recovery=crashed.parent / "dump.tar") as flux:
+        expected = documented(column_of(flux, engine))
+        for job in flux.client.jobs.list(["name"]):
+            status = expected[job["name"]]
+            if status == "FAILED":
+                continue
+            flux.job(job["id"]).wait(status)
+            with pytest.raises(pytest_flux.JobTimeout, match="a recovered instance runs no jobs") as caught:
+                flux.job(job["id"]).wait(timeout=0.2)
+            assert ("waiting for its dependency" in str(caught.value)) == (status == "DEPEND")
+            assert ('broker="embedded"' in str(caught.value)) == (status == "RUN" and engine == "system")
+
+
+@pytest.mark.since("0.79", "older releases cannot open this statedir, or end the running job")
+def test_the_personality_job_leaves_saved_jobs_alone(engine, crashed):
+    before = saved_statuses(crashed)
+    with pytest_flux.start(broker=engine, recovery=crashed, personality="job") as flux:
+        assert statuses(flux)["in its prolog"] == "RUN"
+    assert saved_statuses(crashed) == before
+    assert before["running"] == "RUN"
+
+
+@pytest.mark.system_flux
+def test_the_personality_job_respects_the_switch_for_the_cleanup(system_flux, tmp_path, monkeypatch):
+    """Every release has the switch, although the script that reads it differs."""
+    monkeypatch.setenv("FLUX_DISABLE_JOB_CLEANUP", "1")
+    with pytest_flux.start(broker=system_flux, personality="job", statedir=tmp_path) as flux:
+        flux.run("flux submit --setattr=system.exec.test.run_duration=600s --wait-event=start true", check=True)
+    assert saved_statuses(tmp_path) == {"true": "RUN"}
