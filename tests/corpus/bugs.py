@@ -185,6 +185,14 @@ KINDS = [
         Bug("environ_forgotten", "checks.py", "    with flux_instance.environ():\n        commands.log",
             "    commands.log", "test_log", r"FileNotFoundError|CalledProcessError|environ\(\)"),
     ]),
+    Kind("Error that a fallback hides, with ``error:command-failed``",
+         Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
+        Bug("poll_always_fails", "commands.py", '"{state}"', '"{phase}"', "test_has_ended_without_errors",
+            "command-failed"),
+    ]),
+    Kind("Error that a fallback hides, without that filter", Row(MISSED, MISSED, MISSED, MISSED, CANNOT_RUN), [
+        Bug("poll_always_fails_without_filter", "commands.py", '"{state}"', '"{phase}"', "test_has_ended", ""),
+    ]),
     Kind("Valid but wrong request that the test does not assert on", Row(MISSED, MISSED, MISSED, MISSED, MISSED), [
         Bug("misspelled_shell_option", "commands.py", "*options, ", '*options, "-o", "cpu-afinity=off", ',
             "test_request", ""),

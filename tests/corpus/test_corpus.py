@@ -1,6 +1,7 @@
 """Wrong tests fail in every place, and the manual says which settings catch them."""
 
 import re
+import sys
 import textwrap
 from pathlib import Path
 
@@ -11,7 +12,7 @@ from tests.corpus import running
 from tests.corpus.bugs import BUGS, KINDS
 from tests.corpus.setups import EXCEPTIONS, RECOMMENDED, SETUPS, expected_outcome
 from tests.sampling import sample
-from tests.verdicts import Session
+from tests.verdicts import Session, run_session
 
 PAGE = Path(__file__).parents[2] / "docs" / "proof.rst"
 WITH_FLUX = [pytest.mark.system_flux, pytest.mark.since("0.88", "the outcomes were measured with that release")]
@@ -40,6 +41,18 @@ def test_verdicts(name, tmp_path):
 @pytest.mark.parametrize("name", [name for name, setup in SETUPS.items() if setup.plugin])
 def test_other_plugins_keep_the_verdicts_of_a_few_bugs(name, tmp_path):
     check_verdicts(name, [BUGS[each] for each in FEW_BUGS], tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.heavy
+@pytest.mark.usefixtures("flux_python")
+def test_correct_tools_hide_no_errors(tmp_path):
+    (tmp_path / "pytest.ini").write_text(RECOMMENDED)
+    running.write_copy(tmp_path / running.CORRECT)
+    tests = running.correct_tests("no-flux", running.runnable(BUGS.values()))
+    filters = "--flux-findings=error:command-failed,error:request-failed"
+    session = run_session(sys.executable, tmp_path, [*running.OPTIONS, filters, *tests])
+    assert session.verdicts == dict.fromkeys(tests, "passed"), session.output
 
 
 def check_verdicts(name, bugs, tmp_path):

@@ -188,6 +188,21 @@ def test_no_plot_after_failure(site):
 
 
 @as_starter
+def test_has_ended(site):
+    site.program("solver", takes="20m")
+    job = commands.submit()
+    assert not commands.has_ended(job)
+    commands.wait(job)
+    assert commands.has_ended(job)
+
+
+@as_starter
+@pytest.mark.flux(findings="error:command-failed")
+def test_has_ended_without_errors(site):
+    test_has_ended(site)
+
+
+@as_starter
 def test_cancel(site):
     commands.cancel(commands.submit(options=["--urgency=0"]))
     assert site.wait_all()[0].status == "CANCELED"

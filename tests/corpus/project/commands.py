@@ -30,6 +30,14 @@ def wait(job):
         time.sleep(POLL_SECONDS)
 
 
+def has_ended(job):
+    """Ask for the job's state. Flux may have purged the job from that list, so fall back to its eventlog."""
+    done = subprocess.run(["flux", "jobs", "-no", "{state}", job], capture_output=True, text=True)
+    if done.returncode == 0:
+        return done.stdout.strip() == "INACTIVE"
+    return "clean" in flux("job", "eventlog", job).split()
+
+
 def simulate():
     """Run the solver, and retry once. Return whether it has succeeded."""
     return any(wait(submit()) == "COMPLETED" for _attempt in range(2))

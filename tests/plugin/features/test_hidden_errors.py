@@ -59,13 +59,14 @@ def listed(report):
     return re.findall(r"^\[(?:command|request)-failed\] (.*)", report, re.MULTILINE)
 
 
-def test_the_manual_shows_a_real_report(pytester, run_pytest):
+@pytest.mark.parametrize(("file", "options"), [("hidden_error.py", []), ("test_fallback.py", ["-rP"])])
+def test_the_manual_shows_a_real_report(pytester, run_pytest, file, options):
     page = ROOT / "docs" / "failures.rst"
-    [file] = write_snippets(page, pytester.path)
+    write_snippets(page, pytester.path)
     text = page.read_text(encoding="utf-8").partition(f"# {file}")[2]
     shown = re.search(r"code-block:: text\n\n((?:    .*\n)+)", text)[1]
     lines = re.sub(r"ƒ\w+|-{3,}", "*", textwrap.dedent(shown).replace("[", "[[]")).splitlines()
-    run_pytest("--flux-broker=embedded", file).stdout.fnmatch_lines(lines)
+    run_pytest("--flux-broker=embedded", *options, file).stdout.fnmatch_lines(lines)
 
 
 @pytest.mark.slow
