@@ -81,24 +81,29 @@ class Row(NamedTuple):
         return f"{self.name}: {self.value * factor:.3g} {unit}, budget {self.budget * factor:.3g} {unit}{verdict}"
 
 
-def run_pytest(directory: Path, *arguments: str, path: str | None = None) -> float:
+def run_pytest(directory: Path, *arguments: str, path: str | None = None, python: str = sys.executable) -> float:
     """How long a run takes as a whole. Raises CalledProcessError if a test fails."""
     environ = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
     if path is not None:
         environ["PATH"] = path + os.pathsep + environ["PATH"]
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *arguments, "test_it.py"]
+    command = [python, "-m", "pytest", "-q", "-p", "no:cacheprovider", *arguments, "test_it.py"]
     before = time.perf_counter()
     subprocess.run(command, cwd=directory, env=environ, check=True, capture_output=True)
     return time.perf_counter() - before
 
 
 def each_test(
-    directory: Path, tests: int, *arguments: str, path: str | None = None, source: str = _USED
+    directory: Path,
+    tests: int,
+    *arguments: str,
+    path: str | None = None,
+    source: str = _USED,
+    python: str = sys.executable,
 ) -> list[float]:
     """What each test of a run takes, the first left out: it pays for what all others use."""
     (directory / "conftest.py").write_text(_CONFTEST)
     (directory / "test_it.py").write_text(source.replace("TESTS", str(tests)))
-    run_pytest(directory, *arguments, path=path)
+    run_pytest(directory, *arguments, path=path, python=python)
     took: dict[str, float] = json.loads((directory / "took.json").read_text())
     return list(took.values())[1:]
 
@@ -139,6 +144,23 @@ def rows(directory: Path, flux: str | None, tests: int, rounds: int) -> Iterator
     yield Row("50 tests with --flux-scope=session / with a real instance each", gain, 1 / 3, "")
 
 
+def compare_versions(directory: Path, other: str, tests: int, rounds: int) -> Iterator[str]:
+    """The time of a passing test with this version and with that of the Python ``other``, in alternating runs."""
+    for scope in ("function", "session"):
+        arguments = ("--flux-broker=embedded", f"--flux-scope={scope}")
+        pairs = [
+            [
+                statistics.median(each_test(directory, tests, *arguments, python=each))
+                for each in (sys.executable, other)
+            ]
+            for _ in range(rounds)
+        ]
+        ours, theirs = (statistics.median(side) * 1000 for side in zip(*pairs, strict=True))
+        ratios = [first / second for first, second in pairs]
+        spread = f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+        yield f"a test with --flux-scope={scope}: {ours:.3g} ms, beside {theirs:.3g} ms; ratio {spread}"
+
+
 def _seconds(command: list[str]) -> float:
     before = time.perf_counter()
     subprocess.run(command, check=True, capture_output=True)
@@ -149,11 +171,15 @@ def main() -> int:
     """Print the table; 1 if a budget is exceeded."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--system", default=os.environ.get("PYTEST_FLUX_SYSTEM"))
+    parser.add_argument("--beside", metavar="PYTHON", help="only compare with the pytest-flux of this interpreter")
     parser.add_argument("--tests", type=int, default=100)
     parser.add_argument("--rounds", type=int, default=11)
     arguments = parser.parse_args()
     exceeded = False
     with tempfile.TemporaryDirectory() as directory:
+        if arguments.beside:
+            print(*compare_versions(Path(directory), arguments.beside, arguments.tests, arguments.rounds), sep="\n")
+            return 0
         for row in rows(Path(directory), arguments.system, arguments.tests, arguments.rounds):
             exceeded |= row.value > row.budget
             print(row, flush=True)
