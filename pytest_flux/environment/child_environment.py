@@ -43,6 +43,15 @@ SHELL_RC_PATH = "FLUX_SHELL_RC_PATH"
 """Lists the directories of stand-ins for the job shells of flux-core, and lets us recognize them on PATH."""
 
 
+def is_in_any_installation(path: str, *ours: str) -> bool:
+    """Whether ``path`` is one of ``ours``, which lie in this package, or the same file of another installation.
+
+    Under tox, `flux-start` and pytest come from different installations. The name is no proof of ownership, so never
+    use this to decide on a removal.
+    """
+    return str(path).endswith(tuple(f"/pytest_flux{each.removeprefix(_PACKAGE)}" for each in ours)) or path in ours
+
+
 def entries(environ: Mapping[str, str], name: str) -> list[str]:
     """The directories on a search path."""
     # subprocess also accepts bytes and Path objects as values.

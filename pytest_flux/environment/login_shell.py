@@ -10,7 +10,7 @@ file, which calls ``unalias``. So we export a function of that name, which makes
 
 from __future__ import annotations
 
-from pytest_flux.environment.child_environment import CLOCK_COMMANDS, NODE_COMMANDS
+from pytest_flux.environment.child_environment import CLOCK_COMMANDS, NODE_COMMANDS, is_in_any_installation
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
@@ -42,7 +42,7 @@ def kept_directories(environ: Mapping[str, str]) -> list[str]:
 
 def keep_directories(environ: MutableMapping[str, str], directories: Sequence[str]) -> None:
     """Set the directories that login shells put back. If there are none, restore the user's BASH_ENV."""
-    if environ.get("BASH_ENV") == SCRIPT:
+    if is_in_any_installation(environ.get("BASH_ENV", ""), SCRIPT):
         del environ["BASH_ENV"]
         if _USERS_SCRIPT in environ:
             environ["BASH_ENV"] = environ.pop(_USERS_SCRIPT)

@@ -81,8 +81,12 @@ def add_bindings(environ: MutableMapping[str, str]) -> None:
 
 def remove_bindings(environ: MutableMapping[str, str]) -> None:
     """Undo :func:`add_bindings`."""
-    files = filter(holds_files, child_environment.entries(environ, "PYTHONPATH"))
-    child_environment.withdraw(environ, "bindings", STAND_IN, *files)
+    ours = filter(_is_of_bindings, child_environment.entries(environ, "PYTHONPATH"))
+    child_environment.withdraw(environ, "bindings", *ours)
+
+
+def _is_of_bindings(place: str) -> bool:
+    return child_environment.is_in_any_installation(place, STAND_IN) or holds_files(place)
 
 
 def own_package() -> str | None:
@@ -108,4 +112,4 @@ def prefer_installed() -> None:
 
 def _others(environ: Mapping[str, str]) -> list[str]:
     places = child_environment.entries(environ, "PYTHONPATH")
-    return [place for place in places if place != STAND_IN and not holds_files(place)]
+    return [place for place in places if not _is_of_bindings(place)]

@@ -6,6 +6,7 @@ import errno
 import stat
 import sys
 
+from pytest_flux.environment.child_environment import is_in_any_installation
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.release import FOLLOWED, parse_release
@@ -151,8 +152,8 @@ def _runs_scripts(word: str) -> bool:
         start = file.read(4096)
     name = os.path.basename(path).rstrip("0123456789.")
     if start.startswith(b"#!"):
-        # flux-start(1) runs gdb through libtool.
-        return name != "libtool" and b"gdb" not in start
+        # flux-start(1) runs gdb through libtool. Debian's valgrind is a script that starts the binary.
+        return name not in ("libtool", "valgrind") and b"gdb" not in start
     return name in ("python", "sh", "bash", "dash")
 
 
@@ -290,6 +291,9 @@ def _search(directories: Iterable[str], kinds: tuple[str, ...]) -> str | None:
     """
     for directory in directories:
         path = f"{directory}/flux-broker"
+        if is_in_any_installation(path, EMBEDDED_BROKER):
+            # The embedded broker of another installation must not pass for flux-core.
+            path = EMBEDDED_BROKER
         if os.access(path, os.X_OK) and os.path.isfile(path) and _kind(path) in kinds:
             return path
     return None

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from pytest_flux import pedantic
 from pytest_flux.environment import topology
+from pytest_flux.environment.child_environment import is_in_any_installation
 from pytest_flux.environment.login_shell import kept_directories
 from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.feature_support.stand_in_list import SHELL_RC
@@ -118,8 +119,9 @@ def check_start(get_attribute: Callable[[str], str | None], config: Mapping[str,
 def _without_stand_ins(name: str, environ: Mapping[str, str]) -> str:
     """The value of a variable, without the directories that stand-in programs add."""
     places = str(environ.get(name, "")).split(":")
-    ours = [SHELL_RC, *kept_directories(environ)]
-    return ":".join(place for place in places if place not in ours and not _has_stand_in(place))
+    kept = kept_directories(environ)
+    others = (place for place in places if place not in kept and not is_in_any_installation(place, SHELL_RC))
+    return ":".join(place for place in others if not _has_stand_in(place))
 
 
 def _has_stand_in(directory: str) -> bool:

@@ -10,9 +10,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
-from pytest_flux.environment import topology
+from pytest_flux.environment import python_path, topology
+from pytest_flux.environment.child_environment import CLOCK_COMMANDS, NODE_COMMANDS, STARTUP, is_in_any_installation
 from pytest_flux.environment.launcher_variables import without_inherited
 from pytest_flux.environment.login_shell import keep_directories
+from pytest_flux.feature_support.stand_in_list import SHELL_RC
 from pytest_flux.instance import run_command
 from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
 from pytest_flux.system.unpatched import os
@@ -26,6 +28,7 @@ _AUTOMATIC = re.compile(
 _SET_BY_JOB_SHELL = re.compile(r"TMPDIR|CUDA_DEVICE_ORDER|(CUDA|ROCR)_VISIBLE_DEVICES|(SLURM|I_MPI_PMI)_.*")
 _LIBRARIES_OF_FLUX = re.compile(r"/lib(64)?/flux(/|$)")
 _PACKAGE = os.path.dirname(os.path.dirname(os.path.dirname(__file__)))
+_ON_SEARCH_PATHS = (CLOCK_COMMANDS, NODE_COMMANDS, SHELL_RC, STARTUP, python_path.STAND_IN)
 
 
 def changes(
@@ -81,4 +84,5 @@ def _without(name: str, value: str, ours: tuple[str, ...]) -> list[str]:
     # The command `flux` moves its own directory to the front of PATH.
     entries = [each for each in entries if name != "PATH" or not _provides_flux(each)]
     entries = [each for each in entries if not run_command.is_of_stand_in(each)]
+    entries = [each for each in entries if not is_in_any_installation(each, *_ON_SEARCH_PATHS)]
     return [each for each in entries if not f"{each}/".startswith(ours) and not _LIBRARIES_OF_FLUX.search(each)]

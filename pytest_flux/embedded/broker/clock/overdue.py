@@ -15,6 +15,7 @@ import math
 import os
 
 from pytest_flux.embedded.broker.clock.outliving import job_path_of
+from pytest_flux.environment.child_environment import is_in_any_installation
 from pytest_flux.feature_support.clock_socket import SLEEP_DIRECTORY
 from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.protocol.fluid import f58plain
@@ -167,4 +168,4 @@ def _is_real_program(pid: int) -> bool:
     script = next((word for word in command.split("\0")[1:] if not word.startswith("-")), "")
     # Python gets a stand-in's code as a file or with -c: see instance/programs/executable.py.
     is_stand_in = os.path.islink(script + LINK_SUFFIX) or "\nfrom stand_in import " in script
-    return bool(command) and not is_stand_in and os.path.dirname(script) != SLEEP_DIRECTORY
+    return bool(command) and not is_stand_in and not is_in_any_installation(os.path.dirname(script), SLEEP_DIRECTORY)
