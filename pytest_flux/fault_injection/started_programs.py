@@ -29,9 +29,11 @@ def count_started_programs() -> int:
 @functools.cache
 def _install_hook() -> None:
     """Python cannot remove an audit hook, so only the runs that check a condition get this one."""
+    # The hook still runs when an exiting Python has set our globals to None. An error would abort the audited call.
+    events, this_thread = _EVENTS, _this_thread
 
     def audit(event: str, _arguments: object) -> None:
-        if event in _EVENTS:
-            _this_thread.programs += 1
+        if event in events:
+            this_thread.programs += 1
 
     sys.addaudithook(audit)

@@ -129,7 +129,8 @@ class _Guard:
         # Python looks for the attribute __cantrace__ of a hook at every event, even id(). On a bound method, that
         # raises and discards an AttributeError, which takes longer than the call.
         def hook(event: str, arguments: tuple[Any, ...]) -> None:
-            if event in _EVENTS and self._sandboxes:
+            # An exiting Python sets our globals to None, and then nothing here can run.
+            if _EVENTS and event in _EVENTS and self._sandboxes:
                 self._audit(event, arguments, sys._getframe().f_back)
 
         self._is_installed = True

@@ -27,7 +27,8 @@ _CHANGES = frozenset(("open", "os.rename", "os.remove", "os.rmdir", "os.symlink"
 
 def note_file_change(event: str, arguments: tuple[Any, ...]) -> None:
     """An audit hook. Creating or removing a file involves no write, but the test may be waiting for it."""
-    if event in _CHANGES and (event != "open" or arguments[2] & os.O_CREAT):
+    # An exiting Python sets our globals to None. An error would abort the audited call.
+    if _CHANGES and event in _CHANGES and (event != "open" or arguments[2] & os.O_CREAT):
         for follower in followers:
             follower.end_local_jumps()
 
