@@ -234,7 +234,8 @@ class ExitPolicy:
     def __init__(self, reactor: Reactor, shell_options: dict[str, Any], doomed: Doomed) -> None:
         self._reactor = reactor
         self._timeout = exit_timeout(shell_options)
-        self._on_error = shell_options.get("exit-on-error") not in (None, 0, False)
+        # flux-core ignores the value, even 0 (shell/doom.c).
+        self._on_error = "exit-on-error" in shell_options
         self._doomed = doomed
         self._timer: Timer | None = None
         self._status: int | None = None

@@ -270,6 +270,8 @@ def test_exit_on_error_and_exit_timeout_end_the_other_tasks(runner: Runner) -> N
     command = ("sh", "-c", "test $FLUX_TASK_RANK = 1 && exit 3; sleep 1000")
     for options, text in (
         ({"exit-on-error": 1}, "failed (Exit 3) and exit-on-error is set"),
+        ({"exit-on-error": 0, "exit-timeout": 5}, "failed (Exit 3) and exit-on-error is set"),
+        ({"exit-on-error": False, "exit-timeout": 5}, "failed (Exit 3) and exit-on-error is set"),
         ({"exit-timeout": 0.1}, "exited (Exit 3) and exit-timeout=0.1s has expired"),
     ):
         ended = runner.run(*command, tasks=2, options=options)
