@@ -154,3 +154,17 @@ def test_a_real_program_counts_only_if_the_sandbox_shows_it(apps, setting, by_pa
         flux.program(apps / "solver" if by_path else "solver")
         flux.submit(f"true || {apps}/solver").check()
         assert bool(list(stand_ins.find_bypassed(flux))) == is_reported
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shell", ["sh", "bash"])
+@pytest.mark.parametrize(("rest", "is_bypass"), [("true", False), (". ./setup; solver", True)])
+def test_a_step_without_resources_is_no_bypass_and_hides_none(engine, apps, shell, rest, is_bypass):
+    (apps / "setup").write_text(f"PATH={apps}:$PATH\n")
+    (apps / "job.sh").write_text(f"#!/bin/{shell}\nflux run -n1 -c1000 solver\n{rest}\n")
+    with pytest_flux.start(broker=engine) as flux:
+        flux.program("solver")
+        flux.run("flux batch -n1 job.sh", cwd=apps, check=True)
+        flux.wait_all()
+        facts = [each.fact for each in stand_ins.find_bypassed(flux)]
+    assert ["may have run the real program" in fact for fact in facts] == [True] * is_bypass

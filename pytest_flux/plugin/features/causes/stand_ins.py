@@ -171,14 +171,13 @@ def _examine(instance: FluxInstance, job: Job, name: str, words: list[str], *, i
 def _examine_commands(job: Job, name: str, never: str) -> Finding | None:
     """Look for a stand-in that was never called among the commands of a job and its steps."""
     for each in (job, *filterfalse(is_mock, known_steps(job))):
+        if each.runtime is None:
+            # Without resources, it has started no program.
+            continue
         command = each.command[0]
         if command == name and each.status == "FAILED":
             return Finding("stand-in-bypassed", f"{never}; {find_problems(each)[0].fact}", job=job.id)
-        if (
-            os.path.basename(command) == os.path.basename(name)
-            and each.runtime is not None
-            and not _starts(each, name)
-        ):
+        if os.path.basename(command) == os.path.basename(name) and not _starts(each, name):
             cause = f"the command of job {each} is {command}: to replace it, call flux_instance.program({command!r})"
             return Finding("stand-in-bypassed", never, cause, job.id)
     return None
@@ -197,8 +196,14 @@ def _must_have_run(job: Job, name: str, words: list[str]) -> bool:
         and _BRANCHES.isdisjoint(words)
         and os.path.basename(name) in map(os.path.basename, _commands(words))
         and job.status == "COMPLETED"
-        and not find_problems(job)
+        and not _has_problems_of_programs(job)
     )
+
+
+def _has_problems_of_programs(job: Job) -> bool:
+    """A step that never got resources says nothing about the other commands of the script."""
+    unstarted = {step.id for step in known_steps(job) if step.runtime is None}
+    return any(each.code != "step-failed" or each.job not in unstarted for each in find_problems(job))
 
 
 def _candidates(name: str, words: list[str], *, is_called: bool) -> Iterator[str]:
