@@ -7,7 +7,7 @@ import stat
 
 from pytest_flux.environment import scratch
 from pytest_flux.environment.site_environ import HOSTS_FILE, RUNDIR_PREFIX
-from pytest_flux.system.directories import make_directory
+from pytest_flux.system.directories import make_directory, should_avoid_as_pattern
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -46,8 +46,8 @@ def temporary_parent(environ: Mapping[str, str], spare: int = 0) -> str:
 
 
 def _is_misread(path: str) -> bool:
-    """Whether our locale garbles a job id in the path, so that the enclosing instance would get a wrong URI."""
-    return "ƒ" not in path and "ƒ".encode() in os.fsencode(path)
+    """Whether flux-core takes the path for a pattern, or our locale garbles a job id in it, and so the URI."""
+    return should_avoid_as_pattern(path) or ("ƒ" not in path and "ƒ".encode() in os.fsencode(path))
 
 
 def record_nested(path: str, environ: Mapping[str, str]) -> None:

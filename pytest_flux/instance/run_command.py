@@ -46,7 +46,7 @@ class RunCommand:
     Calls whose environment names no instance go to ``default_uri`` instead of the machine's system instance.
     """
 
-    def __init__(self, parent: str, default_uri: str | None = None) -> None:
+    def __init__(self, parent: str, default_uri: str | None = None, python: str | None = None) -> None:
         self._pid = os.getpid()
         self._default_uri = default_uri
         # The URIs of the guests' instances that are in use. The most recently used one comes last.
@@ -64,7 +64,7 @@ class RunCommand:
             self.directory = f"{path}/bin"
             os.mkdir(self.directory)
             self._link = f"{self.directory}/.system-uri"
-            install_script(f"{self.directory}/flux", sys.executable, _PREAMBLE.format(link=self._link))
+            install_script(f"{self.directory}/flux", python or sys.executable, _PREAMBLE.format(link=self._link))
             self.update_link()
         except BaseException:
             self.close()

@@ -54,13 +54,22 @@ def make_socket_directory() -> str:
 
 
 def socket_parent() -> str:
-    """Return $TMPDIR, or /tmp if the paths of sockets would not fit."""
+    """Return $TMPDIR, or /tmp if the paths of sockets would not fit, or if flux-core would not find its files."""
     from pytest_flux.system.unpatched import tempfile
 
     parent = os.fsencode(tempfile.gettempdir())
     # The path must be valid UTF-8, because configuration files contain it.
     is_fit = len(parent) <= _LONGEST_PARENT and parent.decode(errors="ignore").encode() == parent
-    return os.fsdecode(parent) if is_fit else "/tmp"
+    return os.fsdecode(parent) if is_fit and not should_avoid_as_pattern(os.fsdecode(parent)) else "/tmp"
+
+
+def should_avoid_as_pattern(path: str) -> bool:
+    """Whether flux-core would miss the files below a directory, and /tmp can be used instead.
+
+    It passes the directories of its configuration and of FLUX_SHELL_RC_PATH to glob(3) without quoting them. The
+    array jobs of Torque have brackets in TMPDIR. ``*`` and ``?`` do no harm, because they match themselves.
+    """
+    return ("[" in path or "\\" in path) and os.access("/tmp", os.W_OK)
 
 
 def make_directory(path: str) -> None:

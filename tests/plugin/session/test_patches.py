@@ -220,3 +220,24 @@ def test_the_bindings_are_found_under_pyfakefs(pytester):
         pytest.skip("flux-python is not installed")
     pytester.makepyfile("def test_it(fs, flux_instance): assert flux_instance.handle().attr_get('size') == '1'")
     pytester.runpytest_subprocess("--flux-broker=embedded").assert_outcomes(passed=1)
+
+
+@pytest.mark.slow
+def test_a_patched_executable_does_not_reach_later_tests(pytester):
+    pytester.makepyfile(
+        """
+        import sys, pytest
+
+        @pytest.fixture
+        def patched(monkeypatch):
+            monkeypatch.setattr(sys, "executable", "/site/bin/python")
+
+        def test_first(patched, flux_instance):
+            pass
+
+        def test_later(flux_instance):
+            assert flux_instance.run("flux getattr size").stdout == "1\\n"
+        """
+    )
+    result = pytester.runpytest_subprocess("--flux-broker=embedded", "-v", "-p", "no:randomly")
+    result.stdout.fnmatch_lines(["*::test_later PASSED*"])

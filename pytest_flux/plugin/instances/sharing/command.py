@@ -6,11 +6,13 @@ from contextlib import suppress
 
 import pytest
 
+from pytest_flux._safeguards import SNAPSHOT
 from pytest_flux.environment import dead_uri
 from pytest_flux.instance.run_command import RunCommand
 from pytest_flux.ownership.rule import variable_of
 from pytest_flux.plugin.session import users_flux
 from pytest_flux.plugin.session.state import state_of
+from pytest_flux.system.directories import should_avoid_as_pattern
 from pytest_flux.system.unpatched import os
 
 _COMMAND = pytest.StashKey[RunCommand]()
@@ -25,9 +27,10 @@ def command_of(config: pytest.Config) -> RunCommand | None:
     default_uri = dead_uri.ISOLATED if state_of(config).is_isolated and users_flux.system_uri(config) else None
     # Use the TMPDIR with which pytest was started. The present one may be removed after the current test.
     for parent in (variable_of(os.getpid(), "TMPDIR"), "/tmp"):
-        if os.path.isabs(parent) and os.pathsep not in parent:
+        if os.path.isabs(parent) and os.pathsep not in parent and not should_avoid_as_pattern(parent):
             with suppress(OSError):
-                command = config.stash[_COMMAND] = RunCommand(parent, default_uri)
+                # The command outlives the current test, which may have patched sys.executable.
+                command = config.stash[_COMMAND] = RunCommand(parent, default_uri, SNAPSHOT.executable)
                 config.add_cleanup(command.close)
                 return command
     return None
