@@ -47,13 +47,6 @@ class Broken(AssertionError, PytestFluxError):
     __module__ = "pytest_flux.faults"
 
 
-def _describe_safely(error: BaseException) -> str:
-    """Python cannot format an exception whose ``__getattr__`` fails."""
-    with suppress(Exception):
-        return describe(error)
-    return type(error).__name__
-
-
 def _as_selector(job: object) -> int | str:
     """A fault has replaced a Job by its id."""
     assert isinstance(job, (int, str))
@@ -205,7 +198,7 @@ class Plan:
                     is_in_doubt = acting_for.has_failed_program and isinstance(error, Exception)
                 if (is_in_doubt and has_exited(self._flux)) or is_due_to_exit(self._flux, error):
                     # The error may be the user's own, so excusing it must not hide it.
-                    self.report_unchecked(f"rank 0 does not respond; a call ended with {_describe_safely(error)}")
+                    self.report_unchecked(f"rank 0 does not respond; a call ended with {describe(error)}")
                     continue
                 self.conditions.remove(invariant)
                 self.last_broken = invariant

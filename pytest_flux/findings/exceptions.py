@@ -15,7 +15,10 @@ _LONGEST = 300
 
 def describe(error: BaseException) -> str:
     """An exception and the place at which it was raised, in one line."""
-    text = " ".join("".join(format_exception_only(error)).split())[:_LONGEST]
+    try:
+        text = " ".join("".join(format_exception_only(error)).split())[:_LONGEST]
+    except Exception:  # noqa: BLE001 - Python cannot format an exception whose __getattr__ fails
+        return type(error).__name__
     if calls := list(walk_tb(error.__traceback__)):
         frame, number = calls[-1]
         text += f" ({frame.f_code.co_filename}:{number} in {frame.f_code.co_name})"

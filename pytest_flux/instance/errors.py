@@ -13,7 +13,7 @@ from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.findings import Finding
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.escaping import escape
+from pytest_flux.protocol.escaping import escape, without_colors
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime.errors import ClockError
 from pytest_flux.system.unpatched import os, subprocess
@@ -76,7 +76,7 @@ def of_failed_program(command: object, code: int, stderr: str | bytes | None) ->
     """The finding about a program that has failed. The test may have expected that."""
     words = " ".join(map(str, command)) if isinstance(command, (list, tuple)) else str(command)
     text = stderr.decode(errors="replace") if isinstance(stderr, bytes) else stderr or ""
-    last_line = text.rstrip().rpartition("\n")[2][:_MAX_LINE]
+    last_line = without_colors(text).rstrip().rpartition("\n")[2][:_MAX_LINE]
     fact = f"`{' '.join(words.split())[:_MAX_LINE]}` has exited with code {code}"
     return Finding("program-failed", f"{fact}: {last_line}" if last_line else fact, is_guess=True)
 

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.instance.history import options, summary
 from pytest_flux.protocol.duration import format_duration
+from pytest_flux.protocol.escaping import without_colors
+from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
@@ -37,9 +39,10 @@ def list_submitted(instance: FluxInstance, *, is_verbose: bool) -> list[str]:
     with suppress(Exception), instance.lifecycle.history.answering_within(_TIMEOUT):
         jobs = instance.jobs
         remaining = _with_steps(jobs)
+        stand_ins = [os.path.dirname(program.path) for program in instance.lifecycle.use.programs]
         for job in islice(remaining, most):
             parts = _describe(job, jobs[0]._current().t_submit)
-            lines.append("; ".join(map(_shorten, parts)))
+            lines.append("; ".join(_shorten(part, stand_ins) for part in parts))
         if next(remaining, None) is not None:
             lines.append(f"and more (jobs in total: {len(jobs)}; -v shows up to {_MAX_JOBS_IF_VERBOSE} lines)")
     return lines
@@ -72,7 +75,7 @@ def _describe(job: Job, origin: float) -> Iterator[str]:
     if current.t_run and current.result is not None:
         with suppress(OSError):
             output = job._source.ask(job.id, lambda flux: flux.jobs.output(job.id, _TIMEOUT))
-            if stdout := output.stdout.decode(errors="replace").rstrip():
+            if stdout := without_colors(output.stdout.decode(errors="replace")).rstrip():
                 yield f"stdout ends with `{stdout.splitlines()[-1]}`"
 
 
@@ -89,6 +92,10 @@ def _command(job: Job) -> str:
     return f"script {job.name}"
 
 
-def _shorten(text: str) -> str:
+def _shorten(text: str, stand_ins: list[str]) -> str:
+    if len(text) > _LONGEST_PART:
+        # The directory of a stand-in says nothing, and is so long that the name would be cut out.
+        for directory in stand_ins:
+            text = text.replace(f"{directory}/", "[...]/")
     text, half = r"\n".join(text.splitlines()), _LONGEST_PART // 2
     return text if len(text) <= _LONGEST_PART else f"{text[:half]}[...]{text[-half:]}"

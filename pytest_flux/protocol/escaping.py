@@ -17,3 +17,11 @@ def escape_within(data: object) -> object:
     if type(data) is list or type(data) is tuple:
         return type(data)(map(escape_within, data))
     return data
+
+
+def without_colors(output: str) -> str:
+    """Prepare a program's output for quoting. Its last line may be only the code that resets a colour."""
+    import re
+
+    # A control sequence of ECMA-48, or the choice of a character set with which `tput sgr0` starts.
+    return re.sub(r"\x1b(\[[0-?]*[ -/]*[@-~]|\(B)", "", output)

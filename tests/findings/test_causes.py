@@ -7,6 +7,8 @@ from traceback import walk_tb
 import pytest
 
 import pytest_flux
+from pytest_flux.findings.exceptions import describe
+from pytest_flux.instance.job_overview import list_submitted
 from pytest_flux.plugin.features.causes import errors, jobs, objects, stand_ins
 from pytest_flux.plugin.features.causes.search import Scene, find_all
 
@@ -130,3 +132,30 @@ def test_a_retry_after_many_jobs_is_recognized(monkeypatch, tmp_path):
             flux.submit(command).wait()
         found = find_all(Scene({flux: "flux"}, 0.0, has_passed=True))
         assert [each.is_guess for each in found if each.code == "job-failed"] == [True]
+
+
+@pytest.mark.parametrize("reset", ["\033[0m", "\033[m\033[K", "\033(B\033[m"])
+def test_colored_output_is_quoted_as_text(reset):
+    text = f"\033[1;31mno mesh [10m]\n{reset}"
+    with pytest_flux.start(broker="embedded") as flux:
+        job = flux.submit(["sh", "-c", 'printf %s "$0"; printf %s "$0" >&2', text])
+        job.wait()
+        assert jobs.last_error_line(job) == "no mesh [10m]"
+        assert list_submitted(flux, is_verbose=False)[0].endswith("stdout ends with `no mesh [10m]`")
+    assert next(errors.of_program(["solver"], 1, text)).fact.endswith("code 1: no mesh [10m]")
+
+
+def test_a_long_command_keeps_the_name_of_its_stand_in():
+    with pytest_flux.start(broker="embedded") as flux:
+        words = [flux.program("solver").path, "first", *(f"--parameter-{number}=100" for number in range(8))]
+        flux.submit(words).wait()
+        flux.submit(["env", *words]).wait()
+        assert ["[...]/solver" in line for line in list_submitted(flux, is_verbose=False)] == [True, True]
+
+
+def test_an_exception_that_python_cannot_format_is_named():
+    class Odd(Exception):
+        def __getattr__(self, name):
+            raise KeyError(name)
+
+    assert "Odd" in describe(Odd())

@@ -19,6 +19,7 @@ from pytest_flux.instance.history.stderr import lineage, read_stderr
 from pytest_flux.plugin.features.causes import errors, processes
 from pytest_flux.plugin.features.causes.unknown import OF_ACTIVE_JOBS, OF_FAILED_JOBS, OF_STDERR, OF_STEPS, Unknown
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.escaping import without_colors
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.system.unpatched import os
 
@@ -122,7 +123,7 @@ def find_problems(job: Job) -> list[Finding]:
 def last_error_line(job: Job) -> str:
     """The last line of a finished job's stderr, which is where most programs name their error."""
     stderr = read_stderr(job, has_finished=True)[0] if job._current().t_run else ""
-    return stderr.rstrip().rpartition("\n")[2][:_LONGEST_LINE]
+    return without_colors(stderr).rstrip().rpartition("\n")[2][:_LONGEST_LINE]
 
 
 def find(instance: FluxInstance, *, has_clock: bool, is_complete: bool) -> Iterator[Finding | Unknown]:
