@@ -33,6 +33,11 @@ _DEADLY = {signal.Signals[f"SIG{name}"] for name in "HUP INT QUIT TERM ALRM KILL
 # Rank 0 passes these on to the jobs.
 _DEADLY_FOR_FOLLOWERS = {signal.SIGUSR1, signal.SIGUSR2}
 
+_IS_OVER = (
+    "the instance has ended with its last broker; to restart it, call stop() and then start() on the instance, and "
+    "set statedir= to keep its jobs and keys"
+)
+
 _OTHER_NAMES = {
     "wait()": "returncode exit_code exitcode poll join",
     "kill(signal.SIGTERM)": "terminate signal",
@@ -182,6 +187,11 @@ class BrokerHandle(Hinting):
             if error.errnum != errno.EEXIST:
                 raise
             raise FluxError(errno.EEXIST, f"broker {self.rank} is already running (pid {self.pid})") from None
+        except (FileNotFoundError, ConnectionError) as error:
+            if self.rank in self._lifecycle.run.dead_brokers():
+                # Programs may catch the error, so it keeps its type.
+                error.strerror = f"cannot restart broker {self.rank}: {_IS_OVER} ({error.strerror})"
+            raise
         self._lifecycle.run.note_restart(self.rank)
 
     def _can_rejoin(self) -> bool:

@@ -328,3 +328,15 @@ def test_a_stand_in_returns_after_a_cleanup_has_removed_its_directory(flux_insta
     flux.run("solver", check=True)
     flux.submit(["solver"]).check()
     assert len(solver.calls) == 2
+
+
+def test_the_last_broker_names_the_way_to_restart(engine, tmp_path):
+    with pytest_flux.start(broker=engine, personality="system", statedir=tmp_path) as flux:
+        flux.run("flux kvs put --sync answer=42", check=True)
+        flux.brokers[0].kill()
+        flux.brokers[0].wait()
+        with pytest.raises(OSError, match=r"call stop\(\) and then start\(\).*statedir="):
+            flux.brokers[0].start()
+        flux.stop()
+        flux.start()
+        assert flux.kvs.get_text("answer") == "42"

@@ -393,6 +393,19 @@ def test_a_lost_race_is_reported_with_the_event_to_wait_for(followed, tmp_path, 
         assert [awaited in remedy for remedy in remedies] == ([] if correct else [True])
 
 
+@pytest.mark.slow
+def test_the_advice_after_a_loss_covers_the_resources(engine):
+    with recorded() as found, pytest_flux.start(2, broker=engine, pedantic=True, exit_mode="leader") as flux:
+        flux.rpc("resource.monitor-waitup", {"up": 2})
+        flux.brokers[1].kill()
+        flux.brokers[1].wait()
+        flux.rpc("resource.status")
+        flux.rpc("resource.monitor-waitup", {"up": 1})
+        assert flux.rpc("resource.status")["online"] == "0"
+    remedies = {each.remedy for each in found if each.code == "race-lost"}
+    assert ["resource.monitor-waitup" in remedy for remedy in remedies] == [True] * (engine == "embedded")
+
+
 @pytest.mark.system_flux
 @pytest.mark.slow
 @pytest.mark.soak

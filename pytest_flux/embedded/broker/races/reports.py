@@ -17,6 +17,11 @@ from pytest_flux.embedded.broker.races.steps import (
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.message import FLAG_OWN, Message
 
+# flux-core's resource module learns of a loss later than its overlay.
+_AFTER_LOSS = (
+    'the response to resource.monitor-waitup with {{"up": REMAINING_NODES}}; a streaming overlay.health covers only '
+    "the overlay's status"
+)
 _RACES = {
     SCHEDULE: ("{job} was not scheduled yet", "the event `alloc`"),
     START: ("{job} had no tasks and no guest.output yet", "the event `shell.start` in guest.exec.eventlog"),
@@ -25,7 +30,7 @@ _RACES = {
     EVENTLOG: ("the eventlog of {job} did not have the event `{event}` yet", "the event `{event}`"),
     KVS: ("another rank had not seen the latest KVS commit yet", "the commit with `flux kvs wait VERSION`"),
     SERVICES: ("a new instance had not loaded its services yet", "the response to state-machine.wait"),
-    LOSS: ("the node of a dead broker was still up", "the change with a streaming overlay.health"),
+    LOSS: ("the node of a dead broker was still up", _AFTER_LOSS),
     GROUPS: ("the latest change of a group was not listed yet", "the change with a streaming groups.get"),
 }
 """For each race, what the racy request finds, and what correct code waits for, as in docs/pedantic.rst."""
