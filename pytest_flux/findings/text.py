@@ -7,10 +7,9 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator
 
 from pytest_flux.findings import Finding
-from pytest_flux.findings.codes import CODES, ERROR, NOTICE, OBSERVED
+from pytest_flux.findings.codes import CODES, ERROR, NOTICE, OBSERVED, OF_CALLS
 
 _MOST_OF_A_CODE = 3
-_OF_CALLS = ("command-failed", "request-failed")
 _LATEST_CALLS = 4
 _MOST_LINES_OF_A_FACT = 7
 _MOST_LINES_OF_A_NOTICE = 12
@@ -89,7 +88,7 @@ def lines(findings: list[Finding], *, is_verbose: bool = True) -> list[str]:
 
 
 def _is_in_short_list(code: str, number: int, total: int) -> bool:
-    if code in _OF_CALLS:
+    if code in OF_CALLS:
         # The first error often causes the others, but a tool may also start with harmless probes.
         return number == 1 or number > total - _LATEST_CALLS
     return number <= _MOST_OF_A_CODE
