@@ -699,6 +699,17 @@ DIFFERENCES = {
         "is complete.",
         "The lines that this task has just printed are lost, unless the output goes to a file.",
     ),
+    "resources follow the overlay immediately": Difference(
+        UNDETECTED,
+        "When `overlay.health` shows the loss of a broker, the list of resources shows it too.",
+        "The list changes slightly later; `resource.monitor-waitup` waits for that.",
+    ),
+    "a recovery fails running jobs": Difference(
+        UNDETECTED,
+        "In a recovery, a job that was running is FAILED, and its dependents are released or fail.",
+        "Under pytest-flux, which leaves out `job-exec`, the job stays in RUN, and its dependents stay in DEPEND.",
+        since="0.79",
+    ),
     "jobs are scheduled at once": Difference(RACE, "A job has R as soon as it is submitted."),
     "eventlogs are committed at once": Difference(
         RACE, "The eventlog is up to date after `submit`, `cancel`, `wait`, `urgency`, `memo` and `update`."
