@@ -69,7 +69,12 @@ def should_avoid_as_pattern(path: str) -> bool:
     It passes the directories of its configuration and of FLUX_SHELL_RC_PATH to glob(3) without quoting them. The
     array jobs of Torque have brackets in TMPDIR. ``*`` and ``?`` do no harm, because they match themselves.
     """
-    return ("[" in path or "\\" in path) and os.access("/tmp", os.W_OK)
+    if "[" not in path and "\\" not in path:
+        return False
+    from pytest_flux.system.optional_features import forbids_programs
+
+    # Batch scripts run from the run directory.
+    return os.access("/tmp", os.W_OK) and not forbids_programs("/tmp")
 
 
 def make_directory(path: str) -> None:

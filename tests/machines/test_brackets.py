@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from pytest_flux.environment.temporary_rundir import temporary_parent
+from pytest_flux.system import optional_features
 
 TEST = """
 import pytest
@@ -22,12 +23,18 @@ def test_stand_in(flux_instance):
 
 
 @pytest.mark.parametrize(("name", "is_used"), [("7[3]", False), ("a\\b", False), ("a]b", True), ("a*b", True)])
-def test_the_parent_of_run_directories(name, is_used):
-    assert temporary_parent({"TMPDIR": f"/scratch/{name}"}) == (f"/scratch/{name}" if is_used else "/tmp")
+@pytest.mark.parametrize("is_noexec", [False, True])
+def test_the_parent_of_run_directories(monkeypatch, name, is_used, is_noexec):
+    monkeypatch.setattr(optional_features, "forbids_programs", lambda _: is_noexec)
+    assert temporary_parent({"TMPDIR": f"/scratch/{name}"}) == (
+        f"/scratch/{name}" if is_used or is_noexec else "/tmp"
+    )
 
 
 @pytest.mark.slow
 def test_brokers_find_our_files(engine, short_path, tmp_path):
+    if optional_features.forbids_programs("/tmp"):
+        pytest.skip("/tmp is mounted noexec, so it cannot replace TMPDIR")
     (short_path / "7[3]").mkdir()
     (tmp_path / "test_it.py").write_text(TEST)
     command = [sys.executable, "-m", "pytest", f"--flux-broker={engine}", "test_it.py"]
