@@ -158,10 +158,18 @@ def test_a_real_program_counts_only_if_the_sandbox_shows_it(apps, setting, by_pa
 
 @pytest.mark.slow
 @pytest.mark.parametrize("shell", ["sh", "bash"])
-@pytest.mark.parametrize(("rest", "is_bypass"), [("true", False), (". ./setup; solver", True)])
-def test_a_step_without_resources_is_no_bypass_and_hides_none(engine, apps, shell, rest, is_bypass):
+@pytest.mark.parametrize(
+    ("command", "is_bypass"),
+    [
+        ("solver", False),
+        ("sh -c '\nsolver\n'", False),
+        ("solver\n. ./setup; solver", True),
+        ("solver || { . ./setup; solver; }", True),
+    ],
+)
+def test_a_step_without_resources_is_no_bypass_and_hides_none(engine, apps, shell, command, is_bypass):
     (apps / "setup").write_text(f"PATH={apps}:$PATH\n")
-    (apps / "job.sh").write_text(f"#!/bin/{shell}\nflux run -n1 -c1000 solver\n{rest}\n")
+    (apps / "job.sh").write_text(f"#!/bin/{shell}\nflux run -n1 -c1000 {command}\ntrue\n")
     with pytest_flux.start(broker=engine) as flux:
         flux.program("solver")
         flux.run("flux batch -n1 job.sh", cwd=apps, check=True)

@@ -193,17 +193,17 @@ def _must_have_run(job: Job, name: str, words: list[str]) -> bool:
     interpreter = job.script.partition("\n")[0] if job.script else job.command[0]
     return (
         any(word.endswith("sh") for word in interpreter.split())
-        and _BRANCHES.isdisjoint(words)
         and os.path.basename(name) in map(os.path.basename, _commands(words))
         and job.status == "COMPLETED"
-        and not _has_problems_of_programs(job)
+        and (_has_refused_step(job, name) or (_BRANCHES.isdisjoint(words) and not find_problems(job)))
     )
 
 
-def _has_problems_of_programs(job: Job) -> bool:
-    """A step that never got resources says nothing about the other commands of the script."""
-    unstarted = {step.id for step in known_steps(job) if step.runtime is None}
-    return any(each.code != "step-failed" or each.job not in unstarted for each in find_problems(job))
+def _has_refused_step(job: Job, name: str) -> bool:
+    """Whether Flux has refused to run a program as a step. A direct call, even in a branch, is then the fallback."""
+    return any(
+        each.status == "FAILED" and each.runtime is None and each.command[0] == name for each in known_steps(job)
+    )
 
 
 def _candidates(name: str, words: list[str], *, is_called: bool) -> Iterator[str]:
