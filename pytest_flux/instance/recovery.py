@@ -39,26 +39,45 @@ def report_damage(spec: LaunchSpec) -> None:
 
     damage = find_archive_damage(path) if is_archive else find_database_damage(path)
     if damage:
-        report_or_print(Finding("state-damaged", f"jobs and keys may be missing from {path}: {damage}"))
+        _report(path, damage)
 
 
 def check_restored(settings: Settings, flux: Flux) -> None:
     """Raise LaunchError if a running instance has failed to restore a file that is no archive.
 
-    In recovery mode, flux-core continues after an error of rc1, so that damaged state can be inspected.
+    In recovery mode, flux-core continues after an error of rc1, so that damaged state can be inspected. If the file
+    is an archive that :func:`report_damage` could not examine, report the damage now.
     """
-    if _is_other_file(settings):
+    if not (path := _recovered_file(settings)):
+        return
+    from pytest_flux.storage.damage import has_other_format
+
+    is_other_file = _is_other_file(settings)
+    if is_other_file or has_other_format(path):
         modules = ask(flux, "module.list", nodeid=0, timeout=settings.timeout)["mods"]
-        if not any(module["name"] == "kvs" for module in modules):
+        if any(module["name"] == "kvs" for module in modules):
+            return
+        if is_other_file:
             raise LaunchError("nothing was restored")
+        _report(path, "Flux has not restored it; see the instance's log")
+
+
+def _report(path: str, damage: str) -> None:
+    report_or_print(Finding("state-damaged", f"jobs and keys may be missing from {path}: {damage}"))
+
+
+def _recovered_file(settings: Settings) -> str:
+    if isinstance(settings.recovery, bool) or not settings.recovery or not os.path.isfile(settings.recovery):
+        return ""
+    return os.fspath(settings.recovery)
 
 
 def _is_other_file(settings: Settings) -> bool:
-    if isinstance(settings.recovery, bool) or not settings.recovery or not os.path.isfile(settings.recovery):
+    if not (path := _recovered_file(settings)):
         return False
     from pytest_flux.storage.dump_archive import may_be_archive
 
-    return not may_be_archive(os.fspath(settings.recovery))
+    return not may_be_archive(path)
 
 
 def recovery_advice(settings: Settings) -> str:

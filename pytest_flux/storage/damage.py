@@ -20,7 +20,8 @@ EXAMINED_MAX = 32 << 20
 """The largest archive that is read completely, in bytes after decompression. The broker has to read it again."""
 
 _TAR_SIGNATURE, _TAR_SIGNATURE_OFFSET = b"ustar", 257
-_CPIO_SIGNATURE = b"0707"
+_OTHER_SIGNATURES = (b"0707", b"\x50\x2a\x4d\x18", b"\x02\x21\x4c\x18", b"\x89LZO")
+"""cpio, pzstd, `lz4 -l` and lzop. Only an installed Flux reads these, but a tar header may be legible in them."""
 _SQLITE_SIGNATURE = b"SQLite format 3\0"
 _SQLITE_HEADER_SIZE = 100
 _MOST_FILES_OF_A_STATEDIR = 100
@@ -44,6 +45,15 @@ def find_archive_damage(path: str) -> str:
             if bytes(2 * BLOCK) not in file.read():
                 return "the archive is truncated: it has no end marker"
     return ""
+
+
+def has_other_format(path: str) -> bool:
+    """Whether a file has a format that only an installed Flux can read, so that we cannot examine it."""
+    try:
+        with open(path, "rb") as file:
+            return next(iter(Pieces(file)), b"").startswith(_OTHER_SIGNATURES)
+    except (OSError, ImportError, ProtocolError) as error:
+        return isinstance(error, UnsupportedFormat)
 
 
 def _is_packed_statedir(file: IO[bytes]) -> bool:
@@ -78,7 +88,7 @@ def _examine_members(file: IO[bytes]) -> str:
     # A crash can leave a file that has its size, but only zeros.
     if not content.strip(b"\0"):
         return "the archive is empty"
-    if _TAR_SIGNATURE not in content[:PIECE] or content.startswith(_CPIO_SIGNATURE):
+    if _TAR_SIGNATURE not in content[:PIECE] or content.startswith(_OTHER_SIGNATURES):
         return ""
     try:
         for _ in read_archive(io.BytesIO(content), size_limit=0, check_end=True):

@@ -370,16 +370,7 @@ _MAGIC: tuple[tuple[bytes, Callable[[], Any]], ...] = (
     (b"\xfd7zXZ\0", _unxz),
     (b"\x04\x22\x4d\x18", _unlz4),
 )
-_NOT_READ = (
-    (b"\x28\xb5\x2f\xfd", "zstd"),
-    # pzstd starts with a skippable frame (RFC 8878, section 3.1.2).
-    (b"\x50\x2a\x4d\x18", "zstd"),
-    (b"\x02\x21\x4c\x18", "legacy lz4"),
-    (b"\x89LZO", "lzop"),
-    (b"PK\x03\x04", "zip"),
-    (b"\x1f\x9d", "compress"),
-    (b"7z\xbc\xaf", "7z"),
-)
+_NOT_READ = ((b"\x28\xb5\x2f\xfd", "zstd"), (b"PK\x03\x04", "zip"), (b"\x1f\x9d", "compress"), (b"7z\xbc\xaf", "7z"))
 
 
 class _Inflater:

@@ -59,36 +59,33 @@ def saved_statuses(statedir):
         return {job.name: job.status for job in saved.jobs()}
 
 
-def documented(column):
+def documented(flux, engine):
+    """The statuses that the manual allows for each job on this broker."""
+    if engine == "embedded":
+        column = 1
+    elif version_without(flux.client, RECOVERY_WITHOUT_EXECUTION):
+        column = 3
+    else:
+        column = 2
     table = PAGE.read_text(encoding="utf-8").partition("Jobs that were active")[2].split("\n\n=")[1]
     rows = [re.split(r" {2,}", line) for line in table.partition("\n\n")[0].splitlines()[3:-1]]
-    return {row[0]: row[column] for row in rows}
+    return {row[0]: row[column].split(" or ") for row in rows}
 
 
-def column_of(flux, engine):
-    if engine == "embedded":
-        return 1
-    return 3 if version_without(flux.client, RECOVERY_WITHOUT_EXECUTION) else 2
-
-
-def test_the_table_of_the_manual(engine, crashed):
-    with pytest_flux.start(broker=engine, recovery=crashed.parent / "dump.tar") as flux:
-        expected = documented(column_of(flux, engine))
-        for job in flux.client.jobs.list(["name"]):
-            flux.job(job["id"]).wait("INACTIVE" if expected[job["name"]] == "FAILED" else expected[job["name"]])
-        assert statuses(flux) == expected
-
-
-def test_a_timeout_names_the_recovery(engine, crashed):
-    with pytest_flux.start(broker=engine, recovery=crashed.parent / "dump.tar") as flux:
-        expected = documented(column_of(flux, engine))
-        for job in flux.client.jobs.list(["name"]):
-            status = expected[job["name"]]
+def test_the_table_of_the_manual_and_the_timeouts(engine, crashed):
+    with pytest_flux.start(broker=engine, recovery=crashed.parent / "dump.tar", scheduler="simple") as flux:
+        expected = documented(flux, engine)
+        jobs = {job["name"]: flux.job(job["id"]) for job in flux.client.jobs.list(["name"])}
+        assert jobs.keys() == expected.keys()
+        for name, [status, *others] in expected.items():
+            if not others:
+                jobs[name].wait("INACTIVE" if status == "FAILED" else status)
+        for name, status in statuses(flux).items():
+            assert status in expected[name], name
             if status == "FAILED":
                 continue
-            flux.job(job["id"]).wait(status)
             with pytest.raises(pytest_flux.JobTimeout, match="a recovered instance runs no jobs") as caught:
-                flux.job(job["id"]).wait(timeout=0.2)
+                jobs[name].wait(timeout=0.2)
             assert ("waiting for its dependency" in str(caught.value)) == (status == "DEPEND")
             assert ('broker="embedded"' in str(caught.value)) == (status == "RUN" and engine == "system")
 

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import gzip
+import os
+import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -54,6 +57,24 @@ def test_a_truncated_archive_opens_with_a_notice(engine, tmp_path, length):
     (dump := tmp_path / "dump.tar").write_bytes(DUMP[:length])
     [fact] = damage_reported(broker=engine, recovery=dump)
     assert fact.startswith(f"jobs and keys may be missing from {dump}: the archive is ")
+
+
+@pytest.mark.slow
+@pytest.mark.system_flux
+@pytest.mark.since("0.88", "older releases do not start after a failed restore")
+@pytest.mark.parametrize("compressor", ["pzstd", "lz4 -l", "zstd"])
+def test_formats_that_only_flux_reads(system_flux, tmp_path, compressor):
+    if not shutil.which(compressor.split()[0]):
+        pytest.skip(f"no {compressor.split()[0]} on PATH")
+    with pytest_flux.start(broker="embedded") as flux:
+        # Data that cannot be compressed leaves the tar header legible.
+        flux.kvs.put("blob", os.urandom(700_000))
+        flux.dump(tmp_path / "dump.tar")
+    subprocess.run(f"{compressor} -c <dump.tar >packed", shell=True, cwd=tmp_path, check=True)
+    assert damage_reported(broker=system_flux, recovery=tmp_path / "packed") == []
+    os.truncate(tmp_path / "packed", 350_000)
+    [fact] = damage_reported(broker=system_flux, recovery=tmp_path / "packed")
+    assert "Flux has not restored it" in fact
 
 
 def test_a_restart_from_an_empty_archive(tmp_path):
