@@ -36,9 +36,11 @@ C_BINDINGS = "c-bindings"
 DISCONNECTED = (errno.ECONNREFUSED, errno.ECONNRESET, errno.ENOTCONN, errno.EPIPE)
 """The errors of a connection that was refused or lost."""
 
-_JOB_ID = (
-    # RFC 19. In ASCII, a word such as "future" or "frame2" is valid F58 too. The first ids have eight digits.
-    r"\b(?:(?:ƒ|f(?![a-z]+\d*\b))[1-9A-HJ-NP-Za-km-z]{4,11}|\d{8,20}|0x[0-9a-f]{7,16}|(?:[0-9a-f]{4}\.){3}[0-9a-f]{4})\b"
+_F58 = r"[1-9A-HJ-NP-Za-km-z]{4,11}"
+_CERTAIN_JOB_ID = rf"\bƒ{_F58}\b"
+# RFC 19. In ASCII, a word such as "future" or "frame2" is valid F58 too. The first ids have eight digits.
+_LIKELY_JOB_ID = (
+    rf"\b((ƒ|f(?![a-z]+\d*\b)){_F58}|\d{{8,20}}|0x[0-9a-f]{{7,16}}|([0-9a-f]{{4}}\.){{3}}[0-9a-f]{{4}})\b"
 )
 
 _FILE = "pytest-flux-failed-calls"
@@ -77,7 +79,9 @@ class FailedCall(NamedTuple):
     def _identity(self) -> tuple[object, ...]:
         import re
 
-        name, message = (re.sub(_JOB_ID, "\0", text) for text in (self.name, self.message))
+        # Dates and names can look like ids, so the call must be about a job.
+        pattern = _LIKELY_JOB_ID if "job" in f"{self.name} {self.message}".lower() else _CERTAIN_JOB_ID
+        name, message = (re.sub(pattern, "\0", text) for text in (self.name, self.message))
         return self.code, name, self.status, message, self.caller, self.job is None, self.is_disconnected
 
     def _plus(self, other: FailedCall) -> FailedCall:

@@ -52,6 +52,12 @@ def test_only_job_ids_may_differ_between_repeats(table, record, first, second, i
     )
 
 
+def test_dates_and_names_are_no_job_ids(table, record):
+    for key in ("results.20240101", "results.20240102", "f32x2", "f64x4", "state.ƒ2UzHM", "state.ƒayJyxh"):
+        record(f"flux kvs get {key}")
+    assert [each.repeats for each in table.read()] == [1, 1, 1, 1, 2]
+
+
 @pytest.mark.parametrize("other", [None, 1, 2, 5])
 def test_dropped_calls_are_disconnected_only_if_all_were(table, tmp_path, other):
     for number in range(20):

@@ -28,7 +28,7 @@ COLOR = Option(
 last_error = ""
 """The latest error message of this process. If the command then fails, ``flux.py`` records the message."""
 last_cause: BaseException | None = None
-"""The exception that was being handled when that message was written."""
+"""The exception behind that message: by default, the one that was being handled."""
 
 
 class CommandError(Exception):
@@ -177,10 +177,10 @@ def print_error(text: str) -> None:
         sys.stderr.write(text)
 
 
-def note_error(text: str) -> None:
+def note_error(text: str, cause: BaseException | None = None) -> None:
     """Set the error to record. Pass "" after a rejected submission, which has a record of its own."""
     global last_error, last_cause
-    last_error, last_cause = text, sys.exc_info()[1]
+    last_error, last_cause = text, cause or sys.exc_info()[1]
 
 
 def run_command(command: Command, argv: Sequence[str], parent: Options | None = None) -> int:

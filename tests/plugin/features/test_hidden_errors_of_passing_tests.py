@@ -128,6 +128,13 @@ def test_lost_connections_do_not_count(check):
             with pytest.raises(ConnectionError):
                 future.get()
 
+        def test_proxy(site):
+            command = ["flux", "proxy", site.uri, "echo started; exec sleep 600"]
+            with subprocess.Popen(command, stdout=subprocess.PIPE) as proxy:
+                proxy.stdout.readline()
+                site.clock.advance("6m")
+            assert proxy.returncode == 129
+
         def test_socket_is_gone(site):
             assert quiet("jobs", env={**os.environ, "FLUX_URI": f"{site.uri}-of-an-exited-broker"}) == 1
 

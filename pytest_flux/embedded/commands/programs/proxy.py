@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import signal
 import sys
@@ -13,7 +14,7 @@ from pytest_flux.client.connection import connect, relay
 from pytest_flux.client.uri import host_of, local_uri, remote_uri, resolve, resolve_argument
 from pytest_flux.embedded.commands.argument_values import positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand
-from pytest_flux.embedded.commands.command import Command, CommandError, Context
+from pytest_flux.embedded.commands.command import Command, CommandError, Context, note_error
 from pytest_flux.pedantic.reporter import is_pedantic
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
@@ -139,8 +140,9 @@ def _hang_up(connection: int, process: subprocess.Popen[bytes], context: Context
     # After a short command, the main thread may already have closed the connection.
     if process.returncode is not None:
         return
-    context.log("Lost connection to Flux")
-    context.log("Sending SIGHUP to child processes")
+    context.inform("Lost connection to Flux")
+    context.inform("Sending SIGHUP to child processes")
+    note_error(f"{context.command.prefix}: Lost connection to Flux", OSError(errno.ECONNRESET, "lost connection"))
     process.send_signal(signal.SIGHUP)
     # If the command is stopped, it only handles SIGHUP after SIGCONT.
     process.send_signal(signal.SIGCONT)
