@@ -163,6 +163,7 @@ def test_a_real_program_counts_only_if_the_sandbox_shows_it(apps, setting, by_pa
     [
         ("solver", False),
         ("sh -c '\nsolver\n'", False),
+        ("-Sexec.test.run_duration=1s solver && solver", False),
         ("solver\n. ./setup; solver", True),
         ("solver || { . ./setup; solver; }", True),
     ],

@@ -201,9 +201,8 @@ def _must_have_run(job: Job, name: str, words: list[str]) -> bool:
 
 def _has_refused_step(job: Job, name: str) -> bool:
     """Whether Flux has refused to run a program as a step. A direct call, even in a branch, is then the fallback."""
-    return any(
-        each.status == "FAILED" and each.runtime is None and each.command[0] == name for each in known_steps(job)
-    )
+    steps = filterfalse(is_mock, known_steps(job))
+    return any(each.status == "FAILED" and each.runtime is None and each.command[0] == name for each in steps)
 
 
 def _candidates(name: str, words: list[str], *, is_called: bool) -> Iterator[str]:
