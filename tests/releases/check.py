@@ -29,7 +29,8 @@ SEEDS = (sampling.VARIABLE, "ENDINGS_SEED")
 IMPORTS = "from datetime import timedelta\nimport pytest\nimport tool\n"
 # Code that may end a process or remove a file: a call with such a name, the name of a signal, or a shell command.
 DESTRUCTIVE = re.compile(
-    r"(kill|signal|terminate|remove(?!prefix|suffix)|rmdir|rmtree|unlink)\w*\(|\bSIG[A-Z]{3,4}\b|\b(kill|rm) [-$\"]"
+    r"(kill|signal|terminate|end_all|remove(?!prefix|suffix)|rmdir|rmtree|unlink|discard_tree)\w*\("
+    r"|\bSIG[A-Z]{3,4}\b|\b(kill|rm) [-$\"]"
 )
 
 
