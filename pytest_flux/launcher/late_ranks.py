@@ -90,7 +90,8 @@ class LateRanks:
         if can_generate_table(self._spec, self._engine, self._rundir):
             self._report("in PMI", "pass -Sbroker.quorum=1")
         else:
-            self._report("in PMI", "use -Sbroker.quorum=1 with your own [bootstrap] table (see docs/brokers.rst)")
+            remedy = "use -Sbroker.quorum=1 with your own [bootstrap] table (see docs/instance-details.rst)"
+            self._report("in PMI", remedy)
 
     def _report(self, how: str, remedy: str) -> None:
         from pytest_flux.protocol.idset import encode_idset
