@@ -149,15 +149,12 @@ def test_lost_connections_do_not_count(check):
 @pytest.mark.slow
 def test_a_slow_test_gets_the_verdict_of_a_fast_one(check):
     source = """
-        from pytest_flux.faults import outage
-
-        @pytest.mark.flux(clock="manual", timeout=3)
-        @pytest.mark.flux_faults(outage(at="5m", lasts="10m"))
+        @pytest.mark.flux(timeout=3)
         def test_slow(site, request):
             from pytest_flux.plugin.verdict.collection import register_of
 
-            site.clock.advance("6m")
-            quiet("uptime")
+            site.submit(["true"]).wait(timeout=60)
+            quiet("uptime", env={**os.environ, "FLUX_URI": f"{site.uri}-of-an-exited-broker"})
             while not any(each.code == "command-failed" for each in register_of(request.node).shown):
                 time.sleep(0.1)
     """
@@ -232,7 +229,7 @@ def test_notice_on_real_brokers(check, system_flux):
 def test_notice_with_the_c_bindings(pytester, system_flux, monkeypatch, where):
     with pytest_flux.start(broker=system_flux) as real:
         library = real.run("flux python -c 'import flux; print(flux.__path__[0])'", check=True).stdout.strip()
-    monkeypatch.setenv("PYTHONPATH", os.path.dirname(library))
+    monkeypatch.setenv("PYTHONPATH", os.path.dirname(library), prepend=os.pathsep)
     source = f"""
         PROGRAM = "import flux, _flux._core; assert _flux._core.__file__.endswith('.so')"
 
