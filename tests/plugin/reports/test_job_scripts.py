@@ -81,9 +81,10 @@ def test_reports_give_the_cause(run):
             "*- flux: observed -*",
             "* `true` was rejected: *'absent'*",
             "* step * (app) failed: *flux_instance.program('./app')",
-            "*::test_passes: solver was never called*step * failed: unsatisfiable*",
         ]
     )
+    # A step without resources has run no program.
+    result.stdout.no_fnmatch_line("*::test_passes*")
     result.stdout.no_fnmatch_line("*misses a stand-in*")
 
 
