@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import itertools
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -18,12 +19,11 @@ COUNTS = [1500, pytest.param(300_000, marks=[pytest.mark.slow, pytest.mark.soak]
 AT_ONCE = 100
 TIMEOUT = 60.0
 PEAK = 200 << 20
-SILENCE = "1s"
 
 
 @pytest.fixture
-def instance(monkeypatch: pytest.MonkeyPatch) -> Iterator[FluxInstance]:
-    monkeypatch.setenv("PYTEST_FLUX_WATCH", SILENCE)
+def instance(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FluxInstance]:
+    monkeypatch.setenv("PYTEST_FLUX_WATCH", str(tmp_path / "slow-callbacks"))
     with FluxInstance(Settings(size=2, broker="embedded")) as running:
         yield running
 
