@@ -14,8 +14,8 @@ import pytest_flux
 from tests.endings.actor import EXIT_CODE
 from tests.endings.rows import KILLS, SIGNALS, Row
 from tests.endings.stage import Stage
+from tests.launcher.rundirs import content
 from tests.launcher.sessions import remove_if_empty
-from tests.launcher.test_leftovers import content
 from tests.parity.differences import differs
 
 CLEANUP_LIMIT = 10.0

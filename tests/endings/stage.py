@@ -24,7 +24,7 @@ from pytest_flux.launcher.signal_pipe import COPY_INTERVAL, STOP_SIGNALS
 from tests.conftest import LEFT_OUT
 from tests.endings import actor
 from tests.endings.rows import KILLS, SIGNALS, Row
-from tests.launcher.test_leftovers import content, fill
+from tests.launcher.rundirs import content, fill
 
 DEADLINE = 120.0
 MARK = "PYTEST_FLUX_ENDING"

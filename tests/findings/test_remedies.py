@@ -10,7 +10,7 @@ import pytest
 import pytest_flux
 from pytest_flux.system import process_table
 from tests.findings.support import avoids, code_of, produces
-from tests.system.test_line_log import run_on_small_disk
+from tests.system.small_disk import run_on_small_disk
 
 pytestmark = pytest.mark.slow
 

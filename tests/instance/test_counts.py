@@ -10,8 +10,7 @@ from pytest_flux.launcher.spec import MAX_TEST_CORES, MAX_TEST_GPUS
 from pytest_flux.protocol.hwloc import encode_topology
 from pytest_flux.protocol.release_features import SIMPLE_GPUS
 from pytest_flux.system.optional_features import allowed_cpus, use_cpus
-from tests.integration import FLUX_START, run
-from tests.integration.test_mpi import why_no_mpi
+from tests.integration import FLUX_START, run, why_no_mpi
 from tests.shell import PYTHON
 
 NEEDS_GPUS = pytest.mark.since(SIMPLE_GPUS.since, "its sched-simple has no GPUs")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+import importlib.util
 import os
 import subprocess
 import sys
@@ -26,3 +28,17 @@ def run(command: Sequence[str], environ: Mapping[str, str] | None = None) -> sub
         env={**os.environ, **(environ or {})},
         timeout=100,
     )
+
+
+@functools.cache
+def why_no_mpi() -> str:
+    """What is missing to run MPI programs; empty if nothing is."""
+    if importlib.util.find_spec("mpi4py") is None:
+        return "no mpi4py, with which MPI programs can be written"
+    if sys.platform == "linux" and not os.path.isdir("/dev/shm"):
+        return "no /dev/shm, where processes of MPICH on one host meet"
+    # In a process of its own, as importing it is MPI_Init().
+    probe = run([sys.executable, "-c", "from mpi4py import MPI; print(MPI.Get_library_version())"])
+    if "MPICH" not in probe.stdout:
+        return f"no MPICH, which speaks PMI-1: mpi4py says {(probe.stdout + probe.stderr)[:80]!r}"
+    return ""

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import functools
 import glob
-import importlib.util
 import os
-import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,7 +11,7 @@ from pathlib import Path
 import pytest
 from filelock import FileLock
 
-from tests.integration import FLUX_START, run
+from tests.integration import FLUX_START, run, why_no_mpi
 from tests.shell import PYTHON_SHEBANG
 
 pytestmark = pytest.mark.slow
@@ -32,20 +29,6 @@ if lines:
     print(*lines, sep="\\n")
 sys.exit({code} if world.rank == 1 else 0)
 """
-
-
-@functools.cache
-def why_no_mpi() -> str:
-    """What is missing to run MPI programs; empty if nothing is."""
-    if importlib.util.find_spec("mpi4py") is None:
-        return "no mpi4py, with which MPI programs can be written"
-    if sys.platform == "linux" and not os.path.isdir("/dev/shm"):
-        return "no /dev/shm, where processes of MPICH on one host meet"
-    # In a process of its own, as importing it is MPI_Init().
-    probe = run([sys.executable, "-c", "from mpi4py import MPI; print(MPI.Get_library_version())"])
-    if "MPICH" not in probe.stdout:
-        return f"no MPICH, which speaks PMI-1: mpi4py says {(probe.stdout + probe.stderr)[:80]!r}"
-    return ""
 
 
 @pytest.fixture(autouse=True)

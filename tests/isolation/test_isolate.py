@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from tests.findings.support import avoids, produces
-from tests.plugin.test_examples import ROOT, write_starter
+from tests.plugin.examples import ROOT, write_starter
 
 pytestmark = pytest.mark.slow
 in_allocation = pytest.mark.parametrize("place", ["allocation"])

@@ -124,7 +124,7 @@ class Windows:
 def windows(directory: Path) -> None:
     """Run the lane. Raises AssertionError if a check fails."""
     # This needs the test dependencies, which the other lanes do not import.
-    from tests.plugin.test_examples import write_starter
+    from tests.plugin.examples import write_starter
 
     downloads = Path(os.environ.get("WINDOWS_DOWNLOADS") or directory).resolve()
     download(downloads)

@@ -12,32 +12,8 @@ from pytest_flux.embedded.broker.core.config import parse_toml
 from pytest_flux.embedded.broker.resource.config import decode_config
 from pytest_flux.launcher.cluster import cluster_config, with_cluster
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from tests.launcher.sites import NODES, QUEUES, SITE
 
-NODES = """\
-[[resource.config]]
-hosts = "debug[1-2]"
-cores = "0-3"
-properties = ["debug"]
-
-[[resource.config]]
-hosts = "gpu[1-100]"
-cores = "0-63"
-gpus = "0-3"
-properties = ["gpu"]
-"""
-QUEUES = """\
-[queues.debug]
-requires = ["debug"]
-policy.limits.duration = "30m"
-
-[queues.gpu]
-requires = ["gpu"]
-
-[policy.jobspec.defaults.system]
-queue = "debug"
-duration = "10m"
-"""
-SITE = f"{NODES}\n{QUEUES}"
 R = {
     "version": 1,
     "execution": {

@@ -13,7 +13,7 @@ import pytest_flux
 from pytest_flux.launcher import attach
 from pytest_flux.launcher.flux_start import main
 from tests.launcher.sessions import DEADLINE
-from tests.launcher.test_terminal import FLUX_START, Terminal
+from tests.launcher.terminals import FLUX_START, Terminal
 
 pytestmark = pytest.mark.forks
 

@@ -13,20 +13,15 @@ import pytest
 import pytest_flux
 from pytest_flux.environment import scratch
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
-from pytest_flux.launcher import leftovers, sweeper
+from pytest_flux.launcher import sweeper
 from pytest_flux.launcher.command import with_conf_file
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.rundir import prepare_rundir, remove_leftovers, with_short_path
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.reactor.listener import listen
 from pytest_flux.system.unpatched import fcntl
+from tests.launcher.rundirs import claimed, content, fill
 
-# Names that an instance uses, or once used, in its run directory, and names that resemble them.
-FILES = """
-    R pytest-flux.R pytest-flux-topology.xml start-conf.json purged-jobs pytest-flux-findings submissions hosts-0
-    .pytest-flux-ascii-only clock.times clock.jobs clock.d/notes nested-jobs/notes .state/notes .recovery/notes
-    jobtmp-mine/notes jobtmp-0-foo/notes flux-output/notes program-1/notes shared-data/notes local-7 bin/tool
-""".split()
 NESTED = "flux uri --wait $(flux batch -N1 --output=/dev/null --wrap sleep 600)"
 FLUX_START = (sys.executable, "-m", "pytest_flux", "--broker=embedded")
 
@@ -37,30 +32,9 @@ def rundir(short_path):
     return short_path / "r"
 
 
-def fill(directory):
-    for name in FILES:
-        (directory / name).parent.mkdir(exist_ok=True)
-        (directory / name).parent.chmod(0o755)
-        (directory / name).write_text("mine")
-
-
-def content(directory):
-    def describe(path):
-        return os.readlink(path) if path.is_symlink() else path.read_bytes() if path.is_file() else None
-
-    return {str(path.relative_to(directory)): describe(path) for path in directory.rglob("*")}
-
-
 def bind(path):
     with socket.socket(socket.AF_UNIX) as server:
         server.bind(str(path))
-
-
-def claimed(rundir):
-    """Begin a session without the lock, which this process would hold until it exits."""
-    prepared = prepare_rundir(LaunchSpec(size=1, rundir=str(rundir)))
-    leftovers.make_scratch(prepared.location, prepared.token)
-    return prepared
 
 
 def wait_until(condition):

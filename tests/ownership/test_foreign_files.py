@@ -5,7 +5,6 @@ import os
 import subprocess
 import sys
 from contextlib import closing
-from types import SimpleNamespace
 
 import pytest
 
@@ -14,10 +13,10 @@ from pytest_flux.instance.run_command import RunCommand
 from pytest_flux.launcher.rundir import prepare_rundir
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.plugin.features.xdist import transport
-from pytest_flux.system import unpatched
 from pytest_flux.system.directories import remove_tree
-from tests.launcher.test_leftovers import claimed, content
-from tests.system.test_directories import identity
+from tests.launcher.rundirs import claimed, content
+from tests.ownership.files import give_away, make_directory
+from tests.system.inodes import identity
 
 REMOVE_TREE = """
 import os, sys
@@ -26,31 +25,6 @@ from pytest_flux.system.directories import remove_tree
 status = os.stat(sys.argv[1])
 remove_tree(sys.argv[1], (status.st_dev, status.st_ino))
 """
-
-
-def give_away(path, monkeypatch):
-    """Make a file another user's. Only root can do that, so for other users, change what our code sees."""
-    stranger, original = os.geteuid() + 1, os.lstat(path)
-
-    def disguise(status):
-        if not os.path.samestat(status, original):
-            return status
-        fields = {name: getattr(status, name) for name in dir(status) if name.startswith("st_")}
-        return SimpleNamespace(**{**fields, "st_uid": stranger})
-
-    try:
-        os.lchown(path, stranger, -1)
-    except OSError:
-        monkeypatch.setattr(unpatched.os, "lstat", lambda name, **options: disguise(os.lstat(name, **options)))
-        monkeypatch.setattr(unpatched.os, "fstat", lambda descriptor: disguise(os.fstat(descriptor)))
-
-
-def make_directory(path, mode=0o700):
-    """Create a directory that contains the file ``data``."""
-    path.mkdir()
-    path.chmod(mode)
-    (path / "data").touch()
-    return path
 
 
 def test_a_tree_of_another_user_stays(tmp_path, monkeypatch):

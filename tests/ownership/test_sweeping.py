@@ -15,7 +15,7 @@ import pytest
 from pytest_flux.instance.ownership import identify, mark
 from pytest_flux.plugin.features.sweep import _sweep_directory
 from pytest_flux.plugin.instances.sharing.registry import Store
-from tests.ownership.test_foreign_files import make_directory
+from tests.ownership.files import make_directory
 
 SWEEP = """
 import sys

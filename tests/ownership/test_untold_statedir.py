@@ -13,8 +13,8 @@ import pytest
 
 from pytest_flux.launcher import statedir
 from pytest_flux.system.process_table import start_time
-from tests.launcher.test_statedir import Broker
-from tests.ownership.test_foreign_files import give_away
+from tests.launcher.attribute_broker import Broker
+from tests.ownership.files import give_away
 
 # The test's processes are no relatives of this program, which is in the position of a supervisor.
 SUPERVISOR = """

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.launcher.test_terminal import Terminal
+from tests.launcher.terminals import Terminal
 from tests.parity.instances import Engine
 
 pytestmark = [

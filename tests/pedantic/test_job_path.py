@@ -4,7 +4,7 @@ import pytest
 
 import pytest_flux
 from tests.findings.support import avoids, produces, recorded
-from tests.pedantic.test_leniencies import CASES
+from tests.pedantic.leniencies import CASES
 
 pytestmark = pytest.mark.slow
 

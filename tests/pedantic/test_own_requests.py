@@ -9,7 +9,7 @@ import pytest
 import pytest_flux
 from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.protocol.fluid import kvs_key
-from tests.plugin.test_examples import ROOT, write_snippets, write_starter
+from tests.plugin.examples import ROOT, write_snippets, write_starter
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ import textwrap
 
 import pytest
 
-from tests.plugin.test_examples import ROOT, SNIPPET
+from tests.plugin.examples import ROOT, SNIPPET
 
 
 @pytest.mark.slow

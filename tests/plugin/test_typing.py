@@ -21,7 +21,7 @@ from pytest_flux.instance.run_keywords import RunKeywords
 from pytest_flux.launcher import spec
 from pytest_flux.protocol import job_state, literals
 from pytest_flux.protocol.schedulers import SCHEDULERS
-from tests.plugin.test_examples import ROOT, SNIPPET, write_snippets
+from tests.plugin.examples import ROOT, SNIPPET, write_snippets
 
 WRONG = {
     'pytest_flux.start(size="3")': "arg-type",

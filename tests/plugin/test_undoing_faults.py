@@ -3,7 +3,7 @@
 import pytest
 
 import pytest_flux
-from tests.plugin.test_examples import ROOT, write_snippets
+from tests.plugin.examples import ROOT, write_snippets
 
 
 @pytest.mark.slow

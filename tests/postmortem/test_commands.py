@@ -8,7 +8,6 @@ import os
 import sqlite3
 import subprocess
 import tarfile
-from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
@@ -16,11 +15,7 @@ import pytest
 from pytest_flux.instance.standalone import start
 from pytest_flux.protocol.release import parse_release
 from tests.conftest import system_version
-from tests.launcher.sessions import DEADLINE
-from tests.parity.instances import Engine, Outcome
-
-RECORDED = Path(__file__).parent.parent / "conformance" / "data" / "flux-0.88.0" / "dump.tar"
-EMBEDDED = Engine("embedded", os.environ.get("PATH", os.defpath))
+from tests.postmortem.instances import RECORDED, shell
 
 FILL = """
 flux kvs put --sync a.b=1 big.one={x} big.two={y} deep.d.e.f=2 {long}=3 päth.ü=4
@@ -28,21 +23,6 @@ flux kvs put --append big.two={z}
 flux kvs link a.b link
 flux kvs link --target-namespace=other there far
 flux kvs put empty=""".format(x="x" * 300, y="y" * 200, z="z" * 100, long=f"{'d' * 90}.{'n' * 150}")
-
-
-def shell(*arguments: str, script: str, cwd: Path, environ: Mapping[str, str] | None = None) -> Outcome:
-    """Run a script in an embedded instance."""
-    command = EMBEDDED.command(*arguments, "sh", "-c", script)
-    done = subprocess.run(
-        command,
-        cwd=cwd,
-        env={**EMBEDDED.environ(), "PYTHONPATH": os.getcwd(), **(environ or {})},
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=DEADLINE,
-    )
-    return Outcome(done.returncode, done.stdout, done.stderr)
 
 
 def members(path: Path) -> dict[str, tuple[bytes, bytes | str]]:

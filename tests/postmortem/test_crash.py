@@ -20,10 +20,10 @@ from pytest_flux.instance.settings import Settings
 from pytest_flux.postmortem.dump import DumpJob
 from pytest_flux.protocol.job_state import job_result, next_state, state_name
 from tests.parity.instances import Engine
+from tests.postmortem.instances import shell
 from tests.postmortem.load import live_and_die
-from tests.postmortem.test_commands import shell
+from tests.postmortem.old_databases import RECORDED, age
 
-RECORDED = Path(__file__).parent.parent / "conformance" / "data" / "flux-0.88.0"
 EMBEDDED = Engine("embedded", os.environ.get("PATH", os.defpath))
 
 
@@ -175,25 +175,6 @@ def test_the_root_of_the_newest_checkpoint_is_gone(state: Path, tmp_path: Path) 
         assert f"starting from the older checkpoint {len(lost)} " in done.stderr
 
 
-def _age(path: Path, *, value: str | None = None) -> None:
-    """Make a database what flux-core 0.50 wrote: one checkpoint, by name, and no epochs."""
-    database = sqlite3.connect(path)
-    newest = database.execute("SELECT value FROM checkpt_v2 ORDER BY id DESC LIMIT 1").fetchone()[0]
-    checkpoint = {name: content for name, content in json.loads(newest).items() if name != "sequence"}
-    database.executescript(
-        """
-        CREATE TABLE old (hash BLOB PRIMARY KEY, size INT, object BLOB);
-        INSERT INTO old SELECT hash, size, object FROM objects;
-        DROP TABLE objects; ALTER TABLE old RENAME TO objects;
-        DROP TABLE checkpt_v2;
-        CREATE TABLE checkpt (key TEXT UNIQUE, value TEXT);
-        """
-    )
-    database.execute("INSERT INTO checkpt VALUES ('kvs-primary', ?)", (value or json.dumps(checkpoint),))
-    database.commit()
-    database.close()
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("version", [0, 1])
 def test_older_databases(state: Path, version: int, tmp_path: Path) -> None:
@@ -201,7 +182,7 @@ def test_older_databases(state: Path, version: int, tmp_path: Path) -> None:
     database = sqlite3.connect(state / "content.sqlite")
     newest = database.execute("SELECT value FROM checkpt_v2 ORDER BY id DESC LIMIT 1").fetchone()[0]
     database.close()
-    _age(state / "content.sqlite", value=None if version else json.loads(newest)["rootref"])
+    age(state / "content.sqlite", value=None if version else json.loads(newest)["rootref"])
     before = (state / "content.sqlite").read_bytes()
     with pytest_flux.open_dump(state) as dump:
         assert len(dump.jobs()) == 7

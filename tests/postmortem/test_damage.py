@@ -24,7 +24,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.kvs_tree import TreeBuilder
 from pytest_flux.storage.dump_archive import restore_archive
 from tests.postmortem.damage import archive_of, look_at, peak
-from tests.postmortem.test_commands import shell
+from tests.postmortem.instances import shell
 
 RECORDED = Path(__file__).parent.parent / "conformance" / "data" / "flux-0.88.0"
 ROUNDS = 60

@@ -11,8 +11,8 @@ import pytest
 
 import pytest_flux
 from pytest_flux.storage.content_sqlite import SqliteBacking
-from tests.postmortem.test_commands import shell
-from tests.postmortem.test_crash import _age
+from tests.postmortem.instances import shell
+from tests.postmortem.old_databases import age
 
 QUEUES = "--conf=queues.batch={}"
 
@@ -45,7 +45,7 @@ def files_of(state):
 @pytest.mark.parametrize("is_old", [False, True], ids=["current schema", "old schema"])
 def test_reading_writes_nothing(state, is_old):
     if is_old:
-        _age(state / "content.sqlite")
+        age(state / "content.sqlite")
     before = files_of(state)
     script = "flux jobs -no {status} && flux resource list && flux fsck && flux dump -q --no-cache dump.tar"
     done = in_place(state, script, '--conf=kvs.checkpoint-period="0.01s"')

@@ -20,7 +20,7 @@ from pytest_flux.protocol.blobref import encode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.storage.content_sqlite import SqliteBacking
 from tests.postmortem.damage import archive_of, look_at, peak
-from tests.postmortem.test_commands import shell
+from tests.postmortem.instances import shell
 
 RECORDED = Path(__file__).parent.parent / "conformance" / "data" / "flux-0.88.0"
 

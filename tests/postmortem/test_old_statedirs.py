@@ -15,8 +15,8 @@ from pytest_flux.launcher.requirements import falls_back
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.storage.content_sqlite import SqliteBacking, checkpoint_tables, replace_database
 from pytest_flux.storage.salvage import _salvage
-from tests.postmortem.test_commands import shell
-from tests.postmortem.test_crash import RECORDED, _age
+from tests.postmortem.instances import shell
+from tests.postmortem.old_databases import RECORDED, age
 
 
 @pytest.fixture
@@ -34,7 +34,7 @@ def old_checkpoint(database):
 
 
 def test_the_old_table_has_every_checkpoint_and_the_last_word(database):
-    _age(database)
+    age(database)
     with closing(SqliteBacking(str(database), volatile=False, tentative=True)) as backing:
         backing.put_checkpoint(1)
     assert old_checkpoint(database) == 1
@@ -51,7 +51,7 @@ def test_the_old_table_has_every_checkpoint_and_the_last_word(database):
 @pytest.mark.parametrize("is_old", [False, True])
 def test_restoring_an_archive_keeps_the_format(database, is_old):
     if is_old:
-        _age(database)
+        age(database)
     with replace_database(str(database), f"{database}.restore") as backing:
         backing.put_checkpoint(1)
     assert ("checkpt" in checkpoint_tables(str(database))) == is_old
@@ -73,12 +73,12 @@ def test_an_old_broker_gets_no_statedir_that_it_would_take_for_empty(database, w
     with pytest.raises(LaunchError, match=r"needs flux-core 0\.77"):
         broker_argv(spec, engine, None, "")
     assert list(database.parent.iterdir()) == [database]
-    _age(database)
+    age(database)
     assert not falls_back(spec, engine, {})
 
 
 def test_an_old_database_can_be_salvaged(database):
-    _age(database)
+    age(database)
     _salvage(str(database), "old")
     with pytest_flux.open_dump(database.parent) as dump:
         assert len(dump.jobs()) == 7

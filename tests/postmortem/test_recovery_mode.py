@@ -14,7 +14,7 @@ import pytest
 import pytest_flux
 from tests.capabilities import read_terminal
 from tests.launcher.sessions import DEADLINE
-from tests.postmortem.test_commands import EMBEDDED, RECORDED, shell
+from tests.postmortem.instances import EMBEDDED, RECORDED, shell
 
 LOOK = "flux resource list -n -o '{state} {nnodes}'; flux jobs -A -a -n -o '{id}' | wc -l"
 

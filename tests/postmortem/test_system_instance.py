@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from tests.launcher.sessions import DEADLINE
-from tests.postmortem.test_commands import RECORDED, shell
+from tests.postmortem.instances import RECORDED, shell
 
 # The resources are deliberately not in the order of the ranks.
 SITE = """

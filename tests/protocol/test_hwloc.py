@@ -7,27 +7,7 @@ import pytest
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hwloc import Topology
 from pytest_flux.protocol.resource_set import Node
-
-TOPOLOGY = """<?xml version="1.0" encoding="UTF-8"?>
-<!DOCTYPE topology SYSTEM "hwloc.dtd">
-<topology><object type="Machine"><info name="HostName" value="somewhere"/>
-  <object type="NUMANode" os_index="0" cpuset="0x0000000f"/>
-  <object type="NUMANode" os_index="1" cpuset="0x00000001,0x00000000"/>
-  <object type="Socket">
-    <object type="Core" cpuset="0x00000005"/>
-    <object type="Core" cpuset="0x0000000a"/>
-    <object type="Core" cpuset="0x00000001,0x00000000"/>
-  </object>
-  <object type="PCIDev" pci_busid="0000:01:00.0">
-    <object type="OSDev"><info name="Backend" value="CUDA"/></object>
-    <object type="OSDev"><info name="Backend" value="OpenCL"/></object>
-  </object>
-  <object type="PCIDev" pci_busid="0000:02:00.0">
-    <object type="OSDev"><info name="Backend" value="RSMI"/></object>
-    <object type="OSDev"><info name="Backend" value="RSMI"/></object>
-    <object type="OSDev"><info name="Backend" value="Net"/></object>
-  </object>
-</object></topology>"""
+from tests.protocol.inputs import TOPOLOGY
 
 
 def test_a_node_has_the_cores_and_gpus_of_its_topology() -> None:

@@ -21,6 +21,7 @@ from pytest_flux.protocol.jobspec import (
     system_attributes,
     validate_jobspec,
 )
+from tests.protocol.inputs import mutate
 
 GOOD: dict[str, Any] = {
     "resources": [
@@ -170,27 +171,6 @@ def test_paths() -> None:
     set_path(target, "a.b.c", 2)
     assert target == {"a": {"b": {"c": 2}}}
     assert system_attributes({}) == system_attributes({"attributes": []}) == {}
-
-
-VALUES: tuple[Any, ...] = (None, True, 0, -1, 2**70, 1.5, float("nan"), "", "x", [], [None], {}, {"": None}, [[]])
-
-
-def mutate(value: Any, chance: random.Random) -> Any:
-    """A value with something wrong somewhere in it."""
-    if chance.random() < 0.15 or not isinstance(value, (dict, list)) or not value:
-        return chance.choice(VALUES)
-    if isinstance(value, list):
-        index = chance.randrange(len(value))
-        return [*value[:index], mutate(value[index], chance), *value[index + 1 :]]
-    key = chance.choice(list(value))
-    changed = dict(value)
-    if chance.random() < 0.2:
-        del changed[key]
-    elif chance.random() < 0.1:
-        changed[chance.choice(("x", "with", "count", "system"))] = chance.choice(VALUES)
-    else:
-        changed[key] = mutate(value[key], chance)
-    return changed
 
 
 @pytest.mark.slow

@@ -8,18 +8,10 @@ from hypothesis import strategies as st
 
 from pytest_flux.protocol import pmi
 from pytest_flux.protocol.errors import ProtocolError
+from tests.protocol.inputs import slices
 
 any_value = st.text(st.characters(exclude_characters="\n\0", exclude_categories=["Cs"]))
 word = st.text(st.characters(exclude_characters=pmi.WHITE_SPACE + "\n\0=", exclude_categories=["Cs"]), min_size=1)
-
-
-def slices(data: bytes, sizes: list[int]) -> list[bytes]:
-    """``data`` in pieces of the given sizes, then the rest."""
-    pieces = []
-    for size in sizes:
-        pieces.append(data[:size])
-        data = data[size:]
-    return [*pieces, data]
 
 
 def test_encode_puts_strings_last() -> None:

@@ -20,7 +20,7 @@ from pytest_flux.protocol.pmi_server import (
     PmiServer,
     Reply,
 )
-from tests.protocol.test_pmi import slices
+from tests.protocol.inputs import slices
 
 DATA = Path(__file__).parent / "data"
 MAPPING = "PMI_process_mapping"

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.robust.test_nothing_left import BIN, MARK, Cell, play
+from tests.robust.kill_rounds import BIN, MARK, Cell, play
 
 LIMIT = 300
 KILL_LIMIT = 30

@@ -7,7 +7,7 @@ import pytest
 import pytest_flux
 from pytest_flux.faults import NothingDue
 from pytest_flux.simtime.errors import ClockError
-from tests.plugin.reports.test_job_scripts import EXAMPLE
+from tests.plugin.examples import EXAMPLE
 
 pytestmark = pytest.mark.needs("bubblewrap")
 

@@ -10,7 +10,7 @@ from importlib.util import find_spec
 import pytest
 
 from pytest_flux import flux_instance
-from tests.simtime.test_members import output_of
+from tests.simtime.members import output_of
 
 pytest.importorskip("time_machine")
 

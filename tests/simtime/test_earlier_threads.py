@@ -15,7 +15,7 @@ from pytest_flux import ClockError, _host, flux_instance
 from pytest_flux.feature_support import waiting
 from pytest_flux.simtime.inspection.thread_states import PASSIVE, state_of
 from tests.parity.instances import eventually
-from tests.simtime.test_members import sees_timeouts
+from tests.simtime.members import sees_timeouts
 
 pytest.importorskip("time_machine")
 

@@ -16,7 +16,7 @@ from pytest_flux import flux_instance, start
 from pytest_flux.environment import following
 from pytest_flux.sandbox import link_calls
 from pytest_flux.system import unpatched
-from tests.simtime.test_members import HOUR, output_of
+from tests.simtime.members import HOUR, output_of
 
 pytest.importorskip("time_machine")
 

@@ -10,7 +10,7 @@ import pytest
 from pytest_flux import ClockError, start
 from pytest_flux.faults import expire
 from pytest_flux.simtime.driving.slow_time import SlowTime
-from tests.simtime.test_members import output_of
+from tests.simtime.members import output_of
 
 pytest.importorskip("time_machine")
 

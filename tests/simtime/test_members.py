@@ -7,7 +7,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import textwrap
 import threading
 import time
 from contextlib import contextmanager
@@ -19,29 +18,18 @@ from pytest_flux.environment import following
 from pytest_flux.faults import kill
 from pytest_flux.simtime.commands.date import at_time
 from pytest_flux.simtime.driving.link import Link
-from pytest_flux.simtime.inspection import real_sleep
 from pytest_flux.system import process_table, unpatched
+from tests.simtime.members import HOUR, output_of, python, sees_timeouts
 
 pytest.importorskip("time_machine")
 
 instance = flux_instance(broker="embedded", clock="manual", scope="module")
-
-HOUR = pytest.approx(3600, abs=30)
-"""Time flows while a process starts, if the machine is very busy."""
 
 
 @pytest.fixture
 def flux(instance):
     with instance.environ(), instance.clock.follow(processes=True):
         yield instance
-
-
-def python(script, *arguments):
-    return [sys.executable, "-c", textwrap.dedent(script), *map(str, arguments)]
-
-
-def output_of(script, *arguments, **options):
-    return subprocess.check_output(python(script, *arguments), text=True, **options).split()
 
 
 @pytest.mark.slow
@@ -510,11 +498,6 @@ def test_a_wait_that_begins_as_the_process_leaves_the_clock_does_not_expire(flux
         has_begun.acquire()
     """
     assert output_of(script) == ["False"]
-
-
-def sees_timeouts():
-    """Whether the system shows the arguments of our children's system calls."""
-    return os.uname().machine in real_sleep._WAITS and bool(process_table.read_file("self", "syscall"))
 
 
 @pytest.mark.slow

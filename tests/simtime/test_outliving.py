@@ -8,7 +8,7 @@ import time
 import pytest
 
 from pytest_flux import ClockError, flux_instance, start
-from tests.simtime.test_members import HOUR, python
+from tests.simtime.members import HOUR, python
 
 pytest.importorskip("time_machine")
 

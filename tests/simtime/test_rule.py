@@ -18,7 +18,7 @@ from pytest_flux.system import unpatched
 from tests.findings.support import avoids, produces
 from tests.parity.instances import eventually
 from tests.shell import PYTHON
-from tests.simtime.test_members import python, sees_timeouts
+from tests.simtime.members import python, sees_timeouts
 
 pytest.importorskip("time_machine")
 

@@ -12,7 +12,9 @@ from contextlib import suppress
 import pytest
 
 from pytest_flux import ClockError, flux_instance
-from tests.simtime.test_members import sees_timeouts
+from tests.simtime.members import sees_timeouts
+
+pytest.importorskip("time_machine")
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 

@@ -17,13 +17,9 @@ import pytest_flux
 from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.system import unpatched
 from pytest_flux.system.directories import discard_tree, remove_tree
+from tests.system.inodes import identity
 
 AS_ROOT = os.geteuid() == 0
-
-
-def identity(path: str) -> tuple[int, int]:
-    status = os.stat(path)
-    return status.st_dev, status.st_ino
 
 
 @pytest.fixture

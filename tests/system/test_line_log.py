@@ -1,11 +1,9 @@
 """Logs that accept lines while the disk is full."""
 
-import subprocess
-import sys
-
 import pytest
 
 from tests.findings.support import avoids, produces
+from tests.system.small_disk import run_on_small_disk
 
 FULL_DISK = """
 import os
@@ -50,11 +48,6 @@ reader.read()
 reader.close()
 assert [each.code for each in reader.unreported] == ["records-lost"] * 2
 """
-
-
-def run_on_small_disk(directory, source):
-    script = 'mkdir disk && mount -t tmpfs -o size=64k,nr_inodes=100 none disk && exec "$0" -c "$1"'
-    subprocess.run(["unshare", "-rm", "sh", "-c", script, sys.executable, source], cwd=directory, check=True)
 
 
 @avoids("records-lost")

@@ -11,7 +11,7 @@ import pytest_flux
 from pytest_flux.traces.job import TraceJob
 from pytest_flux.traces.on_instance import Replay, ReplayedJob
 from tests.report.chromium import open_page, with_script
-from tests.report.test_page import NASTY, data_of, parsed
+from tests.report.pages import NASTY, data_of, parsed
 
 
 def test_the_page_of_a_replay(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ import pytest_flux
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.traces.job import TraceJob
 from pytest_flux.traces.on_instance import ReplayOptions, replay_on
-from tests.embedded.broker.jobs.test_policies import NODES, Reference, Wanted
+from tests.embedded.broker.jobs.reference_scheduler import NODES, Reference, Wanted
 
 POLICIES = ("fcfs", "easy", "conservative")
 HALF = NODES // 2

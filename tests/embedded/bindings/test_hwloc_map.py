@@ -8,7 +8,7 @@ import pytest
 
 from pytest_flux.embedded.bindings.ffi import NULL, ffi
 from pytest_flux.embedded.bindings.hwloc_map import lib
-from tests.protocol.test_hwloc import TOPOLOGY as XML
+from tests.protocol.inputs import TOPOLOGY as XML
 
 TOPOLOGY = lib.rhwloc_map_create(XML.encode())
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from pytest_flux import bindings
+from tests.embedded.bindings.parts import parts_of, run_parts
 from tests.embedded.bindings.sides import Client, instance_of
-from tests.embedded.bindings.test_bodies import parts_of, run_parts
 
 pytestmark = pytest.mark.slow
 

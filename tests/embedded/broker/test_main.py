@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
+from tests.embedded.broker.running import start
 from tests.launcher.sessions import DEADLINE
 
 # Each import calls the callback of a weak reference. Here the first one after the broker handles signals sends one.
@@ -40,14 +41,6 @@ def test_a_signal_that_python_ignores_ends_the_broker_all_the_same() -> None:
     )
     assert "Exception ignored " in done.stderr
     assert done.returncode == 130
-
-
-def start(*arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run an instance to its end."""
-    command = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--broker=embedded", *arguments]
-    return subprocess.run(
-        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=DEADLINE, check=False
-    )
 
 
 def test_others_end_if_rank_0_cannot_start() -> None:

@@ -10,7 +10,7 @@ import pytest
 import pytest_flux
 from pytest_flux.embedded.broker.subsystems import FIRST_BEAT
 from pytest_flux.protocol.eventlog import decode_eventlog
-from tests.embedded.broker.test_main import start
+from tests.embedded.broker.running import start
 from tests.findings.support import avoids, produces, recorded
 
 

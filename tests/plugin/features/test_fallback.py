@@ -8,7 +8,7 @@ import pytest
 
 from pytest_flux.feature_support.embedded_need import find_need, needs_embedded
 from tests.findings.support import avoids, produces
-from tests.plugin.instances.test_engine_choice import installed  # noqa: F401 - an autouse fixture
+from tests.plugin.instances.installed_flux import installed  # noqa: F401 - an autouse fixture
 
 SOURCE = """
     import pytest, pytest_flux

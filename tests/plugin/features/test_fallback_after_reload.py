@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.plugin.instances.test_engine_choice import installed  # noqa: F401 - an autouse fixture
+from tests.plugin.instances.installed_flux import installed  # noqa: F401 - an autouse fixture
 
 SOURCE = """
     uris = []

@@ -9,22 +9,9 @@ import textwrap
 import pytest
 
 from tests.findings.support import avoids, produces
-from tests.plugin.test_examples import ROOT, write_snippets
-from tests.postmortem.test_full_disk import disk, on_small_disk  # noqa: F401 - a fixture
-
-PRELUDE = """
-import contextlib, os, subprocess, sys, time
-import pytest, pytest_flux
-
-def quiet(*words, **options):
-    return subprocess.run(["flux", *words], capture_output=True, **options).returncode
-
-@pytest.fixture
-def site(flux_instance, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    with flux_instance.environ():
-        yield flux_instance
-"""
+from tests.plugin.examples import ROOT, write_snippets
+from tests.plugin.features.hidden_errors_prelude import PRELUDE
+from tests.postmortem.small_disk import disk, on_small_disk  # noqa: F401 - a fixture
 
 CONFTEST = """
 import json

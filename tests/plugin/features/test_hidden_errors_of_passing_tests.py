@@ -7,7 +7,7 @@ import textwrap
 import pytest
 
 import pytest_flux
-from tests.plugin.features.test_hidden_errors import PRELUDE
+from tests.plugin.features.hidden_errors_prelude import PRELUDE
 
 BOTH = "--flux-findings=error:command-failed,error:request-failed"
 HIDDEN = """

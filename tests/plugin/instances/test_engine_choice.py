@@ -1,6 +1,5 @@
 """An installed Flux does not switch tests off, and a run says what it has not tested."""
 
-import shlex
 import socket
 import subprocess
 import sys
@@ -8,8 +7,7 @@ import sys
 import pytest
 
 import pytest_flux
-from pytest_flux.launcher.engine import EMBEDDED_BROKER
-from tests.shell import PYTHON
+from tests.plugin.instances.installed_flux import installed  # noqa: F401 - an autouse fixture
 
 SOURCE = """
     import pytest, pytest_flux
@@ -37,15 +35,6 @@ SOURCE = """
     def test_marked(custom):
         pass
     """
-
-
-@pytest.fixture(autouse=True)
-def installed(tmp_path, monkeypatch):
-    """A broker that passes for an installed one."""
-    broker = tmp_path / "flux-broker"
-    broker.write_text(f'#!/bin/sh\nexec {PYTHON} {shlex.quote(EMBEDDED_BROKER)} "$@"\n')
-    broker.chmod(0o755)
-    monkeypatch.setenv("FLUX_EXEC_PATH", str(tmp_path))
 
 
 @pytest.mark.slow

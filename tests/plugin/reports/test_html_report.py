@@ -12,7 +12,7 @@ import pytest
 from tests.conftest import WITHOUT_RETRIES
 from tests.plugin.conftest import Run
 from tests.report.chromium import open_page, with_script
-from tests.report.test_page import data_of
+from tests.report.pages import data_of
 
 SUITE = """
     import pytest

@@ -5,9 +5,8 @@ import textwrap
 
 import pytest
 
-from tests.plugin.test_examples import ROOT
+from tests.plugin.examples import EXAMPLE, ROOT
 
-EXAMPLE = ROOT / "examples" / "script"
 MISTAKES = {
     "too many GPUs": ("--gpus-per-task=1", "--gpus-per-task=2", "unsatisfiable*8 GPUs"),
     "too many exclusive GPUs": ("--gpus-per-task=1", "--gpus-per-task=2 -x", "unsatisfiable*16 GPUs*8 GPUs"),

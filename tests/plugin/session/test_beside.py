@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.plugin.conftest import Run
-from tests.report.test_page import data_of
+from tests.report.pages import data_of
 
 SOURCE = """
 import pytest

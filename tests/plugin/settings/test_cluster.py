@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
-from tests.launcher.test_cluster import SITE
+from tests.launcher.sites import SITE
 from tests.plugin.conftest import Run
 
 HAS_SITE = """

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.plugin.verdict.test_verdicts import CONFTEST
+from tests.plugin.verdict.disputed_jobs import CONFTEST
 
 SOURCE = """
     import collections, pytest

@@ -10,15 +10,7 @@ from xml.etree import ElementTree
 import pytest
 
 import pytest_flux.plugin
-
-# A second embedded broker plays the real Flux, and objects to one job.
-CONFTEST = """
-from pytest_flux.plugin.features.verify import hooks
-from pytest_flux.verify.verdict import Comparison, Verdict
-
-hooks.find_real_flux = lambda environ: ("embedded", "flux-core 0")
-Comparison.verdict = lambda _, job, *more: Verdict(disagreement="no" * ("disputed" in str(job.jobspec["tasks"])))
-"""
+from tests.plugin.verdict.disputed_jobs import CONFTEST
 
 SOURCE = """
 import threading, pytest, pytest_flux

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 import pytest_flux
 from pytest_flux.instance.flux_instance import FluxInstance
-from tests.embedded.broker.clock.test_timekeeper import eventlog
+from tests.embedded.broker.clock.eventlogs import eventlog
 
 SECONDS = st.integers(0, 8 * 3600 * 1000).map(lambda milliseconds: milliseconds / 1000)
 JOBS = st.lists(st.tuples(st.integers(1, 4000), st.integers(1, 3)), min_size=1, max_size=5)

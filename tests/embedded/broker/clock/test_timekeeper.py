@@ -22,6 +22,7 @@ from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import CANCELED, COMPLETED
 from pytest_flux.simtime.clock import ClockError
+from tests.embedded.broker.clock.eventlogs import eventlog
 
 RUN, INACTIVE = 16, 64
 FOUR_NODES = {"fake-resources": {"nnodes": 4, "cores-per-node": 4}}
@@ -38,11 +39,6 @@ jumping = flux_instance(size=2, cores=2, broker="embedded", clock="auto", scope=
 @pytest.fixture(params=[0, 1], ids=["single", "four"])
 def instance(request: pytest.FixtureRequest, single: FluxInstance, four: FluxInstance) -> FluxInstance:
     return (single, four)[request.param]
-
-
-def eventlog(instance: FluxInstance, jobid: int) -> str:
-    answer = instance.rpc("job-info.lookup", {"id": jobid, "keys": ["eventlog"], "flags": 0})
-    return str(answer["eventlog"])
 
 
 @pytest.mark.slow

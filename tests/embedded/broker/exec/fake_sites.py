@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest_flux
 from pytest_flux import FluxInstance
-from tests.launcher.test_cluster import SITE
+from tests.launcher.sites import SITE
 
 WHERE = "echo $FLUX_TASK_RANK $(hostname) $(flux getattr rank) $CUDA_VISIBLE_DEVICES"
 

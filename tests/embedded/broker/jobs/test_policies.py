@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import math
 import time
-from typing import NamedTuple
 
 import pytest
 from hypothesis import given, settings
@@ -17,16 +16,7 @@ from pytest_flux.embedded.broker.jobs.scheduler import Grant, Scheduler
 from pytest_flux.protocol.resource_pool import Need, ResourcePool
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from tests.embedded.broker.jobs.played import StoppedClock, jobspec
-
-
-class Wanted(NamedTuple):
-    """A job: when it is submitted, how many nodes it needs, its time limit, and how long it takes."""
-
-    submit: int
-    nodes: int
-    limit: int
-    runtime: int
-    priority: int = 16
+from tests.embedded.broker.jobs.reference_scheduler import NODES, Reference, Wanted
 
 
 class Simulation:
@@ -144,7 +134,6 @@ def test_the_depth_bounds_what_is_tried() -> None:
         assert starts(policy, 2, *wanted, depth=1) == [0, 10, 20, 30]
 
 
-NODES = 4
 JOBS = st.lists(
     st.builds(
         lambda submit, nodes, limit, early: Wanted(submit, nodes, limit, max(1, limit - early)),
@@ -173,64 +162,6 @@ def _check_sanity(simulation: Simulation) -> None:
 @given(st.sampled_from(["fcfs", "easy", "conservative"]), JOBS, st.sampled_from([1, 2]))
 def test_no_job_is_early_and_no_node_is_held_twice(policy: str, wanted: list[Wanted], cores: int) -> None:
     _check_sanity(Simulation(policy, NODES, wanted, cores=cores))
-
-
-class Reference:
-    """The same policies by counting, one second after another, without any of the scheduler's code."""
-
-    def __init__(self, policy: str, wanted: list[Wanted]) -> None:
-        self.wanted = wanted
-        self.starts: dict[int, int] = {}
-        queue: list[int] = []
-        now = 0
-        while len(self.starts) < len(wanted):
-            queue += [number for number, job in enumerate(wanted) if job.submit == now]
-            getattr(self, policy)(queue, now)
-            now += 1
-
-    def _used(self, moment: int, now: int, reserved: dict[int, int], *, by_limit: bool) -> int:
-        """Nodes in use at a moment, as known now: jobs end at their limit unless they have ended before."""
-        used = 0
-        for number, start in {**self.starts, **reserved}.items():
-            job = self.wanted[number]
-            end = start + (job.runtime if start + job.runtime <= now or not by_limit else job.limit)
-            used += job.nodes if start <= moment < end else 0
-        return used
-
-    def _fits(self, number: int, start: int, now: int, reserved: dict[int, int]) -> bool:
-        job = self.wanted[number]
-        return all(
-            self._used(moment, now, reserved, by_limit=True) + job.nodes <= NODES
-            for moment in range(start, start + job.limit)
-        )
-
-    def _earliest(self, number: int, now: int, reserved: dict[int, int]) -> int:
-        return next(start for start in itertools.count(now) if self._fits(number, start, now, reserved))
-
-    def fcfs(self, queue: list[int], now: int) -> None:
-        while queue and self._fits(queue[0], now, now, {}):
-            self.starts[queue.pop(0)] = now
-
-    def easy(self, queue: list[int], now: int) -> None:
-        self.fcfs(queue, now)
-        if not queue:
-            return
-        head = queue[0]
-        promise = self._earliest(head, now, {})
-        for number in queue[1:]:
-            if self._fits(number, now, now, {}) and self._fits(number, now, now, {head: promise}):
-                self.starts[number] = now
-        queue[:] = [number for number in queue if number not in self.starts]
-
-    def conservative(self, queue: list[int], now: int) -> None:
-        reserved: dict[int, int] = {}
-        for number in list(queue):
-            start = self._earliest(number, now, reserved)
-            if start == now:
-                self.starts[number] = now
-                queue.remove(number)
-            else:
-                reserved[number] = start
 
 
 @pytest.mark.slow

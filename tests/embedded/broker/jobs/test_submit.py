@@ -14,7 +14,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import fluid_timestamp
 from pytest_flux.protocol.signed_jobspec import sign_none
 from tests.embedded.broker.jobs.played import encode, jobspec, played_instance
-from tests.protocol.test_jobspec import mutate
+from tests.protocol.inputs import mutate
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog, encode_event, make_event
 from pytest_flux.protocol.hwloc import encode_topology
 from pytest_flux.protocol.resource_set import Node, ResourceSet
-from tests.protocol.test_hwloc import TOPOLOGY
+from tests.protocol.inputs import TOPOLOGY
 
 DEADLINE = 60.0
 

@@ -17,7 +17,7 @@ from pytest_flux.client.jobspec import from_command
 from pytest_flux.embedded.commands import flux
 from pytest_flux.instance.flux_instance import FluxInstance
 from tests.client.scripted_broker import ScriptedBroker
-from tests.protocol.test_hwloc import TOPOLOGY
+from tests.protocol.inputs import TOPOLOGY
 
 DEADLINE = 60.0
 RECORDED: list[dict[str, Any]] = json.loads(

@@ -12,7 +12,7 @@ from pytest_flux.instance.history.scripts.job_scripts import JobScripts
 from pytest_flux.instance.history.scripts.languages import translate
 from pytest_flux.instance.history.scripts.records import Records
 from pytest_flux.instance.history.shell_errors import parse_shell_error, possible_errors, unlabeled_lines
-from tests.instance.history.test_shell_errors import BROKEN, BROKEN_EVERYWHERE
+from tests.instance.history.broken_scripts import BROKEN, BROKEN_EVERYWHERE
 
 pytestmark = pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
 
