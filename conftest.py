@@ -8,6 +8,11 @@ import signal
 import sys
 import tempfile
 
+import pytest
+
+# By itself, pytest rewrites assertions only in test modules, conftests and plugins. This adds the helper modules.
+pytest.register_assert_rewrite("tests")
+
 pytest_plugins = [
     "pytester",
     "tests.slow_callbacks",
