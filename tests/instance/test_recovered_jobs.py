@@ -26,10 +26,10 @@ SAVE = """set -e
 running=$(flux submit --job-name=running sleep 600)
 flux job wait-event $running start
 flux submit --job-name="its dependent (afterok)" --dependency=afterok:$running true
-flux submit --job-name="its dependent (afterany)" --dependency=afterany:$running true
+flux submit --job-name="its dependent (afterany)" --dependency=afterany:$running -N1 true
 touch block
 flux job wait-event $(flux submit --job-name="in its prolog" true) prolog-start
-flux job wait-event $(flux submit --job-name=pending -n2 true) priority
+flux job wait-event $(flux submit --job-name=pending -N1 -n2 true) priority
 flux kvs put --sync saved=1
 flux dump -q dump.tar
 kill -9 $(flux getattr broker.pid)
@@ -72,8 +72,11 @@ def documented(flux, engine):
     return {row[0]: row[column].split(" or ") for row in rows}
 
 
-def test_the_table_of_the_manual_and_the_timeouts(engine, crashed):
-    with pytest_flux.start(broker=engine, recovery=crashed.parent / "dump.tar", scheduler="simple") as flux:
+@pytest.mark.parametrize("scheduler", ["simple", "fluxion"])
+def test_the_table_of_the_manual_and_the_timeouts(engine, crashed, scheduler):
+    if (engine, scheduler) == ("system", "fluxion"):
+        pytest.skip("the table does not apply to an installed Fluxion")
+    with pytest_flux.start(broker=engine, recovery=crashed.parent / "dump.tar", scheduler=scheduler) as flux:
         expected = documented(flux, engine)
         jobs = {job["name"]: flux.job(job["id"]) for job in flux.client.jobs.list(["name"])}
         assert jobs.keys() == expected.keys()
@@ -88,6 +91,17 @@ def test_the_table_of_the_manual_and_the_timeouts(engine, crashed):
                 jobs[name].wait(timeout=0.2)
             assert ("waiting for its dependency" in str(caught.value)) == (status == "DEPEND")
             assert ('broker="embedded"' in str(caught.value)) == (status == "RUN" and engine == "system")
+
+
+@pytest.mark.parametrize("clock", [[], ["--clock=manual", "-Sclock.start=1000"]], ids=["real", "virtual"])
+def test_the_embedded_fluxion_denies_only_new_jobs(crashed, clock):
+    options = ["--broker=embedded", "-s1", "--scheduler=fluxion", *clock, f"--recovery={crashed}"]
+    script = "flux job wait-event $(flux submit --job-name=new -N1 true) exception"
+    command = [sys.executable, "-m", "pytest_flux", *options, "--recovery-in-place", script]
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60)
+    assert "unsatisfiable" in done.stdout, done.stderr
+    saved = saved_statuses(crashed)
+    assert [saved["pending"], saved["its dependent (afterany)"], saved["new"]] == ["SCHED", "SCHED", "FAILED"]
 
 
 @pytest.mark.since("0.79", "older releases cannot open this statedir, or end the running job")

@@ -9,6 +9,9 @@ reservation changes the order in which the default match policy visits nodes.
   that do not fit get a reservation. A job for which none can be made, because it waits for a node that is down or for
   a job without a time limit, is *blocked*: it delays nobody, and is skipped until a job of its queue finishes or a
   node changes state.
+
+In a recovery all nodes are down, so Fluxion's ``fcfs`` rejects every job that asks for nodes. We block the saved jobs
+instead, because the user has come to inspect them. New jobs pass them, and are rejected instead of waiting forever.
 """
 
 from __future__ import annotations
@@ -155,8 +158,11 @@ class Queues:
         self.is_due |= has_progressed and is_decided and place < len(queue.pending)
 
     def _start_or_reject(self, waiting: Waiting, planner: Planner) -> bool:
-        """Start a job if it fits now, or reject it if it never will. Return whether it has left the queue."""
+        """Start a job if it fits now, or reject it if it never will. Return whether the next job may be tried."""
         request = waiting.request
+        if waiting.job.is_recovered and _stays_pending(waiting, planner):
+            self._block(waiting)
+            return True
         if planner.is_too_long(request):
             self._reject(waiting, _MATCH_ERROR, planner)
         elif planner.lacks_nodes(request, count_down=True):
@@ -214,3 +220,10 @@ class Queues:
             waiting.estimate = begin
             values = (float(begin), "reserved") if begin else (None, None)
             self._annotate(waiting.job, {"sched": dict(zip(("t_estimate", "selection_type"), values, strict=True))})
+
+
+def _stays_pending(recovered: Waiting, planner: Planner) -> bool:
+    """Whether a saved job only lacks nodes that are down, or is behind such a job and so would not be tried."""
+    if recovered.queue.blocked:
+        return True
+    return planner.lacks_nodes(recovered.request, count_down=True) and planner.is_satisfiable(recovered.request)

@@ -224,6 +224,7 @@ class Job:
         "is_immutable",
         "is_queued",
         "is_readonly",
+        "is_recovered",
         "perilogs",
         "priority",
         "queued_events",
@@ -279,6 +280,8 @@ class Job:
         self.was_allocated = self.was_started = self.was_released = self.has_resources = False
         self.depend_posted = self.free_posted = self.start_pending = False
         self.is_held = self.is_queued = self.is_readonly = self.is_immutable = False
+        # Whether a recovery has read the job from saved state.
+        self.is_recovered = False
         self.perilogs = 0
         self.queued_events: deque[tuple[Event, bool]] = deque()
         self.waiter: Request | None = None

@@ -231,6 +231,7 @@ class JobManager:
         self._load()
         active = sorted((job for job in jobs if job.state != INACTIVE), key=lambda job: job.id)
         for job in active:
+            job.is_recovered = self.is_recovery
             table.active[job.id] = job
             self.waits.activated(job)
             table.running += bool(job.state & RUNNING)

@@ -37,12 +37,14 @@ class Site:
         )
         self.scheduler.go_online(self.pool)
 
-    def submit(self, duration=100, constraints=None, priority=16, queue=None, schedule=True, **shape):
+    def submit(
+        self, duration=100, constraints=None, priority=16, queue=None, schedule=True, recovered=False, **shape
+    ):
         jobspec = from_command(["true"], **{"tasks": shape.get("nodes", 1), **shape})
         jobspec["attributes"]["system"] |= {"duration": duration, "constraints": constraints or {}}
         self.count += 1
         job = SimpleNamespace(id=self.count, priority=priority, queue=queue, jobspec=jobspec)
-        vars(job).update(on=None, note=None, estimate=None, R=None)
+        vars(job).update(on=None, note=None, estimate=None, R=None, is_recovered=recovered)
         self.scheduler.add(job)
         if schedule:
             self.scheduler.schedule()
@@ -290,3 +292,21 @@ def test_a_job_visits_as_many_nodes_on_a_large_site(policy, monkeypatch):
         return len(visits)
 
     assert count(1000) == count(30)
+
+
+@pytest.mark.parametrize("queue_policy", ["fcfs", "easy", "hybrid", "conservative"])
+def test_recovered_jobs_wait_for_nodes_that_are_down(queue_policy):
+    site = Site(queue_policy=queue_policy)
+    site.change("mark_down", 0, 1)
+    jobs = [site.whole(2, recovered=True), site.submit(constraints=A, nodes=1, recovered=True)]
+    assert [(job.on, job.note) for job in jobs] == [(None, None)] * 2
+    assert list(site.scheduler) == jobs
+
+
+def test_fcfs_judges_new_jobs_behind_recovered_ones():
+    site = Site(queue_policy="fcfs")
+    site.change("mark_down", 0, 1)
+    assert site.whole(3, recovered=True).note == UNSATISFIABLE
+    waiting = [site.whole(1, recovered=True), site.submit(tasks=999, recovered=True)]
+    assert [site.whole(1).note, site.submit(tasks=999).note] == [UNSATISFIABLE] * 2
+    assert list(site.scheduler) == waiting
