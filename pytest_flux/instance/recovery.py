@@ -6,9 +6,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.releases import ask
-from pytest_flux.findings import Finding
 from pytest_flux.instance.old_releases import report_or_print
-from pytest_flux.launcher.broker_options import parse_attributes
+from pytest_flux.launcher.saved_state import damage_finding, find_damage
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
 from pytest_flux.system.unpatched import os
@@ -20,26 +19,9 @@ if TYPE_CHECKING:
 
 
 def report_damage(spec: LaunchSpec) -> None:
-    """Report an empty or truncated dump or database. Call this before the launch: flux-core rewrites an empty one."""
-    attributes = parse_attributes(spec.setattrs)
-    archive, statedir = attributes.get("content.restore"), attributes.get("statedir")
-    if spec.recovery:
-        target = spec.recovery_target or SYSTEM_STATEDIR
-        if os.path.isdir(target):
-            statedir = find_statedir(target)
-        else:
-            archive = target
-    if archive and archive != "auto":
-        path, is_archive = archive, True
-    elif statedir and os.path.exists(f"{statedir}/content.sqlite"):
-        path, is_archive = f"{statedir}/content.sqlite", False
-    else:
-        return
-    from pytest_flux.storage.damage import find_archive_damage, find_database_damage
-
-    damage = find_archive_damage(path) if is_archive else find_database_damage(path)
-    if damage:
-        _report(path, damage)
+    """Report an empty or truncated dump or database. Call this before the launch."""
+    if finding := find_damage(spec, is_thorough=True):
+        report_or_print(finding)
 
 
 def check_restored(settings: Settings, flux: Flux) -> None:
@@ -59,11 +41,7 @@ def check_restored(settings: Settings, flux: Flux) -> None:
             return
         if is_other_file:
             raise LaunchError("nothing was restored")
-        _report(path, "Flux has not restored it; see the instance's log")
-
-
-def _report(path: str, damage: str) -> None:
-    report_or_print(Finding("state-damaged", f"jobs and keys may be missing from {path}: {damage}"))
+        report_or_print(damage_finding(path, "Flux has not restored it; see the instance's log"))
 
 
 def _recovered_file(settings: Settings) -> str:

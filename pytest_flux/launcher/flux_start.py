@@ -266,6 +266,8 @@ def run(argv: Sequence[str], *, is_lenient: bool = False) -> int:
             spec = _allow_rollback(spec)
         if engine.kind != "embedded":
             _warn_of_real_brokers(spec, engine)
+        if spec.recovery and not spec.noexec:
+            _warn_of_damage(spec)
         if spec.size is None:
             return _become_broker(spec, engine)
         if spec.noexec:
@@ -334,6 +336,13 @@ def _warn_of_scripts(spec: LaunchSpec, engine: Engine) -> None:
     # A missing target is an error, so nothing will start.
     if risk and os.path.exists(spec.recovery_target or SYSTEM_STATEDIR):
         report(f"Warning: {risk}")
+
+
+def _warn_of_damage(spec: LaunchSpec) -> None:
+    from pytest_flux.launcher.saved_state import find_damage
+
+    if finding := find_damage(spec, is_thorough=False):
+        report(f"Warning: {finding}")
 
 
 def _choose_engine(spec: LaunchSpec) -> Engine:

@@ -333,6 +333,7 @@ class Dump:
 
             self.problems += copy_state(find_statedir(self.path), self._directory)
             return
+        from pytest_flux.storage.damage import find_packed_statedir
         from pytest_flux.storage.dump_archive import unpack
 
         with open(self.path, "rb") as file:
@@ -342,6 +343,8 @@ class Dump:
                 partial=True,
                 report_error=self.problems.append,
             )
+        if packed := find_packed_statedir(self.path):
+            self.problems.append(f"{self.path}: {packed}")
         self.problems += restored.skipped
         if restored.problem:
             self.problems.append(f"{restored.problem}: only {restored.keys} keys were read")

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import IO
 
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.storage.database_logs import LOG_SUFFIXES, find_log
 from pytest_flux.storage.dump_archive import PIECE, Pieces, UnsupportedFormat, read_archive
 from pytest_flux.storage.tar import BLOCK, Member, TarDecoder
 from pytest_flux.system.current_process import open_descriptors
@@ -25,6 +26,7 @@ _OTHER_SIGNATURES = (b"0707", b"\x50\x2a\x4d\x18", b"\x02\x21\x4c\x18", b"\x89LZ
 _SQLITE_SIGNATURE = b"SQLite format 3\0"
 _SQLITE_HEADER_SIZE = 100
 _MOST_FILES_OF_A_STATEDIR = 100
+_NO_TABLES = "the database has no tables; if it is a copy, also copy the file content.sqlite-wal"
 
 
 def find_archive_damage(path: str) -> str:
@@ -32,11 +34,10 @@ def find_archive_damage(path: str) -> str:
     # Reading a pipe would take the data away from the broker.
     if not os.path.isfile(path):
         return ""
+    if packed := find_packed_statedir(path):
+        return packed
     # Python may have been built without the module for a compression that an installed Flux can read.
     with suppress(OSError, ImportError, UnsupportedFormat), open(path, "rb") as file:
-        if _is_packed_statedir(file):
-            return "the archive contains a statedir, not a dump; unpack it, and use that directory instead"
-        file.seek(0)
         if os.fstat(file.fileno()).st_size <= EXAMINED_MAX:
             return _examine_members(file)
         if file.read(BLOCK).startswith(_TAR_SIGNATURE, _TAR_SIGNATURE_OFFSET):
@@ -56,20 +57,22 @@ def has_other_format(path: str) -> bool:
         return isinstance(error, UnsupportedFormat)
 
 
-def _is_packed_statedir(file: IO[bytes]) -> bool:
+def find_packed_statedir(path: str) -> str:
     """Look for the database among the first members. A dump writes the dots of a key as slashes, so it has none."""
+    if not os.path.isfile(path):
+        return ""
     decoder, size = TarDecoder(), 0
-    with suppress(ProtocolError):
+    with suppress(OSError, ImportError, ProtocolError), open(path, "rb") as file:
         for piece in Pieces(file):
             for event in decoder.receive(piece):
                 if decoder.members > _MOST_FILES_OF_A_STATEDIR:
-                    return False
+                    return ""
                 if isinstance(event, Member) and os.path.basename(event.name) == "content.sqlite":
-                    return True
+                    return "the archive contains a statedir, not a dump; unpack it, and use that directory instead"
             size += len(piece)
             if size > EXAMINED_MAX:
                 break
-    return False
+    return ""
 
 
 def _examine_members(file: IO[bytes]) -> str:
@@ -110,7 +113,8 @@ def find_database_damage(path: str) -> str:
         with open(path, "rb") as file:
             header, size = file.read(_SQLITE_HEADER_SIZE), status.st_size
         # After a crash, these files have the pages that the database lacks.
-        has_log = any(os.path.isfile(log) and os.path.getsize(log) for log in (f"{path}-wal", f"{path}-journal"))
+        logs = [find_log(path, suffix) for suffix in LOG_SUFFIXES]
+        has_log = any(os.path.isfile(log) and os.path.getsize(log) for log in logs)
     except OSError:
         return ""
     if not size:
@@ -125,8 +129,13 @@ def find_database_damage(path: str) -> str:
         return f"the database is truncated: it has {size} of {expected} bytes"
     # The first page has only the schema. Until SQLite's first checkpoint, all tables are in the log.
     if pages == 1:
-        return "the database has no tables; if it is a copy, also copy the file content.sqlite-wal"
+        return _NO_TABLES
     return ""
+
+
+def find_missing_log(path: str) -> str:
+    """Like :func:`find_database_damage`, but only for the one kind of damage that no broker reports."""
+    return _NO_TABLES if find_database_damage(path) == _NO_TABLES else ""
 
 
 def _is_open_here(status: os.stat_result) -> bool:

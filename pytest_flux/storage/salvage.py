@@ -24,6 +24,7 @@ from pytest_flux.storage.content_sqlite import (
     replace_database,
     tables_of,
 )
+from pytest_flux.storage.database_logs import LOG_SUFFIXES, find_log
 from pytest_flux.system.unpatched import fcntl, open, os
 
 if TYPE_CHECKING:
@@ -55,9 +56,6 @@ def data_chunks(descriptor: int, size: int, chunk_size: int) -> Iterator[tuple[i
 
 DATABASE = "content.sqlite"
 
-# The endings of the files that SQLite leaves when its process is killed. The file -shm is not copied, because SQLite
-# recreates it. The database itself is copied last, because closing any descriptor of the database releases our lock.
-_FILES = ("-wal", "-journal", "")
 # The bytes that SQLite locks to read or write a database (SHARED_FIRST and SHARED_SIZE in os_unix.c).
 _LOCK_START, _LOCK_SIZE = 0x40000002, 510
 _PIECE = 1 << 20
@@ -86,10 +84,13 @@ def copy_state(statedir: str, target: str) -> list[str]:
     _require_file(source)
     with open(source, "rb") as file:
         _lock(file.fileno(), source)
-        for suffix in _FILES:
-            if os.path.exists(source + suffix):
-                _require_file(source + suffix)
-                _copy(source + suffix, copy + suffix)
+        # The file -shm is not copied, because SQLite recreates it.
+        for suffix in LOG_SUFFIXES:
+            if os.path.exists(log := find_log(source, suffix)):
+                _require_file(log)
+                _copy(log, copy + suffix)
+        # The database comes last, because closing any of its descriptors releases our lock.
+        _copy(source, copy)
     return repair_copy(copy, source)
 
 
