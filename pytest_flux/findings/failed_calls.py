@@ -81,7 +81,9 @@ class FailedCall(NamedTuple):
 
         # Dates and names can look like ids, so the call must be about a job.
         pattern = _LIKELY_JOB_ID if "job" in f"{self.name} {self.message}".lower() else _CERTAIN_JOB_ID
-        name, message = (re.sub(pattern, "\0", text) for text in (self.name, self.message))
+        # The program may have mocked any public function of re.
+        job_ids = re._compile(pattern, 0)  # type: ignore[attr-defined]
+        name, message = (job_ids.sub("\0", text) for text in (self.name, self.message))
         return self.code, name, self.status, message, self.caller, self.job is None, self.is_disconnected
 
     def _plus(self, other: FailedCall) -> FailedCall:
@@ -89,6 +91,10 @@ class FailedCall(NamedTuple):
         differs = (self.name, self.message, self.job) != (other.name, other.message, other.job)
         has_other_ids = differs or self.has_other_ids or other.has_other_ids
         return self._replace(repeats=self.repeats + other.repeats, has_other_ids=has_other_ids)
+
+    def _row(self) -> tuple[object, ...]:
+        """The entry of the table. A tool's Python may have release 1.1, which cannot read the last two fields."""
+        return self if self.is_disconnected or self.has_other_ids else self[:-2]
 
 
 def is_disconnection(error: BaseException | None) -> bool:
@@ -113,7 +119,8 @@ def record(call: FailedCall, uri: str) -> None:
             name, message = _shorten(call.name), _shorten(call.message)
             call = call._replace(name=name, message=message, job=job_of(os.environ), when=time.time_ns() / 1e9)
             with _locked(path) as fd:
-                posix.pwrite(fd, compact_ascii(_merge(_load(fd), call)).encode() + b"\n", 0)
+                rows = [each._row() for each in _merge(_load(fd), call)]
+                posix.pwrite(fd, compact_ascii(rows).encode() + b"\n", 0)
     except (OSError, ValueError) as error:
         if is_from_signal_handler(error):
             raise

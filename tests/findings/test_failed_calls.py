@@ -2,9 +2,11 @@
 
 import errno
 import fcntl
+import json
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import pytest
 
@@ -175,3 +177,18 @@ def test_the_error_of_a_signal_handler_gets_through(table, record, interrupt, ki
     interrupt(give_up)
     with pytest.raises(kind):
         record("interrupted")
+
+
+def test_mocks_of_re_see_no_call(table, record):
+    with mock.patch.multiple("re", sub=mock.DEFAULT, compile=mock.DEFAULT) as mocks:
+        record("ƒ2UzHM")
+        record("ƒayJyxh")
+    assert [each.call_count for each in mocks.values()] == [0, 0]
+    assert counts(table) == [("ƒ2UzHM", 2)]
+
+
+def test_ordinary_entries_have_the_fields_of_release_1_1(table, record, tmp_path):
+    """A tool whose Python has that release would get a TypeError instead of the error of its request."""
+    record("flux tree")
+    [row] = json.loads((tmp_path / "pytest-flux-failed-calls").read_text().partition("\n")[0])
+    assert len(row) == 8
