@@ -37,7 +37,6 @@ class Snapshot:
         self.contents = {name: vars(each) | before_gevent.get(name, {}) for name, each in self.originals.items()}
         self.popen = dict(vars(self.contents["subprocess"]["Popen"]))
         self.environ = dict(os.environ)
-        self.executable = sys.executable
 
 
 def _standard_module(name: str) -> ModuleType:

@@ -31,6 +31,8 @@ class State:
     """When the current run of a test started, in seconds since the epoch."""
     surroundings: object = None
     """The environment and the working directory at that moment."""
+    executable: str | None = None
+    """``sys.executable`` before the first test. By then, conftests have repaired it, and no test has patched it."""
     item: pytest.Item | None = None
     next_item: pytest.Item | None = None
     terminal: int | None = None

@@ -241,3 +241,28 @@ def test_a_patched_executable_does_not_reach_later_tests(pytester):
     )
     result = pytester.runpytest_subprocess("--flux-broker=embedded", "-v", "-p", "no:randomly")
     result.stdout.fnmatch_lines(["*::test_later PASSED*"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("directory", [".", "project/unit"])
+def test_a_conftest_repairs_the_executable(pytester, directory):
+    """A program that embeds Python may name itself there."""
+    repair = f"import sys; sys.executable = {sys.executable!r}"
+    test = "def test_it(flux_instance): assert flux_instance.run('flux getattr size').stdout.strip() == '1'"
+    pytester.makepyfile(**{f"{directory}/conftest": repair, f"{directory}/test_it": test})
+    host = "import sys; sys.executable = '/site/host'; import pytest; sys.exit(pytest.main(sys.argv[1:]))"
+    pytester.run(sys.executable, "-c", host, "--flux-broker=embedded").assert_outcomes(passed=1)
+
+
+@pytest.mark.slow
+def test_a_session_inside_a_test_ignores_its_patched_executable(pytester):
+    test = "def test_it(flux_instance): assert flux_instance.run('flux getattr size').stdout.strip() == '1'"
+    outer = """
+        import sys, pytest
+
+        def test_outer(flux_instance, monkeypatch):
+            monkeypatch.setattr(sys, "executable", "/site/bin/python")
+            assert pytest.main(["--flux-broker=embedded", "inner.py"]) == 0
+    """
+    pytester.makepyfile(inner=test, test_outer=outer)
+    assert pytester.runpytest_subprocess("--flux-broker=embedded").ret == 0

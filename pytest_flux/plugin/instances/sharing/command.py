@@ -6,10 +6,10 @@ from contextlib import suppress
 
 import pytest
 
-from pytest_flux._safeguards import SNAPSHOT
 from pytest_flux.environment import dead_uri
 from pytest_flux.instance.run_command import RunCommand
 from pytest_flux.ownership.rule import variable_of
+from pytest_flux.plugin import activation
 from pytest_flux.plugin.session import users_flux
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system.directories import should_avoid_as_pattern
@@ -29,11 +29,16 @@ def command_of(config: pytest.Config) -> RunCommand | None:
     for parent in (variable_of(os.getpid(), "TMPDIR"), "/tmp"):
         if os.path.isabs(parent) and os.pathsep not in parent and not should_avoid_as_pattern(parent):
             with suppress(OSError):
-                # The command outlives the current test, which may have patched sys.executable.
-                command = config.stash[_COMMAND] = RunCommand(parent, default_uri, SNAPSHOT.executable)
+                command = config.stash[_COMMAND] = RunCommand(parent, default_uri, _python_of(config))
                 config.add_cleanup(command.close)
                 return command
     return None
+
+
+def _python_of(config: pytest.Config) -> str | None:
+    """The command outlives the current test, which may have patched sys.executable, even around a whole session."""
+    outermost = activation.configs[0] if activation.configs else config
+    return state_of(outermost).executable
 
 
 def remove_command(config: pytest.Config) -> None:
