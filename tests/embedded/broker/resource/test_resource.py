@@ -256,6 +256,18 @@ def amend(R, hwloc_xml=None):
 
 
 @pytest.mark.slow
+def test_the_amended_resources_are_flushed(tmp_path: Path) -> None:
+    """The hook imitates coverage, after which Python does not flush a stream that is no longer ``sys.stdout``."""
+    (tmp_path / "own.py").write_text("""\
+import atexit, os
+atexit.register(os._exit, 0)
+def amend(R, hwloc_xml=None):
+    return R
+""")
+    assert decode_config({"fake-resources": {"nnodes": 2, "amend-r": str(tmp_path / "own.py")}}).fake
+
+
+@pytest.mark.slow
 def test_a_large_fake_cluster_of_two_kinds(start: Starter) -> None:
     kinds = [
         {"nnodes": 90_000, "cores-per-node": 128, "host-prefix": "cpu"},
