@@ -98,7 +98,7 @@ jobs:
           mkdir "$RUNNER_TEMP/tutorial"
           python - "$RUNNER_TEMP/tutorial" <<'END'
           import pathlib, sys
-          from tests.plugin.test_examples import write_snippets
+          from tests.plugin.examples import write_snippets
           write_snippets(pathlib.Path("docs/tutorial.rst"), pathlib.Path(sys.argv[1]))
           END
           cd "$RUNNER_TEMP/tutorial"
