@@ -52,6 +52,6 @@ def test_every_option_of_flux_start_is_a_setting_or_exempt() -> None:
 def test_flux_start_passes_its_option_on(name: str) -> None:
     assert name in OPTIONS, f"add --{name.replace('_', '-')} to launcher/flux_start.py:OPTIONS"
     option = OPTIONS[name]
-    word = f"--{option.name}=7" if option.argument else f"--{option.name}"
+    word = f"--{option.name}=7919" if option.argument else f"--{option.name}"
     spec = flux_start._make_spec(OptionParser("flux-start", flux_start.OPTIONS).parse([word]))
     assert getattr(spec, name) != getattr(LaunchSpec(), name), f"set {name} in launcher/flux_start.py:_make_spec"
