@@ -37,6 +37,7 @@ from pytest_flux.instance.events import Events
 from pytest_flux.instance.job import Job, JobList, JobTimeout
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.log import InstanceLog, LogText, tail
+from pytest_flux.instance.run_keywords import check_keywords
 from pytest_flux.instance.settings import NAMES, Settings, describe, wrap_words
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.literals import OverlayStatus
@@ -447,6 +448,7 @@ class FluxInstance(Hinting):
         path instead of the data. ``env={**os.environ, "NAME": "value"}`` means the same in both.
         """
         check_command("run", argv, more)
+        check_keywords(options)
         defaults: dict[str, Any] = {"text": True, "stdin": subprocess.DEVNULL, "env": None}
         if not {"capture_output", "stdout", "stderr"} & options.keys():
             defaults["capture_output"] = True

@@ -1,4 +1,4 @@
-"""The arguments of :meth:`FluxInstance.run`, for type checkers."""
+"""The arguments of :meth:`FluxInstance.run`, for type checkers and for the error about a job's keyword."""
 
 from __future__ import annotations
 
@@ -42,3 +42,13 @@ class RunKeywords(TypedDict, total=False):
     group: str | int | None
     extra_groups: Iterable[str | int] | None
     umask: int
+
+
+def check_keywords(options: Mapping[str, object]) -> None:
+    """Raise TypeError for a keyword that only :meth:`FluxInstance.submit` has. ``subprocess`` rejects the others."""
+    for name in options:
+        if name not in RunKeywords.__annotations__ and name not in ("text", "input"):
+            from pytest_flux.instance.submission import SubmitKeywords
+
+            if name in SubmitKeywords.__annotations__:
+                raise TypeError(f"run(): {name}= is for jobs, but run() starts no job; use submit(..., {name}=...)")

@@ -72,13 +72,15 @@ def define(
         request.addfinalizer(lambda: next(steps, None))
         return instance
 
-    provide.__doc__ = "A Flux instance."
+    # `pytest --fixtures` shows the line of this function. It must not show the settings, which can hold secrets.
+    caller = sys._getframe(1)
+    provide.__doc__ = f"A Flux instance, defined at {caller.f_code.co_filename}:{caller.f_lineno}."
     # See session/definitions.py.
     vars(provide)["flux_keywords"] = keywords
     how: Any = {"scope": "session" if shared else scope, "params": params if axes else None, "ids": ids}
     decorate: Any = pytest.fixture(**how, autouse=autouse, name=name)
     fixture: Callable[..., Generator[FluxInstance, None, None]] = decorate(staticmethod(provide))
-    wrong_forms.note_definition(sys._getframe(1), size, fixture)
+    wrong_forms.note_definition(caller, size, fixture)
     return fixture
 
 

@@ -23,5 +23,5 @@ def without_colors(output: str) -> str:
     """Prepare a program's output for quoting. Its last line may be only the code that resets a colour."""
     import re
 
-    # A control sequence of ECMA-48, or the choice of a character set with which `tput sgr0` starts.
-    return re.sub(r"\x1b(\[[0-?]*[ -/]*[@-~]|\(B)", "", output)
+    # A control sequence of ECMA-48, or the choice of a character set in `tput sgr0`: ESC ( B, or 0x0f in tmux.
+    return re.sub(r"\x1b(\[[0-?]*[ -/]*[@-~]|\(B)|\x0f", "", output)

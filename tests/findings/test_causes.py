@@ -134,7 +134,7 @@ def test_a_retry_after_many_jobs_is_recognized(monkeypatch, tmp_path):
         assert [each.is_guess for each in found if each.code == "job-failed"] == [True]
 
 
-@pytest.mark.parametrize("reset", ["\033[0m", "\033[m\033[K", "\033(B\033[m"])
+@pytest.mark.parametrize("reset", ["\033[0m", "\033[m\033[K", "\033(B\033[m", "\033[m\017"])
 def test_colored_output_is_quoted_as_text(reset):
     text = f"\033[1;31mno mesh [10m]\n{reset}"
     with pytest_flux.start(broker="embedded") as flux:

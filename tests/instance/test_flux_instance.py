@@ -75,6 +75,14 @@ def test_wrong_keywords() -> None:
         pass
 
 
+@pytest.mark.parametrize("keyword", ["nodes", "time_limit", "name"])
+def test_run_points_to_submit(outside: pytest_flux.FluxInstance, keyword: str) -> None:
+    with pytest.raises(TypeError, match=rf"run\(\) starts no job; use submit\(\.\.\., {keyword}="):
+        outside.run("hostname", **{keyword: 2})
+    with pytest.raises(TypeError, match="unexpected keyword argument 'colour'"):
+        outside.run("hostname", colour=2)
+
+
 def test_handle_without_bindings(outside: pytest_flux.FluxInstance, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "flux", None)
     with pytest.raises(BindingsError, match="cannot import Flux's Python bindings"):

@@ -107,6 +107,8 @@ class Register:
 
 
 _REGISTER = pytest.StashKey[Register]()
+_OFTEN_PROVOKED = OF_CALLS | {"rejected-submission"}
+"""The errors that a correct test causes in order to check how its code handles them."""
 
 
 def register_of(item: pytest.Item) -> Register:
@@ -156,4 +158,8 @@ def _describe_errors(errors: list[Finding], item: pytest.Item) -> str:
     verdict = f"[{first.code}] is an error"
     if CODES[first.code].kind != ERROR:
         verdict += f" because of {filters.source_of(first.code, item)}"
-    return "\n".join([f"flux: {first}", verdict, *text.lines(others, is_verbose=is_verbose(item.config))])
+    lines = [f"flux: {first}", verdict, *text.lines(others, is_verbose=is_verbose(item.config))]
+    if provoked := sorted({each.code for each in errors} & _OFTEN_PROVOKED):
+        exemptions = ",".join(f"default:{code}" for code in provoked)
+        lines.append(f'if the test causes this on purpose, add @pytest.mark.flux(findings="{exemptions}")')
+    return "\n".join(lines)

@@ -246,3 +246,20 @@ def test_notice_with_the_c_bindings(pytester, system_flux, monkeypatch, where):
         pytest.skip("this Python cannot load the C bindings")
     result.assert_outcomes(passed=1)
     result.stdout.fnmatch_lines(["*: error:request-failed could not be checked: the C bindings*"])
+
+
+@pytest.mark.slow
+def test_the_marker_in_the_failure_exempts_the_test(check):
+    source = """
+        {marker}
+        def test_{name}(site):
+            import flux
+            with contextlib.suppress(OSError):
+                flux.Flux().rpc("absent.get").get()
+            quiet("tree")
+            quiet("submit", "--queue=absent", "true")
+    """
+    option = f"{BOTH},error:rejected-submission"
+    output = check(source.format(marker="", name="wrong"), option)
+    marker = re.search(r"on purpose, add (.*)", output)[1]
+    check(source.format(marker=marker, name="exempt"), option)

@@ -129,3 +129,13 @@ def test_real_broker_is_used_where_there_is_one(
         """
     )
     pytester.runpytest_subprocess().assert_outcomes(passed=1)
+
+
+def test_the_list_of_fixtures_names_the_definition(run):
+    source = """
+        import pytest_flux
+        site = pytest_flux.flux_instance(conf={"tool": {"password": "secret"}})
+    """
+    result = run(source, "--fixtures")
+    result.stdout.fnmatch_lines(["site -- *", "    A Flux instance, defined at *test_it.py:2."], consecutive=True)
+    assert "secret" not in result.stdout.str()
