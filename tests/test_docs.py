@@ -28,6 +28,7 @@ from tests.releases.versions import released
 ROOT = Path(__file__).parent.parent
 DOCS = ROOT / "docs"
 MAP = DOCS / "architecture"
+MAINTAINING = DOCS / "maintaining"
 PACKAGE = ROOT / "pytest_flux"
 README = ROOT / "README.rst"
 
@@ -41,7 +42,7 @@ _LINK = re.compile(r"<([\w./-]+)(?:#[\w-]+)?>`_|^\.\. _[^:]+: ([\w./-]+)$", re.M
 
 
 def _pages() -> list[Path]:
-    return [*sorted(MAP.glob("*.rst")), ROOT / "CONTRIBUTING.rst"]
+    return [*sorted(MAP.glob("*.rst")), *sorted(MAINTAINING.glob("*.rst")), ROOT / "CONTRIBUTING.rst"]
 
 
 def _links(page: Path) -> set[str]:
@@ -172,6 +173,13 @@ def test_index_leads_to_every_page(index: Path) -> None:
     assert {page.stem for page in index.parent.glob("*.rst")} - {"index"} == in_sidebar
 
 
+def test_contributing_leads_to_every_page_for_maintainers() -> None:
+    pages = {page.stem for page in MAINTAINING.glob("*.rst")}
+    toctree = (DOCS / "contributing.rst").read_text(encoding="utf-8")
+    assert set(re.findall(r"^   maintaining/([\w-]+)$", toctree, re.MULTILINE)) == pages
+    assert {f"docs/maintaining/{page}.rst" for page in pages} <= _links(ROOT / "CONTRIBUTING.rst")
+
+
 def test_index_leads_to_the_map_and_to_contributing() -> None:
     links = _links(DOCS / "index.rst")
     assert {"architecture/index.rst", "../CONTRIBUTING.rst"} <= links
@@ -244,6 +252,7 @@ def test_site_builds_without_a_warning(tmp_path: Path) -> None:
     assert 'href="architecture/index.html"' in index
     assert "_downloads" not in index
     assert 'href="contributing.html"' in index
+    assert 'href="maintaining/releasing.html"' in index
     assert "Running tests" in (tmp_path / "contributing.html").read_text(encoding="utf-8")
     assert 'id="changelog"' in (tmp_path / "changelog.html").read_text(encoding="utf-8")
     # An option whose two hyphens have become a dash cannot be copied.

@@ -1,6 +1,6 @@
 # A tag vX.Y.Z is tested, built, published to PyPI and made a release. PyPI knows this workflow as a trusted publisher
 # (https://docs.pypi.org/trusted-publishers/): project pytest-flux, workflow release.yml, environment pypi. So there is
-# no token. The steps before a tag are in CONTRIBUTING.rst.
+# no token. The steps before a tag are in docs/maintaining/releasing.rst.
 name: release
 
 on:

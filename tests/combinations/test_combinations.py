@@ -1,4 +1,7 @@
-"""Run each scenario as two consecutive tests, under combinations of features. CONTRIBUTING.rst has the commands."""
+"""Run each scenario as two consecutive tests, under combinations of features.
+
+docs/maintaining/combinations.rst has the commands.
+"""
 
 import functools
 import itertools

@@ -1,4 +1,4 @@
-"""An imitated platform takes away what CONTRIBUTING.rst says."""
+"""An imitated platform takes away what docs/maintaining/lanes.rst says."""
 
 import subprocess
 import sys

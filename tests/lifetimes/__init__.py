@@ -1,1 +1,1 @@
-"""Generated projects whose fixtures and tests start, stop and restart instances. See CONTRIBUTING.rst."""
+"""Generated projects whose fixtures and tests start, stop and restart instances. See docs/maintaining/corpus.rst."""
