@@ -164,7 +164,7 @@ CODES = {
         NOTICE,
         "saved state that is damaged",
         "The instance was recovered from an empty or incomplete dump or database, so jobs and keys may be missing. "
-        "The check has `limits <instance-details.rst#detecting-damaged-state>`_.",
+        "The check has `limits <recovery-details.rst#detecting-damaged-state>`_.",
     ),
     "marker-without-instance": Code(
         NOTICE,
