@@ -100,7 +100,7 @@ If a program or script later prepends a directory to ``PATH``, that directory co
 job whose command is the name of a stand-in runs the stand-in, if it is submitted after ``program()``. Its environment
 may be older than that: job shells add the missing stand-ins, for which ``FLUX_SHELL_RC_PATH`` has a directory of
 pytest-flux on an installed Flux. A direct call with an old copy of the environment, outside any job, still runs the
-real program. See the `other exceptions <submitting.rst#stand-in-programs>`_.
+real program. See the `other exceptions <limits.rst#when-the-real-program-runs>`_.
 
 If the profile of ``bash -l`` replaces ``PATH``, the directories of pytest-flux are put back in the same order, and
 the directory of an installed ``flux`` is appended. pytest-flux does this by setting ``BASH_ENV``. If you have set
