@@ -184,6 +184,9 @@ These are shown if a test fails or seems stuck: first the events in the order in
 conditions that still last. They did not necessarily cause the failure: for example, the list includes jobs that the
 test made fail on purpose. See `Failures <failure-details.rst#remedies>`_ for when a remedy is suggested.
 
+``-rP``, ``-rA`` and ``--flux-report`` also show ``command-failed`` and ``request-failed`` for
+`passed tests <failures.rst#errors-that-your-code-hides>`_.
+
 {cause}"""
 SUPPORTED = """\
 Supported commands
