@@ -678,6 +678,21 @@ DIFFERENCES = {
         "A job runs with a very low limit on open files, such as `--rlimit=nofile=16`.",
         "Its job shell cannot start the tasks.",
     ),
+    "batch jobs need no flux on PATH": Difference(
+        UNDETECTED,
+        "A batch job completes even if its `PATH` has no `flux`, as with `flux batch --env=PATH=/app/bin`.",
+        "The job fails with exit code 127.",
+    ),
+    "pgrep and pkill select by queue": Difference(
+        UNDETECTED,
+        "`flux pgrep` and `flux pkill` accept `-q` (`--queue`).",
+        "flux-core 0.88 rejects the option's value, and exits with 2.",
+    ),
+    "pending jobs survive a restart with Fluxion": Difference(
+        UNDETECTED,
+        "After a restart with `statedir=` and Fluxion's policy `fcfs`, pending jobs that ask for nodes (`-N`) run.",
+        "Fluxion fails those at the head of a started queue.",
+    ),
     "jobs run before all brokers have joined": Difference(
         UNDETECTED,
         "Jobs run on the brokers that are up, even if the resources are not configured.",
