@@ -266,51 +266,52 @@ To repeat the comparison, build flux-core with its test programs, including thos
 ``FLUX_EXEC_PATH_PREPEND``.
 
 The following suites run unmodified on the embedded broker with the ``bindings`` extra. Every test has the same
-outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too. The
-versions of the suites were not recorded, and newer ones can have other tests, as flux-mcp does.
+outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too. The counts
+are those of pytest-flux 1.1.2 with the listed versions of the suites. For maestrowf and flux-mcp, the run on flux-core
+used versions that were not recorded.
 
 .. list-table::
    :header-rows: 1
    :widths: 20 12 68
 
-   * - Suite
+   * - Suite and version
      - Passed
      - Command (in its repository)
-   * - Parsl
+   * - Parsl ``b8b474c7a``
      - 10 of 10
      - ``flux-start -s1 pytest parsl/tests/test_flux.py --config local``
-   * - executorlib
+   * - executorlib ``99542eb1``
      - 37 of 37
      - ``flux-start -s1 python -m pytest FILE`` for ``test_spawner_flux.py``, ``test_flux_job.py``,
        ``test_flux_job_plot.py`` and ``test_flux_cluster.py``
-   * - pysqa
+   * - pysqa ``54b5eda``
      - 11 of 11
      - ``cd tests && flux-start -s1 pytest integration/test_flux_integration.py unit/wrapper/test_flux.py``
-   * - flux-accounting
-     - 818 of 820
+   * - flux-accounting ``9546e25``
+     - 820 of 820
      - ``cd t && flux-start -s1 flux python python/t1001_db.py``, and so on; ``flux-start -s1
        ./t1007-flux-account-users.t`` and the other 35 scripts that do not load its C plugin. Two tests fail if the
        user is called ``root``
-   * - flux-schedbench
+   * - flux-schedbench ``0a253d7``
      - 226 of 226
      - ``cd t && flux-start -s1 ./t6020-schedbench.t``; ``flux-start -s1 sh -c 'FLUX=$(which flux) flux python
        python/t6000-schedbench-bulkrun.py'``, and so on
-   * - maestrowf
+   * - maestrowf 1.2.1, with the tests of ``db97016``
      - 3 of 4
      - See below
-   * - flux-restful-api
+   * - flux-restful-api ``46dcc32``
      - 4 of 5
      - ``flux-start -s1 pytest tests/test_api.py``
-   * - ReFrame
+   * - ReFrame 4.10.4, with the example of ``75479718c``
      - 1 of 1
      - ``flux-start -s1 reframe -C examples/howto/flux/settings.py -c examples/howto/flux -r``
-   * - flux-batch
+   * - flux-batch ``bb6f522``
      - 1 of 1
      - ``flux-start -s1 python -m pytest tests``
-   * - flux-mcp
+   * - flux-mcp ``fd4a044``
      - 18 of 26
      - The same command as for flux-batch, while ``python -m flux_mcp.server.fastmcp`` runs in the instance
-   * - psij-python
+   * - psij-python ``914ffa3``
      - 0 of 17
      - ``PYTHONPATH=src:tests/plugins1:tests/plugins2 flux-start -s1 python -m pytest tests --executors=flux``;
        flux-core 0.88 rejects the default task count; pass
