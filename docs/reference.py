@@ -267,8 +267,8 @@ To repeat the comparison, build flux-core with its test programs, including thos
 
 The following suites run unmodified on the embedded broker with the ``bindings`` extra. Every test has the same
 outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too. The counts
-are those of pytest-flux 1.1.2 with the listed versions of the suites. For maestrowf and flux-mcp, the run on flux-core
-used versions that were not recorded.
+are those of pytest-flux 1.1.2 with the listed versions of the suites. For maestrowf and flux-mcp, the run on
+flux-core used versions that were not recorded.
 
 .. list-table::
    :header-rows: 1
