@@ -163,6 +163,7 @@ def _make_statedir(path: str) -> None:
 
 def _with_sandbox(settings: Settings, spec: LaunchSpec, environ: Mapping[str, str]) -> LaunchSpec:
     from pytest_flux.sandbox import SandboxError
+    from pytest_flux.sandbox.link_calls import wrap_functions
     from pytest_flux.sandbox.policy import make_policy, parse_directories
 
     attributes = parse_attributes(spec.setattrs)
@@ -182,6 +183,8 @@ def _with_sandbox(settings: Settings, spec: LaunchSpec, environ: Mapping[str, st
     except SandboxError as error:
         copies = f", sandbox_copy={settings.sandbox_copy!r}" if settings.sandbox_copy else ""
         raise LaunchError(f"sandbox={settings.sandbox!r}{copies}: {error}") from None
+    # path() would be too late: in `os.utime(flux.path(...))`, Python looks up the function first.
+    wrap_functions()
     return spec._replace(sandbox=tuple(policy))
 
 

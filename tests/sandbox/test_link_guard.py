@@ -6,6 +6,7 @@ import pickle
 import posix
 import random
 import shutil
+import subprocess
 import sys
 import tarfile
 import tempfile
@@ -208,6 +209,18 @@ def test_wrapped_functions_work_like_the_originals(site, work):
     with mock.patch("os.utime") as utime:
         site.path("/p/scratch")
         assert (os.utime, os.chmod) == (utime, before)
+
+
+@pytest.mark.slow
+def test_functions_are_wrapped_before_the_first_path(tmp_path):
+    (tmp_path / "data").touch()
+    program = """if True:
+        import os, pytest_flux
+        with pytest_flux.start(broker="embedded", sandbox="/p/scratch", sandbox_copy=os.getcwd()) as flux:
+            flux.run("ln -s $PWD/data /p/scratch/", check=True)
+            os.utime(flux.path("/p/scratch") / "data", (0, 0), follow_symlinks=False)
+    """
+    subprocess.run([sys.executable, "-c", program], cwd=tmp_path, check=True, timeout=60)
 
 
 def test_a_function_is_wrapped_after_its_mock_has_ended(site, work, monkeypatch):
