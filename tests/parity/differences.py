@@ -386,6 +386,11 @@ DIFFERENCES = {
         "Recovery starts as rank 0 on any host, purges no jobs, and ignores the site's plugins and missing files.",
         "It needs the first host of `[bootstrap]`, and applies the whole configuration.",
     ),
+    "recovery keeps pending jobs with Fluxion": Difference(
+        UNDETECTED,
+        "In a recovery with Fluxion's policy `fcfs`, saved jobs that ask for nodes (`-N`) stay pending.",
+        "Fluxion fails those at the head of a started queue.",
+    ),
     "tests have no time limit of Slurm": Difference(
         UNDETECTED,
         "Test instances do not inherit the time limit of a Slurm job, and a restart forgets an earlier limit.",

@@ -361,6 +361,7 @@ _UNDETECTED = {
     "--force may be given three times": "flux resource drain 1 old && flux resource drain -fff 1 new",
     "any job can list its available hosts": "flux run --requires=rank:1 flux hostlist avail",
     "tasks start with few descriptors": "flux run --rlimit=nofile=16 true",
+    "pgrep and pkill select by queue": "flux pgrep -q batch sleep; test $? = 1",
 }
 
 
