@@ -58,8 +58,9 @@ class Stage:
                 fill(self.rundir)
             self.users_files = content(self.rundir)
         if engine == "system" and row.moment == "nested" and row.ending not in ("KILL-process", "KILL-supervisor"):
-            # flux-core kills a batch job that is slow to stop, and its directories stay (docs/flux-start-details.rst).
-            # So unless we are the ones who kill it, the job gets a TMPDIR that we do not check.
+            # flux-core kills a batch job that is slow to stop, and its directories stay
+            # (docs/flux-start-details.rst). So unless we are the ones who kill it, the job gets a TMPDIR that we do
+            # not check.
             (self.work / "nested").mkdir()
         self.nested_rundirs: list[Path] = []
         self._seen: list[psutil.Process] = []
