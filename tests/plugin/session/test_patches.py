@@ -255,6 +255,25 @@ def test_a_conftest_repairs_the_executable(pytester, directory):
 
 
 @pytest.mark.slow
+def test_an_executable_that_was_patched_during_collection(pytester):
+    pytester.makepyfile(
+        """
+        import sys, pytest
+
+        real, sys.executable = sys.executable, "/site/bin/python"
+
+        @pytest.fixture(autouse=True)
+        def restore():
+            sys.executable = real
+
+        def test_it(flux_instance):
+            assert flux_instance.run("flux getattr size").stdout == "1\\n"
+        """
+    )
+    pytester.runpytest_subprocess("--flux-broker=embedded").assert_outcomes(passed=1)
+
+
+@pytest.mark.slow
 def test_a_session_inside_a_test_ignores_its_patched_executable(pytester):
     test = "def test_it(flux_instance): assert flux_instance.run('flux getattr size').stdout.strip() == '1'"
     outer = """

@@ -38,7 +38,9 @@ def command_of(config: pytest.Config) -> RunCommand | None:
 def _python_of(config: pytest.Config) -> str | None:
     """The command outlives the current test, which may have patched sys.executable, even around a whole session."""
     outermost = activation.configs[0] if activation.configs else config
-    return state_of(outermost).executable
+    python = state_of(outermost).executable
+    # A test module may have patched it on import.
+    return python if python and os.path.exists(python) else None
 
 
 def remove_command(config: pytest.Config) -> None:
