@@ -40,7 +40,7 @@ _INTRODUCTION = (
 )
 _REFERENCES = (
     "\nManual page: man pytest-flux-start",
-    'Shell completion: see "Manual pages and completion" in docs/flux-start-details.rst',
+    'Tab completion: see "Manual pages and completion" in docs/flux-start-details.rst',
 )
 
 OPTIONS = (
