@@ -256,8 +256,9 @@ def amend(R, hwloc_xml=None):
 
 
 @pytest.mark.slow
-def test_the_amended_resources_are_flushed(tmp_path: Path) -> None:
+def test_the_amended_resources_are_flushed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The hook imitates coverage, after which Python does not flush a stream that is no longer ``sys.stdout``."""
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
     (tmp_path / "own.py").write_text("""\
 import atexit, os
 atexit.register(os._exit, 0)
