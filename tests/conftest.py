@@ -20,6 +20,7 @@ import pytest
 
 import pytest_flux.bindings
 from pytest_flux.embedded.broker.resource import cgroup
+from pytest_flux.environment import user_coverage
 from pytest_flux.protocol.release import parse_release
 from pytest_flux.system.optional_features import allowed_cpus
 from tests.capabilities import require
@@ -185,6 +186,13 @@ def system_flux() -> str:
     if flux.path is None:
         pytest.skip(flux.reason)
     return flux.path
+
+
+@pytest.fixture
+def no_coverage(monkeypatch):
+    """Keep `tox -e coverage` out of the test's programs, in which it imports modules and writes a file at exit."""
+    for name in user_coverage.VARIABLES:
+        monkeypatch.delenv(name, raising=False)
 
 
 @pytest.fixture

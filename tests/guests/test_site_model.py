@@ -16,7 +16,6 @@ import pytest
 import pytest_flux
 from pytest_flux.client import connection
 from pytest_flux.embedded.broker.core.config import parse_toml
-from pytest_flux.environment import user_coverage
 from pytest_flux.pedantic import host_names
 from tests.pedantic.printed import find_reports
 
@@ -265,10 +264,8 @@ def test_the_end_of_a_block_leaves_the_patches_of_the_test_alone(start):
         assert (socket.gethostname(), socket.socket.connect) == ("mine", original)
 
 
-def test_a_program_keeps_its_own_modules(start, tmp_path, monkeypatch):
-    # Coverage would import the standard module first.
-    for name in user_coverage.VARIABLES:
-        monkeypatch.delenv(name, raising=False)
+@pytest.mark.usefixtures("no_coverage")
+def test_a_program_keeps_its_own_modules(start, tmp_path):
     (tmp_path / "selectors.py").write_text("MINE = 1")
     start().run([sys.executable, "-c", "from selectors import MINE"], cwd=tmp_path, check=True)
 

@@ -25,6 +25,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58plain, kvs_key
 from tests.leaks import wait_for_end
 from tests.parity.differences import DIFFERENCES, differs
+from tests.postmortem.instances import shell
 
 DEADLINE = 60.0
 
@@ -109,12 +110,18 @@ def _invalid_journal_mode() -> None:
 
 
 @_shows("the newest blob stays in the cache")
-def _newest_blob() -> None:
-    with pytest_flux.start(broker="embedded", personality="minimal") as fresh:
-        fresh.run("flux module load content purge-target-size=100 && flux module load content-sqlite", check=True)
-        for letter in "ab":
-            fresh.run("flux content store && flux content flush", input=letter * 256, check=True)
-        assert fresh.rpc("content.stats-get")["size"] == 256
+def _newest_blob(_: FluxInstance, tmp_path: Path) -> None:
+    # If a test is slow, the plugin examines its instances, which makes them store further blobs. So use flux-start.
+    script = f"""set -e
+        flux module load content purge-target-size=100
+        flux module load content-sqlite
+        for blob in {"a" * 256} {"b" * 256}; do
+            printf $blob | flux content store >/dev/null
+            flux content flush
+        done
+        flux module stats --parse=size content
+    """
+    assert shell("-s1", "-Sbroker.rc1_path=", "-Sbroker.rc3_path=", script=script, cwd=tmp_path).stdout == "256\n"
 
 
 @_shows("nested resources keep their order")

@@ -62,6 +62,7 @@ def test_a_default_timeout_does_not_apply() -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
+@pytest.mark.usefixtures("no_coverage")
 def test_a_user_id_is_unsigned() -> None:
     program = """if True:
         import os
