@@ -50,11 +50,20 @@ def _classes_in(annotation, module_name):
         yield annotation
 
 
+def _loaded_modules(package):
+    """pytester removes the modules that a test has imported from ``sys.modules``, but their packages keep them."""
+    for name, value in list(vars(package).items()):
+        if inspect.ismodule(value) and value.__name__ == f"{package.__name__}.{name}":
+            yield value
+            yield from _loaded_modules(value)
+
+
 @functools.cache
 def _home(kind):
     """The module that defines a class. Some classes have their public module in ``__module__`` instead."""
-    ours = [module for name, module in sys.modules.items() if name.startswith("pytest_flux.")]
-    holders = [module for module in ours if vars(module).get(kind.__name__) is kind]
+    holders = [
+        module for module in _loaded_modules(sys.modules["pytest_flux"]) if vars(module).get(kind.__name__) is kind
+    ]
     definition = re.compile(rf"(?m)^class {kind.__name__}\b")
     return next(module.__name__ for module in holders if definition.search(inspect.getsource(module)))
 
