@@ -113,6 +113,10 @@ class Clock:
         """Call back after ``delay`` seconds of instance time, unless the timer is cancelled."""
         return self._timers.add(Timer(self.monotonic() + delay, callback))
 
+    def call_at(self, when: float, callback: Callable[[], None]) -> Timer:
+        """Call back at ``when``, in seconds since the epoch, or as soon as possible if that has passed."""
+        return self.call_later(max(0.0, when - self.time()), callback)
+
     def expire_if_unattended(self, timer: Timer, delay: float) -> None:
         """Run a timer early if nobody has tried to move the clock for ``delay`` real seconds."""
 

@@ -159,16 +159,17 @@ class Stream:
             self._gathered.append(data)
             self._gathered_size += len(data)
             return
-        self._send_gathered()
+        self.send_gathered()
         self._gathered = []
         self._reactor.call_soon(self._end_round)
         self._send(data)
 
     def _end_round(self) -> None:
-        self._send_gathered()
+        self.send_gathered()
         self._gathered = None
 
-    def _send_gathered(self) -> None:
+    def send_gathered(self) -> None:
+        """Send the data of this round now, instead of at its end."""
         if self._gathered:
             data = b"".join(self._gathered)
             self._gathered.clear()
@@ -205,7 +206,7 @@ class Stream:
 
     def close(self, *, flush: bool = False) -> None:
         """Close now; with ``flush``, only after the peer has read everything that was written."""
-        self._send_gathered()
+        self.send_gathered()
         if self._socket is None:
             return
         if flush and self._unsent:
@@ -225,7 +226,7 @@ class Stream:
             self._spool.close()
 
     def read_rest(self) -> None:
-        """Read everything that an ended peer has sent. This calls ``on_data``, and ``on_close`` at the end."""
+        """Read everything that the peer has sent. This calls ``on_data``, and ``on_close`` if the peer has ended."""
         for _ in range(_MAX_REST // _CHUNK):
             # Limit the number of reads: another process may hold the peer's socket and keep writing.
             if self._socket is None or not self._read():

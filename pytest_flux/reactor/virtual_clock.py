@@ -122,6 +122,12 @@ class VirtualClock(Clock):
         """See Clock."""
         return self._timers.add(Timer(self._moment() + _length(delay), callback))
 
+    def call_at(self, when: float, callback: Callable[[], None]) -> Timer:
+        """See Clock. A running clock is read only once, so that brokers agree on the moment."""
+        now = self._moment()
+        delay = max(0.0, when - (self.start + now) / MICROSECONDS)
+        return self._timers.add(Timer(now + _length(delay), callback))
+
     def expire_if_unattended(self, timer: Timer, delay: float) -> None:
         """See Clock."""
         if self.on_unattended_timer is not None:

@@ -640,6 +640,18 @@ DIFFERENCES = {
         "time limit of 1 ms. On the real clock, a nested instance can start and finish within a limit of one second.",
         "The start counts against the time limit, and the job times out.",
     ),
+    "steps without a signal are cancelled": Difference(
+        UNDETECTED,
+        "When a batch job is cancelled or gets a signal, its steps of `flux submit` end as CANCELED (after SIGUSR1, "
+        "sometimes as FAILED). After SIGINT, so does any step. After the fault `time_out`, a step's status varies.",
+        "They are FAILED after SIGUSR1, or if they run on several nodes. The status after `time_out` varies too.",
+    ),
+    "signal handlers of steps get more time": Difference(
+        UNDETECTED,
+        "After a signal to a batch job, a step's handler has up to two seconds on nodes other than the first. On a "
+        "virtual clock, the step is cancelled only after a second.",
+        "The handler races the shutdown of the job's brokers, which can take less than a tenth of a second.",
+    ),
     "-- may precede a batch script": Difference(
         LENIENT,
         "`flux batch -- job.sh input` means the same as `flux batch job.sh input`.",

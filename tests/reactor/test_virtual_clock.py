@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -138,6 +139,13 @@ def test_a_running_clock_passes_by_itself_and_stops(stage: Stage) -> None:
     stopped = stage.clock.time()
     assert START + 0.01 <= stopped < START + 60
     assert stage.clock.time() == stopped
+
+
+def test_a_timer_for_a_date_is_exact_on_a_running_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pytest_flux.reactor.virtual_clock._real_now", itertools.count(step=10).__next__)
+    clock = VirtualClock(START)
+    clock.run()
+    assert clock.call_at(START + 60, lambda: None).when == 60 * MICROSECONDS
 
 
 def test_two_clocks_with_one_state_agree(stage: Stage) -> None:

@@ -21,6 +21,7 @@ from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.embedded.broker.lazy_services import LazyServices
 from pytest_flux.embedded.broker.lifecycle.runat import Runat, owner_uri, program_environ
 from pytest_flux.embedded.broker.lifecycle.state_machine import StateMachine
+from pytest_flux.embedded.broker.lifecycle.step_wait import StepWait
 from pytest_flux.embedded.broker.modules.process import ModuleProcesses
 from pytest_flux.embedded.broker.modules.table import Modules
 from pytest_flux.embedded.broker.overlay.overlay import Overlay, TorpidWatch
@@ -114,6 +115,7 @@ class Broker:
         modules = modules or Modules(boot.rank)
         self.subsystems = Subsystems(reactor, self.router, attributes, config, log, self.groups, modules)
         self._lazy = LazyServices(reactor, self.router, attributes, log, self.subsystems)
+        self._step_wait = StepWait(reactor, self.router, self._waiting_pids, self.subsystems.halt_queues)
         self._add_services()
         self.overlay.on_change.append(self._child_changed)
         log.add_follower(self._logged)
@@ -230,7 +232,7 @@ class Broker:
             helpers=subsystems.helpers,
             roots=lambda: [*self._rexec.pids, *subsystems.shell_pids(spare=False)],
             spares=lambda: subsystems.shell_pids(spare=True),
-            clients=lambda: [] if self._local is None else self._local.waiting_pids(),
+            clients=self._waiting_pids,
             job_events=subsystems.count_job_events,
             has_jobs=subsystems.has_active_jobs,
             live_jobs=subsystems.live_jobs,
@@ -239,11 +241,15 @@ class Broker:
             killed_jobs=subsystems.killed_jobs,
             initial_program=self._initial_program,
             waits_for_site=subsystems.waits_for_site,
+            is_leaving=lambda: self._step_wait.is_waiting,
         )
         self._timekeeper, services = make_timekeeper(
             self.reactor, self.router, self.overlay, self.attributes, self.log, workload
         )
         self._services += services
+
+    def _waiting_pids(self) -> list[int]:
+        return [] if self._local is None else self._local.waiting_pids()
 
     def _initial_program(self) -> int:
         """The process id of the initial program; 0 if it is not running."""
@@ -326,6 +332,7 @@ class Broker:
             self._role,
             self._make_node_socket(uri.removeprefix("local://")),
         )
+        self._local.on_disconnect = self._step_wait.check_clients
         self._connector.configure(self.config)
         endpoints = []
         # In recovery mode with configured hosts, brokers of the old instance may still be running. Do not let them
@@ -434,15 +441,25 @@ class Broker:
 
     # -- signals
 
+    def _note_signal(self, signum: int) -> None:
+        if "jobid" in self.attributes:
+            # A timer of the enclosing instance may have sent the signal. Our timers for that time go first, so that
+            # a step reaches the time limit that it shares with its batch job.
+            if self._timekeeper is not None:
+                self._timekeeper.read_time()
+            self.reactor.clock.run_due(self.reactor.call)
+            self.state_machine.before_cleanup = self._step_wait.begin
+        self.log.write(LOG_INFO, f"signal {signum}")
+
     def deadly_signal(self, signum: int) -> None:
         """Handle HUP, INT, QUIT, TERM or ALRM: abort the work of the present state."""
-        self.log.write(LOG_INFO, f"signal {signum}")
+        self._note_signal(signum)
         self.subsystems.drop_lost_nodes()
         self.state_machine.kill(signum)
 
     def user_signal(self, signum: int) -> None:
         """Handle USR1 or USR2. Rank 0 passes the signal on to the jobs. Other ranks treat it as a deadly signal."""
-        self.log.write(LOG_INFO, f"signal {signum}")
+        self._note_signal(signum)
         if self.router.rank > 0:
             self.state_machine.kill(signum)
             return

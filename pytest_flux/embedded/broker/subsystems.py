@@ -565,6 +565,11 @@ class Subsystems:
         scripts = () if self._manager is None else (self._manager.alloc.housekeeping, self._manager.perilog)
         return {helper for part in (*scripts, self.cron) if part is not None for helper in part.running}
 
+    def halt_queues(self) -> None:
+        """Start no more jobs, because the instance is about to end."""
+        if self._manager is not None:
+            self._manager.queues.halt()
+
     def settle(self, done: Callable[[], None]) -> None:
         """End the running jobs, because the instance is about to end. Then call ``done``."""
         if "content.dump" in self._attributes:

@@ -30,6 +30,7 @@ READING = LOOKUPS | {
     *("job-manager.alloc-query", "job-manager.drain", "job-manager.events-journal"),
     *("job-manager.events-journal-cancel", "job-manager.getattr", "job-manager.getinfo", "job-manager.history.get"),
     *("job-manager.idle", "job-manager.jobtap-query", "job-manager.list", "job-manager.resource-status"),
+    "job-manager.vacant",
     *("kvs.namespace-list", "kvs.wait-version", "kvs-watch.cancel", "kvs-watch.lookup", "log.cancel", "log.dmesg"),
     *("module.list", "module.trace", "overlay.health", "overlay.monitor", "overlay.topology", "overlay.trace"),
     *("resource.get", "resource.journal", "resource.journal-cancel", "resource.monitor-waitup", "resource.topo-get"),

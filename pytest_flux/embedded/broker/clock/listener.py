@@ -55,8 +55,13 @@ class Channel:
         self._is_closed = False
 
     def send(self, value: object) -> None:
-        """Send one message."""
+        """Send one message immediately: a new time must not be overtaken by the signal of a timer that it fires."""
         self._stream.write(json.dumps(value).encode() + b"\n")
+        self._stream.send_gathered()
+
+    def read(self) -> None:
+        """Handle the messages that have arrived, without waiting for the reactor."""
+        self._stream.read_rest()
 
     def close(self) -> None:
         """Close the connection, and call ``on_close`` once."""

@@ -98,6 +98,16 @@ class NestedTimekeeper(Timekeeper):
             self._channel.on_close = lambda: None
             self._channel.close()
 
+    def read_time(self) -> None:
+        """See Timekeeper."""
+        if self._channel is not None:
+            self._channel.read()
+
+    @property
+    def _is_changing(self) -> bool:
+        """Whether this broker is starting or stopping."""
+        return not self._is_on or self._workload.is_leaving()
+
     def _receive(self, state: dict[str, Any]) -> None:
         offset = state["start"] - self.clock.start
         if not self._is_released:
@@ -133,7 +143,7 @@ class NestedTimekeeper(Timekeeper):
         if self._channel is None:
             return
         killed, changing = self._workload.killed_jobs(), None
-        if not self._is_on:
+        if self._is_changing:
             changing = (self._attributes.get("jobid-path") or "").rpartition("/")[2].replace("ƒ", "f")
         is_slow = self._workload.has_slow_kill()
         if (killed, is_slow, changing) != self._announced:
@@ -148,7 +158,7 @@ class NestedTimekeeper(Timekeeper):
         # The outermost instance sees this broker as a task of a job. The report already shows that the broker only
         # waits, and its CPU time must be ignored because the survey itself wakes it.
         report, pid = super()._own_report(), os.getpid()
-        is_settled = self._is_on and not self._is_unsettled()
+        is_settled = not self._is_changing and not self._is_unsettled()
         return report._replace(
             unsettled=not is_settled, clients=[pid, *report.clients], ignored=[pid, *report.ignored]
         )

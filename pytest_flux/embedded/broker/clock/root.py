@@ -88,7 +88,8 @@ class RootTimekeeper(Timekeeper):
         return {each.changing for each in self._nested.values() if each.changing is not None}
 
     def _children(self) -> list[int]:
-        return [*self._overlay.online, *self._nested]
+        # An inner instance has joined later, and must know the time before the one around it enforces a time limit.
+        return [*self._overlay.online, *reversed(self._nested)]
 
     @property
     def _has_children(self) -> bool:

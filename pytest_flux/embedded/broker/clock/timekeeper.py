@@ -101,6 +101,8 @@ class Workload(NamedTuple):
     """The process id of the initial program, or 0."""
     waits_for_site: Callable[[], bool]
     """Whether a job of the test is waiting for resources, a prolog or an epilog."""
+    is_leaving: Callable[[], bool]
+    """Whether this broker stays in the state "run" only until the steps have reacted to a signal."""
 
 
 class Timekeeper:
@@ -198,6 +200,9 @@ class Timekeeper:
         self.take_state(request)
         self._send_state_to_all()
 
+    def read_time(self) -> None:
+        """Take a new time that has arrived from an enclosing instance, without waiting for the reactor."""
+
     def state_changed(self, state: str) -> None:
         """Called when the broker has entered ``state``. Leaving the state "run" lets the clock run in real time."""
         is_on = state == "run"
@@ -217,8 +222,9 @@ class Timekeeper:
         self._survey += 1
         self._surveyed = surveyed
         self._answers = []
-        self._asked = set(self._children())
-        for child in list(self._asked):
+        children = self._children()
+        self._asked = set(children)
+        for child in children:
             self._send_state(child, partial(self._answered, self._survey, child))
         self._reactor.stir()
 

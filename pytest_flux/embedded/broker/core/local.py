@@ -166,6 +166,7 @@ class LocalConnector:
         self._is_online = is_online
         self._initial_program = initial_program
         self._clients: dict[str, Client] = {}
+        self.on_disconnect: Callable[[], None] = lambda: None
         self._is_paused = False
         self._open_requests = Total()
         self._delay = Delay(reactor.clock)
@@ -478,6 +479,7 @@ class LocalConnector:
         for name in client.services:
             del router.services[name]
         self._disconnect(client)
+        self.on_disconnect()
 
     def _disconnect(self, client: Client) -> None:
         """Send a disconnect request to each service that the client has used: some hundreds in each round."""

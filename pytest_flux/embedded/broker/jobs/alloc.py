@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.jobs.events import Events, merge_annotations
@@ -71,6 +71,7 @@ class Alloc:
         self._window = Window(self.scheduler, self._annotate)
         self.housekeeping: Housekeeping | None = None
         self._is_planned = self._is_forecast_planned = False
+        self._after_pass: set[Callable[[], None]] = set()
         self._is_deferred = False
 
     @property
@@ -193,6 +194,11 @@ class Alloc:
             self._is_planned = True
             self._reactor.call_soon(lambda: races.delay(races.steps.SCHEDULE, 0, self._schedule))
 
+    def after_next_pass(self, callback: Callable[[], None]) -> None:
+        """Plan a pass of the scheduler, and call back directly after it."""
+        self._after_pass.add(callback)
+        self.plan()
+
     def _schedule(self) -> None:
         self._is_planned = False
         if not self._is_deferred:
@@ -205,6 +211,8 @@ class Alloc:
                 # A forecast looks at every running job. Like flux-core, make one for many passes.
                 self._is_forecast_planned = True
                 self._reactor.call_later(self.scheduler.running * _FORECAST_PAUSE, self._forecast_as_planned)
+        while self._after_pass:
+            self._after_pass.pop()()
 
     def _forecast_as_planned(self) -> None:
         self._is_forecast_planned = False

@@ -183,8 +183,8 @@ class Start:
     def _arm(self, running: Callbacks, expiration: float) -> None:
         running.cancel_timer()
         if expiration:
-            left = expiration + self._extension(running, expiration) - self._reactor.clock.time()
-            running.timer = self._reactor.clock.call_later(max(0.0, left), lambda: self._expired(running.job))
+            end = expiration + self._extension(running, expiration)
+            running.timer = self._reactor.clock.call_at(end, lambda: self._expired(running.job))
             running.timer.userid = running.job.userid
 
     def _extension(self, running: Callbacks, expiration: float) -> float:

@@ -9,6 +9,7 @@ from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import FLAG_WAITABLE, RUNNING
+from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.wait_status import describe_failure, exit_code
 
 TYPE_CHECKING = False
@@ -37,6 +38,7 @@ class Waits:
         self._waitables = 0
         self._drains: list[Request] = []
         self._idles: list[Request] = []
+        self._vacancies: dict[Request, set[int]] = {}
 
     def activated(self, job: Job) -> None:
         """Called when a job has become active."""
@@ -96,7 +98,7 @@ class Waits:
 
     def requests(self) -> Iterator[Request]:
         """Yield the requests that are waiting."""
-        yield from (*self._anybody, *self._drains, *self._idles)
+        yield from (*self._anybody, *self._drains, *self._idles, *self._vacancies)
         if self._waiters:
             yield from (job.waiter for job in self._table.active.values() if job.waiter is not None)
 
@@ -105,6 +107,7 @@ class Waits:
         self._anybody = deque(request for request in self._anybody if not is_gone(request))
         self._drains = [request for request in self._drains if not is_gone(request)]
         self._idles = [request for request in self._idles if not is_gone(request)]
+        self._vacancies = {request: ranks for request, ranks in self._vacancies.items() if not is_gone(request)}
         if not self._waiters:
             return
         for job in self._table.active.values():
@@ -122,8 +125,24 @@ class Waits:
         self._idles.append(request)
         self.check()
 
+    def vacant(self, request: Request, ranks: set[int]) -> None:
+        """Answer when no job is running on these ranks."""
+        self._vacancies[request] = ranks
+        self.check()
+
+    def _check_vacancies(self) -> None:
+        allocations = [job.R for job in self._table.active.values() if job.state & RUNNING]
+        in_use = {rank for each in allocations if each is not None for rank in ResourceSet.decode(each)}
+        for request, ranks in list(self._vacancies.items()):
+            if ranks.isdisjoint(in_use):
+                del self._vacancies[request]
+                request.respond()
+
     def check(self) -> None:
-        """Answer ``drain`` and ``idle`` requests if their condition is true now."""
+        """Answer ``drain``, ``idle`` and ``vacant`` requests if their condition is true."""
+        if self._vacancies:
+            # Free ranks are not vacant if the scheduler is about to give them to the next job.
+            self._alloc.after_next_pass(self._check_vacancies)
         if not self._drains and not self._idles:
             return
         if not self._table.active:

@@ -214,8 +214,8 @@ _WAIT_WHILE_PARENT_IN = {
 FAILURE = {"join": "parent-fail", "config-sync": "sync-fail", "quorum": "quorum-fail", "run": "parent-fail"}
 """For each state, the event that the loss of the parent causes."""
 
-ABORTED = {**FAILURE, "init": "rc1-fail", "run": "shutdown"}
-"""For each state, the event that a deadly signal causes if no program is running that the signal could end."""
+ABORTED = {**FAILURE, "init": "rc1-fail"}
+"""For each state before "run", the event that a deadly signal causes if it finds no program to end."""
 
 
 def follow_parent(state: str, parent: str) -> str | None:
@@ -270,6 +270,7 @@ class StateMachine:
         self.exit_code = 0
         self.greeting = ""
         self.before_rc1: Callable[[Callable[[], None]], None] = lambda proceed: proceed()
+        self.before_cleanup: Callable[[Callable[[], None]], None] = lambda proceed: proceed()
         self.is_online = False
         self._events: deque[str] = deque()
         self._parent_state: str | None = None
@@ -411,12 +412,15 @@ class StateMachine:
     def _enter_run(self) -> None:
         if self.greeting:
             print(self.greeting, end="", flush=True)
-        if self._runat.start("rc2", lambda code: self._finished("rc2", code)):
+        if self._runat.start("rc2", self._rc2_done):
             return
         if self._router.rank > 0:
             self._check_parent()
         else:
             self.post("rc2-none")
+
+    def _rc2_done(self, code: int) -> None:
+        self.before_cleanup(lambda: self._finished("rc2", code))
 
     def _finished(self, phase: str, code: int) -> None:
         self.exit_code = self.exit_code or code
@@ -487,7 +491,9 @@ class StateMachine:
         is_before_rc1 = self.state == "init" and not self._runat.running()
         if self.state in _PHASES and not is_before_rc1 and self._runat.abort(_PHASES[self.state]):
             return
-        if self.state in ABORTED:
+        if self.state == "run":
+            self.before_cleanup(lambda: self._apply("shutdown"))
+        elif self.state in ABORTED:
             # Apply the event immediately: if it were queued, other events could change the state first.
             self._apply(ABORTED[self.state])
         else:

@@ -262,6 +262,12 @@ class JobManagerService(Service):
         self._manager.waits.idle(request)
         return LATER
 
+    @method("vacant", waits=True)
+    def vacant(self, request: Request) -> Later:
+        """``{ranks}`` → an empty response when no job is running on these ranks. Only our own brokers send this."""
+        self._manager.waits.vacant(request, request.idset("ranks", MAX_NODES))
+        return LATER
+
     @method("disconnect", roles=ALL)
     def disconnect(self, request: Request) -> Answer:
         """See Service."""

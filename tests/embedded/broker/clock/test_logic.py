@@ -14,7 +14,7 @@ import pytest
 
 from pytest_flux.embedded.broker.clock import nested, outliving, sleepers, socket_service, start, table
 from pytest_flux.embedded.broker.clock.leader import Advance, LeadingTimekeeper, Look
-from pytest_flux.embedded.broker.clock.listener import ClockListener
+from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
 from pytest_flux.embedded.broker.clock.service import (
     ClockFollowService,
     ClockService,
@@ -63,7 +63,7 @@ class Broker:
         self.attributes = Attributes({"clock.mode": "manual", "rundir": rundir})
         self.work = SimpleNamespace(busy=False, unsettled=False, helpers=set(), job_events=0, has_jobs=False)
         vars(self.work).update(roots=[], spares=[], clients=[], live_jobs=[], initial_program=0, waits_for_site=False)
-        vars(self.work).update(newest_job=0, killed_jobs=[], has_slow_kill=False)
+        vars(self.work).update(newest_job=0, killed_jobs=[], has_slow_kill=False, is_leaving=False)
         workload = Workload(*(lambda name=name: getattr(self.work, name) for name in Workload._fields))
         self.keeper = kind(self.clock, self, self.router, self.overlay, self.attributes, workload)
         self.holds = []
@@ -515,6 +515,14 @@ def test_a_nested_instance_takes_part_in_surveys(broker):
     assert (broker.change(), made.respond.called, broker.keeper.count_job_events()) == (9, True, 3)
 
 
+def test_an_inner_instance_gets_the_time_before_the_one_around_it(broker):
+    order = []
+    for name in ("outer", "middle", "inner"):
+        broker.connect(join=True).send.side_effect = lambda _, name=name: order.append(name)
+    broker.advance(9)
+    assert order == ["inner", "middle", "outer"]
+
+
 @pytest.mark.parametrize("has_ended", [False, True])
 def test_a_batch_script_that_ends_just_after_a_survey_holds_the_clock(broker, has_ended):
     channel, inner = broker.connect(join=True), Broker(nested.NestedTimekeeper)
@@ -780,6 +788,19 @@ def test_clock_start_is_parsed_and_validated(broker):
         checkpoints = [*invalid, *({"timestamp": each} for each in more)]
         start.continue_time(broker.clock, Attributes({"clock.mode": mode}), checkpoints)
         assert broker.clock.time() == expected
+
+
+def test_a_new_time_arrives_without_a_round_of_either_reactor(broker):
+    reactor, inner = Reactor(), Broker(nested.NestedTimekeeper)
+    outer, inner.keeper._channel = (Channel(reactor, each) for each in socket.socketpair())
+    inner.keeper._channel.on_message = inner.keeper._receive
+    for seconds in (1, 2):
+        outer.send({"start": START * S, "moment": seconds * S, "base": None, "survey": False})
+    inner.keeper.read_time()
+    outer.close()
+    inner.keeper.close()
+    reactor.close()
+    assert inner.run() == 2
 
 
 def test_the_socket_is_private_and_closes_on_garbage(tmp_path, monkeypatch):
