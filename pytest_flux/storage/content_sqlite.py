@@ -420,7 +420,8 @@ def checkpoint_tables(path: str) -> set[str]:
     if not os.path.isfile(path):
         return set()
     # An immutable database gets no files beside it, but SQLite would ignore the write-ahead log that a crash left.
-    access = "mode=ro" if os.path.isfile(f"{path}-wal") else "immutable=1"
+    # It looks for that log only beside the target of a link.
+    access = "mode=ro" if os.path.isfile(f"{os.path.realpath(path)}-wal") else "immutable=1"
     queries = {"checkpt": _NEWEST_OLD, "checkpt_v2": _NEWEST}
     try:
         with closing(sqlite3.connect(_uri(path, access), timeout=0, uri=True)) as database:

@@ -77,6 +77,18 @@ def test_an_old_broker_gets_no_statedir_that_it_would_take_for_empty(database, w
     assert not falls_back(spec, engine, {})
 
 
+def test_an_old_broker_gets_no_linked_database_whose_checkpoint_is_in_the_log(tmp_path, monkeypatch):
+    for name in ("live", "store", "state"):
+        (tmp_path / name).mkdir()
+    script = "flux kvs put --sync a=1 && cp live/content.sqlite* store"
+    assert shell("-s1", "-Sstatedir=live", script=script, cwd=tmp_path).code == 0
+    (tmp_path / "state/content.sqlite").symlink_to("../store/content.sqlite")
+    monkeypatch.setattr(Engine, "release", lambda *_: (0, 76, 0))
+    spec = LaunchSpec(setattrs=(f"statedir={tmp_path}/state",))
+    with pytest.raises(LaunchError, match=r"needs flux-core 0\.77"):
+        broker_argv(spec, Engine("system", "/old/flux-broker", {}), None, "")
+
+
 def test_an_old_database_can_be_salvaged(database):
     age(database)
     _salvage(str(database), "old")
