@@ -255,12 +255,15 @@ def test_a_conftest_repairs_the_executable(pytester, directory):
 
 
 @pytest.mark.slow
-def test_an_executable_that_was_patched_during_collection(pytester):
+@pytest.mark.parametrize("value", ["'/site/bin/python'", "Path(sys.executable)", "Mock()", "Mock(spec=str)"])
+def test_an_executable_that_was_patched_during_collection(pytester, value):
     pytester.makepyfile(
-        """
+        f"""
         import sys, pytest
+        from pathlib import Path
+        from unittest.mock import Mock
 
-        real, sys.executable = sys.executable, "/site/bin/python"
+        real, sys.executable = sys.executable, {value}
 
         @pytest.fixture(autouse=True)
         def restore():

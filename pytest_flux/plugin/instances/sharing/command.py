@@ -39,8 +39,9 @@ def _python_of(config: pytest.Config) -> str | None:
     """The command outlives the current test, which may have patched sys.executable, even around a whole session."""
     outermost = activation.configs[0] if activation.configs else config
     python = state_of(outermost).executable
-    # A test module may have patched it on import.
-    return python if python and os.path.exists(python) else None
+    # A test module may have patched it on import, even with a mock that isinstance() takes for a string.
+    is_string = issubclass(type(python), str)
+    return python if is_string and python and os.path.exists(python) else None
 
 
 def remove_command(config: pytest.Config) -> None:
