@@ -66,6 +66,16 @@ def names_the_directory_of_the_test(flux):
 
 
 @pytest.mark.slow
+def test_a_job_that_fell_back_to_tmp_is_not_said_to_have_run_elsewhere(engine, tmp_path):
+    with pytest_flux.start(broker=engine) as flux:
+        flux.run(["flux", "run", f"--cwd={tmp_path}/late", "true"], check=True)
+        flux.wait_all()
+        (tmp_path / "late").mkdir()
+        [fact] = [each.fact for each in find_all(Scene({flux: "flux"}, 0.0, [])) if each.code == "all-jobs-completed"]
+    assert fact.splitlines()[1:] == [f"it ran in /tmp instead of {tmp_path}/late"]
+
+
+@pytest.mark.slow
 def test_a_link_to_the_working_directory_is_not_another_directory(tmp_path, monkeypatch):
     (tmp_path / "link").symlink_to(tmp_path)
     with pytest_flux.start(broker="embedded") as flux:

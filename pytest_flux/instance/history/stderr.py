@@ -50,10 +50,18 @@ def _copy_of(job: JobDetails) -> StderrCopy | None:
 
 def unopened_files(job: JobDetails) -> list[str]:
     """The messages of a finished job's shells about output files that they could not open."""
+    return [each for each in _shell_messages(job) if each.startswith(("open: ", "error opening"))]
+
+
+def has_run_in_tmp(job: JobDetails) -> bool:
+    """Whether a finished job has run in /tmp, because it could not enter its own directory."""
+    return any(each.endswith(_FALLBACK) for each in _shell_messages(job))
+
+
+def _shell_messages(job: JobDetails) -> list[str]:
     with suppress(OSError):
         output, _ = job._source.ask(job.id, lambda flux: _read_log(flux, job.id, has_finished=True))
-        messages = dict.fromkeys(str(each.get("message")) for each in output.log)
-        return [each for each in messages if each.startswith(("open: ", "error opening"))]
+        return list(dict.fromkeys(str(each.get("message")) for each in output.log))
     return []
 
 

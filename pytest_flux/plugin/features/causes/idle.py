@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.findings import Finding
+from pytest_flux.instance.history.stderr import has_run_in_tmp
 from pytest_flux.plugin.features.causes.jobs import last_error_line, some_jobs
 from pytest_flux.system.unpatched import os
 
@@ -53,6 +54,9 @@ def _describe_last(instance: FluxInstance, since: float, *, has_clock: bool) -> 
         since, title = instance.jobs[0]._current().t_submit - _FILE_TIME_PRECISION, "new files"
     if line := last_error_line(last):
         yield f"it finished after printing `{line}`"
+    if has_run_in_tmp(last):
+        yield f"it ran in /tmp instead of {last.cwd}"
+        return
     with suppress(OSError):
         sandbox, directory = instance.lifecycle.run.sandbox, last.cwd or ""
         place = directory if sandbox is None else sandbox.locate(directory)
