@@ -173,7 +173,8 @@ class _ArchivedJobs(Jobs):
     def output(self, jobid: JobId, timeout: object = None) -> JobOutput:
         if job_archive.TRUNCATED in self._record:
             limit = job_archive.MAX_OUTPUT >> 20
-            raise FluxError(errno.EFBIG, f"its output exceeded {limit} MiB and was not kept; story() shows the end")
+            text = f"its output log, which adds about 100 bytes to each line, exceeded {limit} MiB and was not kept"
+            raise FluxError(errno.EFBIG, f"{text}; story() shows the end")
         if job_archive.LOST_OUTPUT in self._record:
             raise FluxError(errno.ENODATA, "its output was lost, because its instance was killed while it ran")
         log = OutputLog()

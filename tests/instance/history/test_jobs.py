@@ -108,7 +108,7 @@ def test_inner_jobs_that_were_purged_or_lost(tmp_path):
         whole, killed = flux.jobs
         purged, verbose = whole.jobs
         assert purged.name == "true"
-        with pytest.raises(pytest_flux.FluxError, match="exceeded 1 MiB"):
+        with pytest.raises(pytest_flux.FluxError, match="100 bytes to each line, exceeded 1 MiB"):
             verbose.output()
         assert "0123456789" in verbose.story()
         assert [job.status for job in killed.jobs] == ["COMPLETED"]
