@@ -133,7 +133,9 @@ def work() -> None:
         function, argument = pickle.load(sys.stdin.buffer), pickle.load(sys.stdin.buffer)
     except (ImportError, *_UNFIT):
         return
-    threading.Thread(target=_end_with_caller, daemon=True).start()
+    # Only the thread that gets this lock exits. Coverage patches os._exit to save its data, and crashes if two do so.
+    exiting = threading.Lock()
+    threading.Thread(target=_end_with_caller, args=[exiting], daemon=True).start()
     try:
         answer: object = (function(argument),)
     except Exception as error:  # noqa: BLE001 - the caller raises it
@@ -141,9 +143,11 @@ def work() -> None:
     sys.stdout.flush()
     with answers:
         pickle.dump(answer, answers)
-    os._exit(0)
+    with exiting:
+        os._exit(0)
 
 
-def _end_with_caller() -> None:
+def _end_with_caller(exiting: threading.Lock) -> None:
     os.read(0, 1)
-    os._exit(1)
+    with exiting:
+        os._exit(1)

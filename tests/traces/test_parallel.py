@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -67,6 +68,26 @@ def test_errors() -> None:
 
 def _kill(item: int) -> None:
     os.kill(os.getpid(), signal.SIGKILL)
+
+
+def _slow_down_the_exit(path: Path) -> None:
+    real_exit = os._exit
+
+    def exit_slowly(status: int) -> None:
+        with path.open("a") as file:
+            file.write("exit\n")
+        # Like coverage, which saves its data here, give the other thread time to get here too.
+        time.sleep(0.3)
+        real_exit(status)
+
+    os._exit = exit_slowly
+
+
+@pytest.mark.slow
+def test_only_one_thread_of_a_worker_exits(tmp_path: Path) -> None:
+    paths = [tmp_path / "a", tmp_path / "b"]
+    parallel.call_each(_slow_down_the_exit, paths)
+    assert [path.read_text() for path in paths] == ["exit\n"] * 2
 
 
 def _run_forever(item: int) -> None:
