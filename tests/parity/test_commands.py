@@ -149,8 +149,8 @@ def instance(system_flux: str, tmp_path_factory: pytest.TempPathFactory) -> Iter
 
 
 @pytest.mark.parametrize("first", range(0, len(COMMANDS), PART))
-def test_same_but_for_differences_with_a_name(instance: Instance, first: int) -> None:
-    """In parts, so that it shows where a part hangs."""
+def test_commands_match_flux_core_except_for_the_listed_differences(instance: Instance, first: int) -> None:
+    """The commands run in batches, so that a hang can be traced to one batch."""
     differing = {}
     for command in COMMANDS[first : first + PART]:
         real, ours = instance.run(command, instance.real), instance.run(command, instance.ours)

@@ -75,7 +75,7 @@ def test_a_task_runs_two_pmi_programs_in_a_row(engine, tmp_path):
 
 
 @pytest.mark.parametrize("command", ["submit true", "batch -n1 --wrap true", "alloc -n1 --bg", "getattr size"])
-def test_a_line_is_written_at_once_with_pythonunbuffered(engine, monkeypatch, tmp_path, command):
+def test_a_line_is_printed_in_a_single_write_with_pythonunbuffered(engine, monkeypatch, tmp_path, command):
     """Otherwise, the job ids of parallel commands that share a pipe run together."""
     monkeypatch.setenv("PATH", engine.environ()["PATH"])
     # Each write becomes one datagram.

@@ -83,10 +83,10 @@ def test_nodes_are_cleaned_before_others_get_them(instance: pytest_flux.FluxInst
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("arguments", "left"), [((), "1"), (("test-hello-nopartial",), "")])
-def test_scheduler_that_is_loaded_again(
+def test_reloaded_scheduler_keeps_nodes_in_housekeeping_allocated(
     instance: pytest_flux.FluxInstance, arguments: tuple[str, ...], left: str
 ) -> None:
-    """It learns which nodes are not clean yet, unless it cannot know of jobs that have given back some."""
+    """If the scheduler does not support partially released jobs, the remaining node is freed instead."""
 
     def uncleaned() -> str:
         return ",".join(

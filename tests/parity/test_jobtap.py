@@ -128,8 +128,10 @@ def test_services_go_with_their_plugins(instance: pytest_flux.FluxInstance) -> N
 
 
 @pytest.mark.system_flux
-def test_plugins_in_c_bring_their_job_manager(system_flux: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """flux-core's job modules take the place of ours, when no job is active. They find the jobs of before."""
+def test_loading_a_c_plugin_switches_to_the_job_modules_of_flux_core(
+    system_flux: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The switch happens while no job is active. Afterwards, new jobs run and earlier jobs are still listed."""
     monkeypatch.setenv("PATH", f"{os.path.dirname(system_flux)}:{os.defpath}")
     with pytest_flux.start(size=2, broker="embedded") as instance:
         assert ask(instance, "job-manager.jobtap", load="nope.so") != ""
@@ -143,8 +145,10 @@ def test_plugins_in_c_bring_their_job_manager(system_flux: str, monkeypatch: pyt
 
 
 @pytest.mark.system_flux
-def test_job_modules_come_back_if_one_cannot_be_replaced(system_flux: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """flux-core's scheduler does not know the policies of ours."""
+def test_embedded_job_modules_are_restored_if_one_cannot_be_replaced(
+    system_flux: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Loading a C plugin fails because flux-core's scheduler rejects queue-policy=easy. Jobs still run afterwards."""
     monkeypatch.setenv("PATH", f"{os.path.dirname(system_flux)}:{os.defpath}")
     with pytest_flux.start(broker="embedded") as instance:
         instance.rpc("module.remove", {"name": "sched-simple"})

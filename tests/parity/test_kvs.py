@@ -22,8 +22,10 @@ from tests.parity.instances import Engine, eventually
 WAIT = 10.0
 
 
-def test_logs_of_a_job_while_it_runs(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody has read or watched the KVS before, which is when an embedded broker has written nothing yet."""
+def test_eventlog_and_output_of_a_running_job_are_readable_in_the_kvs(
+    engine: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The instance is new: an embedded broker writes nothing to the KVS until it is first read or watched."""
     command = ["sh", "-c", "echo hello; exec sleep 1000"]
     monkeypatch.setenv("PATH", engine.environ()["PATH"])
     with pytest_flux.start(size=1, broker=engine.name) as instance, Flux(instance.uri) as flux:
@@ -61,8 +63,9 @@ def test_watcher_that_comes_before_the_job_runs(engine: Engine, monkeypatch: pyt
 
 
 @pytest.mark.slow
-def test_each_event_reaches_its_watcher(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The job goes on while the watcher is added."""
+def test_watcher_added_while_a_job_progresses_misses_no_event(
+    engine: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("PATH", engine.environ()["PATH"])
     with pytest_flux.start(size=1, broker=engine.name) as instance, Flux(instance.uri) as flux:
         for _ in range(20):
@@ -73,8 +76,8 @@ def test_each_event_reaches_its_watcher(engine: Engine, monkeypatch: pytest.Monk
 
 
 @pytest.mark.slow
-def test_many_keys_in_one_transaction(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As many as flux-core's own stress test puts."""
+def test_one_transaction_commits_10000_keys(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+    """flux-core's own stress test uses the same number of keys."""
     monkeypatch.setenv("PATH", engine.environ()["PATH"])
     with pytest_flux.start(size=1, broker=engine.name) as instance, Flux(instance.uri) as flux:
         transaction = Kvs(flux).transaction()
@@ -84,8 +87,10 @@ def test_many_keys_in_one_transaction(engine: Engine, monkeypatch: pytest.Monkey
         assert len(Kvs(flux).ls("test.a.b.c.large")) == 10_000
 
 
-def test_a_key_that_is_awaited_is_looked_for_once_more(engine: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The next commit to it, or with WATCH_FULL to any key, has to bring it."""
+def test_waitcreate_watch_fails_if_its_second_lookup_finds_no_key(
+    engine: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A commit to the watched key triggers the second lookup. With WATCH_FULL, a commit to any key does."""
     monkeypatch.setenv("PATH", engine.environ()["PATH"])
     marked = WATCH | WAITCREATE | WATCH_APPEND | WATCH_INITIAL_SENTINEL
     with pytest_flux.start(size=1, broker=engine.name) as instance, Flux(instance.uri) as flux:

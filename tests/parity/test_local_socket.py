@@ -187,8 +187,9 @@ def test_enormous_length_is_refused(three: Running, engine: Engine, raw: Raw, fl
 
 
 @pytest.mark.slow
-def test_client_that_never_reads(three: Running, engine: Engine, raw: Raw, flux: Flux) -> None:
-    """It is cut off, after a gigabyte, before it costs much; meanwhile the others are served."""
+def test_client_that_never_reads_is_disconnected_with_bounded_memory(
+    three: Running, engine: Engine, raw: Raw, flux: Flux
+) -> None:
     if not differs(engine, "hostile clients are cut off"):
         pytest.skip("a real broker keeps everything for it")
     pid = three.pids()[0]

@@ -145,7 +145,6 @@ SCRIPTS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_real_job_commands_give_the_same_output_on_both_engines(system_flux: str, name: str) -> None:
-    """Line by line."""
     expected = hide_varying(on_real(system_flux, SCRIPTS[name]))
     assert expected
     assert hide_varying(on_embedded(system_flux, SCRIPTS[name])) == expected

@@ -49,8 +49,8 @@ def test_rediscovered_resources_expire_with_the_job(instance: pytest_flux.FluxIn
 
 
 @pytest.mark.slow
-def test_an_instance_counts_the_cores_of_its_job_from_0(instance: pytest_flux.FluxInstance) -> None:
-    """It is bound to them, so the first of them is the first core that it sees."""
+def test_a_nested_instance_numbers_its_cores_from_0(instance: pytest_flux.FluxInstance) -> None:
+    """Another job occupies the parent's first core, so the nested instance is bound to a different one."""
     running = instance.submit(["sleep", "1000"])
     running.wait_event("start")
     cores = instance.run(["flux", "alloc", "-n1", "flux", "resource", "list", "-no", "{rlist}"]).stdout
@@ -70,9 +70,9 @@ def test_no_job_passes_another_that_waits(instance: pytest_flux.FluxInstance) ->
     assert passed > 0
 
 
-def test_an_exclusive_node_may_have_too_few_cores(instance: pytest_flux.FluxInstance) -> None:
-    """But whoever has to wait for it is refused."""
-
+def test_exclusive_job_on_a_node_with_too_few_cores_runs_only_if_the_node_is_free(
+    instance: pytest_flux.FluxInstance,
+) -> None:
     def submit() -> pytest_flux.Job:
         # A validator of flux-core's would outlive the test.
         return instance.submit(["true"], nodes=1, exclusive=True, cores_per_task=3, flags="novalidate")
@@ -109,8 +109,7 @@ def test_a_virtual_queue_is_shown_with_its_parent(engine: Engine) -> None:
             assert lines("queue list -q urgent", form) == ["urgent batch started y 1h"]
 
 
-def test_a_rank_that_is_lost_before_any_job(engine: Engine) -> None:
-    """Its resources are gone, although nobody has asked for them yet."""
+def test_a_rank_lost_before_the_first_job_is_offline_and_not_eligible(engine: Engine) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", engine.environ()["PATH"])
         with pytest_flux.start(broker=engine.name, scheduler="simple", size=3) as three:

@@ -125,7 +125,7 @@ def test_a_service_is_removed_when_its_client_disconnects(three: Running, flux: 
 
 
 def test_processes_of_a_killed_client_are_killed(three: Running, engine: Engine, flux: Flux) -> None:
-    """Also on other ranks: the broker there gets a disconnect message."""
+    """The process runs on another rank, whose broker learns of the client's death from a disconnect message."""
     environ = engine.environ({"FLUX_URI": flux.uri})
     code = (
         "import sys; from pytest_flux.client import Flux; from pytest_flux.client.process import *; "

@@ -230,8 +230,8 @@ def test_guests_are_kept_out(flux: Flux, three: Running, monkeypatch: pytest.Mon
         assert ask(guest, "service.add", {"service": "4242-mine"}) == {}
 
 
-def test_streams_end_by_topics_that_exist(flux: Flux) -> None:
-    """Elsewhere, a client has to disconnect. A request to cancel is never answered."""
+def test_only_some_services_have_a_cancel_method(flux: Flux) -> None:
+    """log.cancel ends a stream and gets no response itself. Services without the method answer ENOSYS."""
     for topic in ("groups.get", "overlay.health", "config.get", "state-machine.monitor"):
         service = topic.partition(".")[0]
         assert ask(flux, f"{service}.cancel", {"matchtag": 1}) == (
@@ -275,8 +275,7 @@ def test_modules_that_keep_guests_out(whole: pytest_flux.FluxInstance, monkeypat
             assert isinstance(ask(guest, topic, {}), dict), topic
 
 
-def test_resources_are_known_on_rank_0(whole: pytest_flux.FluxInstance) -> None:
-    """Requests from elsewhere have to address it."""
+def test_resource_rpcs_work_only_on_rank_0_but_commands_work_on_other_ranks(whole: pytest_flux.FluxInstance) -> None:
     with Flux(f"local://{whole.rundir}/local-1") as flux:
         only = (errno.EPROTO, "this RPC only works on rank 0")
         assert ask(flux, "resource.status") == ask(flux, "resource.sched-status") == only
@@ -291,8 +290,8 @@ def test_resources_are_known_on_rank_0(whole: pytest_flux.FluxInstance) -> None:
     assert any("resource-define" in line for line in lines)
 
 
-def test_modules_want_whole_payloads(whole: pytest_flux.FluxInstance) -> None:
-    """A null is no missing member, a boolean no number, and nothing is not an empty object."""
+def test_modules_reject_incomplete_or_mistyped_payloads(whole: pytest_flux.FluxInstance) -> None:
+    """null does not count as an omitted member, a boolean as a number, or a missing payload as an empty object."""
     listed = {"max_entries": 1, "attrs": ["state"]}
     malformed: list[tuple[str, dict[str, Any] | None]] = [
         ("job-manager.queue-status", None),
@@ -323,8 +322,7 @@ def test_modules_refuse_values(whole: pytest_flux.FluxInstance) -> None:
         assert ask(whole.client, topic, payload)[0] == errno.EINVAL, topic
 
 
-def test_the_scheduler_is_no_module_of_that_name(whole: pytest_flux.FluxInstance) -> None:
-    """sched-simple provides it, and tells how it works."""
+def test_stats_are_served_under_the_module_name_and_not_under_its_services(whole: pytest_flux.FluxInstance) -> None:
     for service in ("sched", "feasibility", "content-backing"):
         for name in ("ping", "stats-get", "rusage"):
             assert ask(whole.client, f"{service}.{name}", {})[0] == errno.ENOSYS

@@ -135,8 +135,7 @@ def test_signal_without_initial_program(engine: Engine) -> None:
 
 
 @pytest.mark.slow
-def test_cleanup_that_takes_too_long(engine: Engine) -> None:
-    """A signal hurries the cleanup, if there is a limit."""
+def test_cleanup_after_sigterm_gets_sighup_when_cleanup_timeout_expires(engine: Engine) -> None:
     program = ("sh", "-c", "flux getattr rank >/dev/null; echo ready; exec cat")
     with engine.running("-s1", "-Sbroker.cleanup-timeout=0.2s", "-o,-v", program=program) as running:
         running.client().rpc("runat.push", {"name": "cleanup", "commands": ["exec sleep 1000"]}).get(WAIT)

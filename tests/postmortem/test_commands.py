@@ -83,7 +83,7 @@ def test_pipes(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_dump_and_restore_print_the_messages_of_flux_core(tmp_path: Path) -> None:
-    """As recorded of flux-core 0.88."""
+    """The expected messages were recorded from flux-core 0.88."""
     script = "flux kvs put a=1 b=2; flux kvs unlink -R resource admin; flux dump d.tar; flux restore --key=k d.tar"
     done = shell("-s1", script=script, cwd=tmp_path)
     lines = done.stderr.replace("\r", "\n").split("\n")
@@ -202,8 +202,8 @@ def damaged(tmp_path: Path) -> Path:
 
 
 @pytest.mark.slow
-def test_fsck(damaged: Path, tmp_path: Path) -> None:
-    """As recorded of flux-core 0.88."""
+def test_fsck_and_dump_report_missing_blobs(damaged: Path, tmp_path: Path) -> None:
+    """The expected messages were recorded from flux-core 0.88."""
     script = "flux fsck; echo $?; flux fsck --quiet -v; flux dump -q d.tar; flux dump -q --ignore-failed-read d.tar"
     done = shell("-s1", f"--recovery={damaged}", script=script, cwd=tmp_path)
     assert [line for line in done.stdout.splitlines() if "Checking" not in line] == ["1"]
@@ -251,8 +251,8 @@ def test_fsck_repair(damaged: Path, tmp_path: Path, in_recovery: bool) -> None:
 
 
 @pytest.mark.slow
-def test_fsck_repairs_without_the_kvs(damaged: Path, tmp_path: Path) -> None:
-    """This is the only way on flux-core."""
+def test_fsck_repairs_while_the_kvs_module_is_unloaded(damaged: Path, tmp_path: Path) -> None:
+    """flux-core supports `flux fsck --repair` only in this state."""
     script = """
         for name in sched-simple job-list job-info job-ingest job-exec job-manager resource kvs-watch kvs; do
             flux module remove $name

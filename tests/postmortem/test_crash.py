@@ -205,8 +205,7 @@ def test_a_running_instance_is_left_alone(state: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_restart_goes_on(state: Path, tmp_path: Path) -> None:
-    """Ids go on, queues and drains are as they were."""
+def test_a_restart_keeps_jobs_and_the_state_of_queues_and_drains(state: Path, tmp_path: Path) -> None:
     script = "flux run true; flux queue disable --message=maintenance; flux resource drain 0 broken; flux job last"
     first = shell("-s2", f"-Sstatedir={state}", script=script, cwd=tmp_path)
     assert first.code == 0, first.stderr

@@ -98,8 +98,7 @@ def test_databases(damage: Damage, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_one_torn_page_costs_what_is_on_it(tmp_path: Path) -> None:
-    """A page in the middle of a large database: nearly all jobs' data are found all the same."""
+def test_most_jobs_usually_survive_one_zeroed_database_page(tmp_path: Path) -> None:
     data = bytearray((RECORDED / "content.sqlite").read_bytes())
     found = []
     for page in range(1, len(data) // 4096):
@@ -166,8 +165,7 @@ EVIL = (
 
 
 @pytest.mark.slow
-def test_names_that_lead_elsewhere(tmp_path: Path) -> None:
-    """A name is a key, and a link's target another: neither is ever a path of the file system."""
+def test_archive_names_and_links_are_never_used_as_file_system_paths(tmp_path: Path) -> None:
     inside = tmp_path / "inside"
     inside.mkdir()
     path = inside / "dump.tar"
@@ -244,8 +242,8 @@ def test_more_names_than_there_is_memory_for() -> None:
 
 
 @pytest.mark.slow
-def test_directories_that_contain_each_other_in_many_ways(tmp_path: Path) -> None:
-    """Few blobs, and more keys than can be counted: what is looked up is found, and walking takes no memory."""
+def test_exponentially_many_keys_are_looked_up_and_iterated_with_bounded_memory(tmp_path: Path) -> None:
+    """Forty levels of directories, each with eight references to the next, describe 8**40 keys in a few blobs."""
     from pytest_flux.protocol import treeobj
     from pytest_flux.protocol.blobref import encode_blobref, hasher
     from pytest_flux.storage.content_sqlite import SqliteBacking
@@ -272,8 +270,9 @@ def test_directories_that_contain_each_other_in_many_ways(tmp_path: Path) -> Non
 
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_an_instance_says_what_is_wrong(damage: Damage, tmp_path: Path) -> None:
-    """It does not start, or starts and says what it has not got; either way it leaves the file alone."""
+def test_recovery_from_a_damaged_file_works_or_reports_it_and_never_modifies_it(
+    damage: Damage, tmp_path: Path
+) -> None:
     dice = random.Random(3)
     for kind in ("dump.tar", "content.sqlite"):
         path = tmp_path / kind

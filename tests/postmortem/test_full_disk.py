@@ -36,8 +36,8 @@ def test_only_a_sync_fails(disk: Path, where: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("removed", ["kvs content-sqlite content", "content-sqlite content kvs"])
-def test_rc3_cannot_write(disk: Path, removed: str) -> None:
-    """The exit code tells that data was lost, whichever module had it."""
+def test_exit_code_is_1_if_rc3_cannot_flush_to_a_full_disk(disk: Path, removed: str) -> None:
+    """The data loss is reported regardless of the order in which the modules are removed."""
     rc1 = "for name in content content-sqlite kvs; do flux module load $name; done"
     rc3 = f"for name in {removed}; do flux module remove $name; done"
     settings = f"-Sstatedir={disk}/state '-Sbroker.rc1_path={rc1}' '-Sbroker.rc3_path={rc3}'"

@@ -169,8 +169,7 @@ def test_what_is_no_file(name: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["content.sqlite", "content.sqlite-wal", "dump.tar"])
 @pytest.mark.needs("SEEK_DATA")
-def test_holes(name: str, tmp_path: Path) -> None:
-    """Files that claim to be larger than the disk."""
+def test_jobs_are_read_from_sparse_files_of_a_terabyte(name: str, tmp_path: Path) -> None:
     if name == "dump.tar":
         info = tarfile.TarInfo("hole")
         info.size = 1 << 40

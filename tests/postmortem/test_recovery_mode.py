@@ -46,7 +46,7 @@ def test_in_place_needs_a_statedir(tmp_path: Path, options: list[str]) -> None:
 
 @pytest.mark.slow
 def test_peers_are_refused(tmp_path: Path) -> None:
-    """The other hosts of a configured instance may be up, and have nothing to seek in its recovery."""
+    """Recovery of a configured instance creates no socket for its peers, which may be up, and needs no quorum."""
     (tmp_path / "cert").touch(mode=0o600)
     (tmp_path / "config.toml").write_text(
         f"""
@@ -64,8 +64,8 @@ def test_peers_are_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_jobs_of_users_that_are_not_here(tmp_path: Path) -> None:
-    """Who looks at what came from a cluster is nobody that the cluster knew."""
+def test_flux_jobs_lists_jobs_of_other_users_in_recovery_with_a_warning(tmp_path: Path) -> None:
+    """The user who inspects a dump from a cluster usually has a different uid than the owners of its jobs."""
     shell("-s1", "-Scontent.dump=here.tar", script="flux run true; flux run false", cwd=tmp_path)
     ours, theirs = f'"userid":{os.getuid()},'.encode(), b'"userid":4711,'
     with tarfile.open(tmp_path / "here.tar") as here, tarfile.open(tmp_path / "there.tar", "w") as there:
@@ -116,8 +116,8 @@ def test_new_jobs_wait(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_output_of_jobs_that_ran_is_not_there(tmp_path: Path) -> None:
-    """It was in a namespace of the job, which no dump has. The job has failed, and nobody waits for it."""
+def test_a_job_that_was_running_during_the_dump_has_no_output(tmp_path: Path) -> None:
+    """Its output was in the job's KVS namespace, which dumps omit. `flux job attach` fails instead of waiting."""
     script = "flux submit --wait-event=start sleep inf >id; flux dump -q here.tar; flux cancel --all"
     assert shell("-s1", script=script, cwd=tmp_path).code == 0
     done = shell("-s1", "--recovery=here.tar", script="flux job attach $(cat id)", cwd=tmp_path)

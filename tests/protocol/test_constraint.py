@@ -40,8 +40,7 @@ NODES = [
         ({"properties": ["gpu"], "ranks": ["3"]}, [3]),
     ],
 )
-def test_which_nodes(constraint: dict[str, Any], ranks: list[int]) -> None:
-    """RFC 31, operator by operator."""
+def test_constraint_operators_match_the_expected_ranks(constraint: dict[str, Any], ranks: list[int]) -> None:
     match = compile_constraint(constraint)
     assert [node.rank for node in NODES if match(node)] == ranks
 
@@ -60,14 +59,13 @@ def test_which_nodes(constraint: dict[str, Any], ranks: list[int]) -> None:
         ({"hostlist": ["nowhere"]}, "invalid hosts: host 'nowhere' not found"),
     ],
 )
-def test_what_is_refused(constraint: object, text: str) -> None:
-    """In flux-core's words where it has some."""
+def test_invalid_constraint_is_rejected_with_a_message(constraint: object, text: str) -> None:
+    """The messages are those of flux-core, where it has one for the error."""
     with pytest.raises(ProtocolError, match=text.replace("(", "\\(")):
         validate_constraint(constraint, frozenset(("a0",)))
 
 
-def test_too_deep() -> None:
-    """A bound, rather than the end of the stack."""
+def test_constraint_nested_deeper_than_32_levels_is_rejected() -> None:
     constraint: dict[str, Any] = {"ranks": ["0"]}
     for _ in range(5000):
         constraint = {"not": [constraint]}

@@ -36,8 +36,7 @@ needs_words = pytest.mark.skipif(not HAS_WORDS, reason="mnemonicode is not insta
         (52764344320, "ƒ2PPc4HV"),
     ],
 )
-def test_f58(fluid: int, text: str) -> None:
-    """With the letter of people, and with that of ASCII."""
+def test_f58_is_encoded_and_parsed_with_unicode_or_ascii_prefix(fluid: int, text: str) -> None:
     assert f58(fluid) == text
     assert parse_fluid(text) == fluid
     assert parse_fluid(text.replace("ƒ", "f")) == fluid
@@ -54,8 +53,7 @@ def test_f58(fluid: int, text: str) -> None:
         ("f58plain", "f2yhBSUF"),
     ],
 )
-def test_other_forms(form: str, text: str) -> None:
-    """What `flux job id --to` prints."""
+def test_each_form_is_encoded_and_parsed_as_by_flux_job_id(form: str, text: str) -> None:
     assert encode_fluid(75279368192, form) == text
     assert parse_fluid(f"  {text}") == 75279368192
 
@@ -64,8 +62,7 @@ def test_other_forms(form: str, text: str) -> None:
     ("fluid", "emoji"),
     [(0, "😃"), (1023, "😄📚"), (1234567890123, "😋🎅🏃🎃🏢"), (2**64 - 1, "🚹💗💧👗😷📷📚")],
 )
-def test_emoji(fluid: int, emoji: str) -> None:
-    """What flux-core prints."""
+def test_emoji_form_is_encoded_and_parsed_as_in_flux_core(fluid: int, emoji: str) -> None:
     assert encode_fluid(fluid, "emoji") == emoji
     assert parse_fluid(f" {emoji} ") == fluid
 
@@ -79,8 +76,8 @@ def test_emoji(fluid: int, emoji: str) -> None:
         (2**64 - 1, "natural-analyze-verbal--natural-analyze-verbal"),
     ],
 )
-def test_words(fluid: int, words: str) -> None:
-    """What flux-core prints; it takes any separator."""
+def test_words_form_is_encoded_and_parsed_as_in_flux_core(fluid: int, words: str) -> None:
+    """The parser also accepts upper case, and a space instead of the double dash."""
     assert encode_fluid(fluid, "words") == words
     assert parse_fluid(words.upper().replace("--", " ")) == fluid
 
@@ -93,8 +90,7 @@ def test_words_without_their_list(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @given(FLUIDS, st.sampled_from([form for form in FORMS if HAS_WORDS or form != "words"]))
-def test_round_trip(fluid: int, form: str) -> None:
-    """Every form leads back, whichever it is."""
+def test_every_form_round_trips(fluid: int, form: str) -> None:
     assert parse_fluid(encode_fluid(fluid, form)) == fluid
 
 
@@ -108,15 +104,13 @@ def test_round_trip(fluid: int, form: str) -> None:
         "job.1.2.3",
     ],
 )  # fmt: skip
-def test_what_is_no_job_id(text: str) -> None:
-    """One family of errors."""
+def test_invalid_job_id_raises_protocol_error(text: str) -> None:
     with pytest.raises(ProtocolError):
         parse_fluid(text)
 
 
 @given(st.text(max_size=40))
-def test_garbage(text: str) -> None:
-    """Whatever is typed is a FLUID or a ProtocolError."""
+def test_arbitrary_text_parses_to_64_bits_or_raises_protocol_error(text: str) -> None:
     try:
         fluid = parse_fluid(text)
     except ProtocolError:
@@ -132,20 +126,17 @@ def test_numbers_that_are_no_job_ids(number: int) -> None:
     assert parse_fluid(2**64 - 1) == 2**64 - 1
 
 
-def test_unknown_form() -> None:
-    """Only known forms can be asked for."""
+def test_encoding_to_an_unknown_form_is_rejected() -> None:
     with pytest.raises(ProtocolError):
         encode_fluid(1, "roman")
 
 
-def test_keys() -> None:
-    """Where job data are."""
+def test_kvs_key_of_a_job_contains_its_dothex_id() -> None:
     assert kvs_key(16995319808, "eventlog") == "job.0000.0003.f500.0000.eventlog"
 
 
 @given(st.lists(st.integers(0, 3), min_size=1, max_size=300), st.integers(0, 2**14 - 1))
-def test_generated_ids_grow(steps: list[int], generator: int) -> None:
-    """Whatever the clock does, ids are new, in order, and tell who made them."""
+def test_generated_ids_increase_and_contain_the_generator_id(steps: list[int], generator: int) -> None:
     fluids = FluidGenerator(generator, 5, 1000)
     now, seen = 1000, []
     for step in steps:
@@ -156,8 +147,7 @@ def test_generated_ids_grow(steps: list[int], generator: int) -> None:
     assert fluid_timestamp(seen[0]) == 5 + steps[0]
 
 
-def test_more_ids_than_a_millisecond_has() -> None:
-    """They are taken from the time to come."""
+def test_generator_borrows_from_later_milliseconds_when_one_is_exhausted() -> None:
     fluids = FluidGenerator(0, 1, 0)
     seen = [fluids.generate(0) for _ in range(3000)]
     assert seen == sorted(set(seen))
@@ -165,8 +155,7 @@ def test_more_ids_than_a_millisecond_has() -> None:
     assert fluid_timestamp(fluids.generate(100)) == 101
 
 
-def test_generator_out_of_range() -> None:
-    """14 bits."""
+def test_generator_id_wider_than_14_bits_is_rejected() -> None:
     with pytest.raises(ProtocolError):
         FluidGenerator(2**14, 0, 0)
 

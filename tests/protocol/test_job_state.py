@@ -28,8 +28,7 @@ from pytest_flux.protocol.job_state import (
 )
 
 
-def test_the_states_of_a_successful_job() -> None:
-    """The events of every recorded job that came out well."""
+def test_a_successful_job_passes_through_all_states_in_order() -> None:
     state, seen = NEW, []
     for event in ("submit", "validate", "depend", "priority", "alloc", "start", "finish", "release", "free", "clean"):
         state = next_state(state, event, {"version": 1} if event == "submit" else {})
@@ -38,27 +37,23 @@ def test_the_states_of_a_successful_job() -> None:
 
 
 @pytest.mark.parametrize("state", [DEPEND, PRIORITY, SCHED, RUN, CLEANUP])
-def test_a_fatal_exception_ends_every_state(state: int) -> None:
-    """Others do not."""
+def test_only_a_fatal_exception_moves_an_active_job_to_cleanup(state: int) -> None:
     assert next_state(state, "exception", {"severity": 0}) == CLEANUP
     assert next_state(state, "exception", {"severity": 1}) == state
 
 
 @pytest.mark.parametrize("state", [NEW, INACTIVE])
 def test_a_fatal_exception_leaves_new_and_inactive_unchanged(state: int) -> None:
-    """Which have nothing to clean up."""
     assert next_state(state, "exception", {"severity": 0}) == state
 
 
 @pytest.mark.parametrize("event", ["urgency", "jobspec-update", "flux-restart"])
 def test_only_sched_can_return_to_priority(event: str) -> None:
-    """From SCHED alone."""
     assert next_state(SCHED, event, {}) == PRIORITY
     assert next_state(RUN, event, {}) == RUN
 
 
-def test_names() -> None:
-    """Long and short, in any case."""
+def test_state_and_result_names_are_converted_and_unknown_ones_rejected() -> None:
     for name, state in STATES.items():
         assert state_name(state) == name
         assert parse_state(name.lower()) == parse_state(name[0]) == state
@@ -76,8 +71,7 @@ def test_names() -> None:
             show(3)
 
 
-def test_results() -> None:
-    """What came of it."""
+def test_job_result_follows_from_success_and_exception_type() -> None:
     assert job_result(True, None) == COMPLETED
     assert job_result(False, None) == FAILED
     assert job_result(False, "cancel") == CANCELED

@@ -40,13 +40,12 @@ GOOD: dict[str, Any] = {
 
 
 def test_a_valid_jobspec_is_accepted_and_counted() -> None:
-    """And what it asks for."""
     validate_jobspec(GOOD)
     assert jobspec_counts(GOOD) == Counts(2, 4, 3, 0, False, 0.0)
 
 
-def test_resources_of_a_kind_that_nobody_knows_do_not_count() -> None:
-    """Jobspecs that were not validated may have anything there."""
+def test_resources_of_an_unknown_type_are_not_counted() -> None:
+    """A jobspec that skipped validation may have any value as a resource type, even a list."""
     strange = copy.deepcopy(GOOD)
     strange["resources"].append({"type": ["gpu"], "count": 1})
     assert jobspec_counts(strange) == jobspec_counts(GOOD)
@@ -120,8 +119,7 @@ def _changed(path: str, value: object) -> dict[str, Any]:
         ("attributes.system.constraints", {"foo": []}, "unknown constraint operator 'foo'"),
     ],
 )
-def test_what_is_refused(path: str, value: object, text: str) -> None:
-    """The text names the field."""
+def test_invalid_jobspec_is_rejected_with_the_exact_message(path: str, value: object, text: str) -> None:
     with pytest.raises(ProtocolError) as caught:
         validate_jobspec(_changed(path, value))
     assert str(caught.value) == text
@@ -138,14 +136,15 @@ def test_what_is_refused(path: str, value: object, text: str) -> None:
         ("attributes.system", None, "getting duration"),
     ],
 )
-def test_what_the_scheduler_refuses(path: str, value: object, text: str) -> None:
-    """Jobs that were not validated come that far."""
+def test_counting_the_resources_of_a_malformed_jobspec_raises_protocol_error(
+    path: str, value: object, text: str
+) -> None:
+    """Jobs that skip validation reach the scheduler with such jobspecs."""
     with pytest.raises(ProtocolError, match=text.replace("(", "\\(")):
         jobspec_counts(_changed(path, value))
 
 
-def test_what_is_no_json() -> None:
-    """Nor an object."""
+def test_jobspec_that_is_not_a_json_object_is_rejected() -> None:
     for data in (b"", b"{", b"\xff", b"[" * 100000):
         with pytest.raises(ProtocolError, match=r"^jobspec: invalid JSON"):
             decode_jobspec(data)
@@ -153,8 +152,7 @@ def test_what_is_no_json() -> None:
         decode_jobspec(b"[]")
 
 
-def test_nesting_is_bounded() -> None:
-    """Rather than by the stack."""
+def test_deeply_nested_resources_raise_protocol_error() -> None:
     resource: dict[str, Any] = {"type": "core", "count": 1}
     for _ in range(500):
         resource = {"type": "x", "count": 1, "with": [resource]}
@@ -165,8 +163,7 @@ def test_nesting_is_bounded() -> None:
         jobspec_counts(spec)
 
 
-def test_paths() -> None:
-    """Members on the way are made."""
+def test_set_path_creates_parents_and_system_attributes_default_to_empty() -> None:
     target: dict[str, Any] = {"a": 1}
     set_path(target, "a.b.c", 2)
     assert target == {"a": {"b": {"c": 2}}}
@@ -174,8 +171,7 @@ def test_paths() -> None:
 
 
 @pytest.mark.slow
-def test_thousands_of_malformed_ones() -> None:
-    """Each is taken or refused, in one way; what is taken can be counted or is refused by the scheduler."""
+def test_mutated_jobspecs_raise_only_protocol_error() -> None:
     chance = random.Random(25)
     refused = 0
     for _ in range(20_000):
@@ -191,7 +187,6 @@ def test_thousands_of_malformed_ones() -> None:
 
 
 @given(st.binary(max_size=100))
-def test_garbage(data: bytes) -> None:
-    """The first error is the only kind."""
+def test_arbitrary_bytes_raise_protocol_error(data: bytes) -> None:
     with pytest.raises(ProtocolError):
         validate_jobspec(decode_jobspec(data))

@@ -103,7 +103,7 @@ def test_a_key_is_found_at_a_word_boundary_only() -> None:
     ],
 )
 def test_commands_are_recognized_by_prefix(line: str, command: str) -> None:
-    """Each of these was tried on flux-core 0.88's server."""
+    """Each of these PMI request lines was checked against the server of flux-core 0.88."""
     assert pmi.command_of(line) == command
 
 

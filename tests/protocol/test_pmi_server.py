@@ -49,8 +49,8 @@ def ask(server: PmiServer, line: str, rank: int = 0) -> str:
         ("pmi-conversation.txt", 1, {MAPPING: "(vector,(0,1,1))"}),  # the recorded case of that name
     ],
 )
-def test_recorded_conversations(name: str, size: int, kvs: dict[str, str]) -> None:
-    """What was said to flux start, said to us, gives the same trace and replies, in the same order."""
+def test_recorded_requests_produce_the_recorded_trace_and_replies(name: str, size: int, kvs: dict[str, str]) -> None:
+    """The PMI conversations were recorded from `flux start`."""
     recorded = (DATA / name).read_text().splitlines()
     trace: list[str] = []
     replies: list[str] = []
@@ -65,8 +65,8 @@ def test_recorded_conversations(name: str, size: int, kvs: dict[str, str]) -> No
     assert replies == [line for line in recorded if ": S: " in line]
 
 
-def test_recorded_garbage() -> None:
-    """The recorded case pmi-garbage: flux start dies of it, in these words."""
+def test_non_pmi_line_raises_protocol_error_with_the_message_of_flux_core() -> None:
+    """In the recorded case pmi-garbage, `flux start` exits with this message."""
     with pytest.raises(ProtocolError) as caught:
         PmiServer(1).receive(0, b"this is not pmi\n")
     assert f"channel_cb: {caught.value.what}" == "channel_cb: pmi_simple_server_request: Protocol error"
@@ -74,8 +74,8 @@ def test_recorded_garbage() -> None:
     assert "this is not pmi" in caught.value.where
 
 
-def test_recorded_abort() -> None:
-    """The recorded case pmi-abort."""
+def test_abort_request_yields_an_event_with_exit_code_and_message() -> None:
+    """The PMI requests come from the recorded case pmi-abort."""
     server = PmiServer(2)
     assert ask(server, "cmd=init pmi_version=1 pmi_subversion=1", rank=1).endswith("pmi_version=1 pmi_subversion=1")
     events = server.receive(1, b"cmd=abort exitcode=42 error_msg=woops it broke\n")
@@ -132,8 +132,8 @@ def test_versions(version: tuple[int, int], reply: str) -> None:
         ("cmd=get kvsname=- key=", "get_result rc=4"),
     ],
 )
-def test_limits(line: str, reply: str) -> None:
-    """Each of these was tried on flux-core 0.88's server."""
+def test_overlong_keys_values_and_kvsnames_get_their_error_codes(line: str, reply: str) -> None:
+    """Each of these PMI requests was checked against the server of flux-core 0.88."""
     assert ask(PmiServer(1), line) == f"cmd={reply}"
 
 
@@ -149,8 +149,8 @@ def test_limits(line: str, reply: str) -> None:
         ("kvsname=- key=e value=", "e", ""),
     ],
 )
-def test_what_is_put_can_be_got(put: str, key: str, value: str) -> None:
-    """Under any kvsname, by any rank, at once; as flux-core 0.88's server did."""
+def test_put_value_is_immediately_visible_to_another_rank_under_any_kvsname(put: str, key: str, value: str) -> None:
+    """The PMI server of flux-core 0.88 behaves the same way."""
     server = PmiServer(2, kvs={key: "before"})
     assert ask(server, f"cmd=put {put}") == "cmd=put_result rc=0"
     assert server.kvs == {key: value}
@@ -202,8 +202,7 @@ def test_spawn_is_refused_at_its_very_end() -> None:
         b"cmd=put kvsname=- key=a value=" + b"x" * pmi.LINE_MAX,
     ],
 )
-def test_protocol_errors(line: bytes) -> None:
-    """They are the client's own: others go on, and what was answered before is not lost."""
+def test_protocol_error_affects_only_its_client_and_keeps_earlier_replies(line: bytes) -> None:
     server = PmiServer(2)
     with pytest.raises(ClientError) as caught:
         server.receive(0, b"cmd=get_appnum\n" + line + b"\ncmd=get_appnum\n")
@@ -317,8 +316,8 @@ def test_the_local_clients_make_the_barrier() -> None:
     assert said(server.receive(40, BARRIER)) == [f"40 {OUT}", f"41 {OUT}"]
 
 
-def test_flux_core_counts_lines_not_clients() -> None:
-    """It releases whoever it has ever heard of, and nobody else."""
+def test_barrier_counts_requests_rather_than_clients() -> None:
+    """As in flux-core, two requests from one rank complete a barrier of two and release every rank seen so far."""
     server = PmiServer(2)
     server.receive(1, b"cmd=get_appnum\n")
     assert said(server.receive(0, BARRIER + BARRIER)) == [f"0 {OUT}", f"1 {OUT}"]
@@ -355,8 +354,7 @@ def test_a_client_that_broke_the_protocol_is_gone() -> None:
     assert said(server.receive(1, BARRIER)) == [f"1 {OUT}"]
 
 
-def test_pmi_1_1_knows_no_groups() -> None:
-    """flux-core ignores the word."""
+def test_pmi_1_1_barrier_ignores_the_group_as_in_flux_core() -> None:
     server = server_of(2, subversion=1)
     assert enter(server, 0, "0:5") == []
     assert enter(server, 1, "what ever") == [f"0 {OUT}", f"1 {OUT}"]

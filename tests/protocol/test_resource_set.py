@@ -58,8 +58,8 @@ def test_summaries_are_those_of_annotations() -> None:
     assert ResourceSet({3: Node("a", 1, 2), 4: Node("b", 7, 0)}).summary() == "rank3/core0,gpu1 rank4/core[0-2]"
 
 
-def test_no_nodelist_is_made_up() -> None:
-    """As in flux-core's t2350-resource-list.t."""
+def test_r_without_a_nodelist_round_trips_without_gaining_one() -> None:
+    """flux-core's t2350-resource-list.t uses such a resource set."""
     lite = [{"rank": "4", "children": {"core": "0"}}]
     value = {"version": 1, "execution": {"R_lite": lite, "starttime": 0.0, "expiration": 0.0}}
     resources = ResourceSet.decode(value)

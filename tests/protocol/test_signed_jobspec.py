@@ -12,14 +12,13 @@ from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.signed_jobspec import sign_none, unwrap_none
 
 
-def test_header_of_root() -> None:
-    """As flux-core 0.88 makes it."""
+def test_sign_none_for_root_matches_flux_core() -> None:
+    """The expected string was produced by flux-core 0.88."""
     assert sign_none(b"{}", 0) == "dmVyc2lvbgBpMQB1c2VyaWQAaTAAbWVjaGFuaXNtAHNub25lAA==.e30=.none"
 
 
 @given(st.binary(max_size=200), st.integers(0, 2**32 - 1))
-def test_round_trip(jobspec: bytes, userid: int) -> None:
-    """Jobspec and user come back."""
+def test_jobspec_and_userid_round_trip(jobspec: bytes, userid: int) -> None:
     assert unwrap_none(sign_none(jobspec, userid)) == (jobspec, userid)
 
 
@@ -46,14 +45,13 @@ def _with_header(header: bytes) -> str:
         _with_header(b"version\0i1\0mechanism\0snone\0"),
     ],
 )  # fmt: skip
-def test_what_is_refused(signed: str) -> None:
-    """Whatever flux-core refuses."""
+def test_malformed_signed_jobspec_is_rejected(signed: str) -> None:
+    """flux-core rejects these inputs too."""
     with pytest.raises(ProtocolError):
         unwrap_none(signed)
 
 
 @given(st.text(max_size=80))
-def test_garbage(signed: str) -> None:
-    """Nothing else comes out of it."""
+def test_arbitrary_text_raises_protocol_error(signed: str) -> None:
     with pytest.raises(ProtocolError):
         unwrap_none(signed)

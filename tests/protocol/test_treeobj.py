@@ -30,8 +30,8 @@ def test_empty_directory_has_the_blobref_that_flux_gives_it() -> None:
     assert blobref_of("sha1", treeobj.directory().encode()) == "sha1-c0a9faf907dda6216fd73bf81d0b3b21a1a8cb91"
 
 
-def test_encoding_is_janssons() -> None:
-    """Recorded from flux-core 0.88: capital digits in escapes, DEL and slash as they are."""
+def test_directory_is_encoded_byte_for_byte_as_by_jansson() -> None:
+    """Recorded from flux-core 0.88: escapes use upper-case hex digits, and DEL and slash are not escaped."""
     one = treeobj.val(b"1")
     encoded = treeobj.directory({'x\x01\x1f\x0b\x7fü/"\\q': one, "a": one}).encode()
     assert blobref_of("sha1", encoded) == "sha1-e79e86c0cb9ffe8b54cc0a2505165596f6262b4b"

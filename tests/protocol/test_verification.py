@@ -39,8 +39,8 @@ def test_resources(verify: object, less: str, more: str) -> None:
         assert modes.extra(3, EXPECTED, node) == ""
 
 
-def test_hostname() -> None:
-    """A node on another host is not compared further. A resource set may leave the hostname out."""
+def test_hostname_mismatch_is_reported_instead_of_missing_resources() -> None:
+    """The hostname is not compared if the expected resource set has none, or if verification is set to "ignore"."""
     other = LESS._replace(hostname="b")
     error_message = "rank 3 got hostname 'b', expected 'a'"
     assert STRICT.missing(3, EXPECTED, other) == DEFAULT.missing(3, EXPECTED, other) == error_message

@@ -24,8 +24,8 @@ from pytest_flux.protocol.wait_status import describe_failure, exit_code, signal
         (9 | 0x80, 137, "job shell Killed"),
     ],
 )
-def test_exit_codes(status: int, code: int, text: str) -> None:
-    """The texts are flux-core's, for recorded statuses; 0x80 says that there was a core dump."""
+def test_wait_status_maps_to_exit_code_and_failure_message(status: int, code: int, text: str) -> None:
+    """The statuses and messages were recorded from flux-core. Bit 0x80 indicates a core dump."""
     assert exit_code(status) == code
     assert describe_failure(status) == text
 

@@ -136,7 +136,7 @@ def test_transactions_that_take_long(client: Client, ops: list[tuple[str, object
 
 
 @pytest.mark.slow
-def test_a_message_that_grows_beyond_the_limit_on_its_way() -> None:
+def test_a_message_that_outgrows_the_limit_in_transit_fails_with_emsgsize() -> None:
     """It fits on arrival, but not when its route is one hop longer. The link and rank 1 must survive."""
     with pytest_flux.start(size=2, broker="embedded") as flux:
         client = Client(flux.uri.replace("local-0", "local-1"))
@@ -166,8 +166,8 @@ def test_long_topics_and_routes(client: Client) -> None:
     ("topic", "field"), [("event.subscribe", "topic"), ("service.add", "service"), (None, "service")]
 )
 @pytest.mark.slow
-def test_too_many_names(client: Client, topic: str | None, field: str) -> None:
-    """Subscriptions, own services, and services that were asked: those must hear when the client leaves."""
+def test_too_many_names_of_one_client_fail_with_enospc(client: Client, topic: str | None, field: str) -> None:
+    """The limit covers subscriptions, registered services, and called services, which are notified on disconnect."""
     size = 900
     count = limits.NAMES_OF_CLIENT // size
     for number in range(count):
@@ -186,8 +186,8 @@ def test_too_many_names(client: Client, topic: str | None, field: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_client_with_much_work_waits_for_others(flux: FluxInstance, client: Client) -> None:
-    """Hundreds of questions come in one read; together they took seconds, in which nobody else was answered."""
+def test_a_client_with_many_requests_does_not_starve_others(flux: FluxInstance, client: Client) -> None:
+    """Hundreds of requests arrive in one read. Handling them all in one go would block other clients for seconds."""
     count = 1000
     assert refusal(client, request("event.subscribe", {"topic": "turn"})) == (0, None)
     with Flux(flux.uri) as other:
@@ -277,8 +277,8 @@ def test_ranks_are_counted_before_they_are_read() -> None:
 # -- templates and configurations
 
 
-def test_each_tag_of_a_template_is_worked_out_once() -> None:
-    """The words of an id take half a millisecond: 20,000 of them kept rank 0 busy for 12 seconds."""
+def test_each_tag_of_a_template_is_evaluated_once() -> None:
+    """Encoding an id as words takes half a millisecond, so 20,000 such tags once blocked rank 0 for 12 seconds."""
     asked: list[str] = []
 
     def tag(name: str) -> str:
@@ -300,8 +300,8 @@ def test_a_table_that_is_null(flux: FluxInstance) -> None:
 
 
 @pytest.mark.slow
-def test_a_line_without_end() -> None:
-    """NUL has six characters in JSON: four megabytes of them were 24 MB twice, and rank 0 needed 250 MB."""
+def test_a_huge_output_line_arrives_complete_with_bounded_memory() -> None:
+    """The line consists of NUL bytes, each of which takes six characters in JSON."""
     size = 12 << 20
     with pytest_flux.start(size=1, broker="embedded") as flux:
         result = flux.run(["sh", "-c", f"flux run head -c {size} /dev/zero | wc -c"])
@@ -330,8 +330,8 @@ print(answer.decode().strip(), ask(b"cmd=barrier_in").decode().strip())
 
 
 @pytest.mark.slow
-def test_a_job_that_puts_for_ever() -> None:
-    """The broker of its second shell must survive, although the barrier's message would not fit the link."""
+def test_endless_pmi_puts_get_an_error_and_the_brokers_survive() -> None:
+    """Without a limit on puts, the barrier message of the second shell would be too large for the broker link."""
     with pytest_flux.start(size=2, broker="embedded") as flux:
         pids = [broker.pid for broker in flux.brokers]
         result = flux.run(["flux", "run", "-N2", "-opmi=simple", sys.executable, "-c", _PUTS])

@@ -347,7 +347,7 @@ def test_a_follower_of_the_log(rig: Rig) -> None:
 
 
 def test_a_bad_client_is_cut_off_and_the_others_stay(rig: Rig) -> None:
-    """A server whose callbacks fail loses the client that they serve, and goes on to accept others."""
+    """When a callback of the server raises, only that client is disconnected, and new clients are still accepted."""
     gone: list[object] = []
     server = UsockServer(rig.reactor, f"{rig.directory}/server", rig.raises, gone.append)
     rig.clean_up.append(server.close)

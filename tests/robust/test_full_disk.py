@@ -51,8 +51,7 @@ flux jobs -ano "{{status}}"
 
 
 @pytest.mark.slow
-def test_every_step_of_a_job_and_of_a_commit(disk: Path) -> None:
-    """However little room there is, each job runs to its end."""
+def test_jobs_complete_however_little_disk_space_is_left(disk: Path) -> None:
     os.mkfifo(disk.parent / "fifo")
     script = STEPS.format(disk=disk).replace(f"{disk}/fifo", str(disk.parent / "fifo"))
     done = on_small_disk(disk, f"$START -Sstatedir={disk}/state sh -c '{script}'", megabytes=6)

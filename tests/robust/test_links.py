@@ -73,7 +73,7 @@ def test_many_answers_of_a_megabyte(hops: int) -> None:
 
 @pytest.mark.slow
 def test_a_client_that_reads_late_gets_all_responses(clients: list[Client]) -> None:
-    """More than any buffer holds is written before a byte is read; the requests alone fill the socket."""
+    """The client reads nothing until it has sent all requests, whose responses exceed every buffer."""
     with pytest_flux.start(size=2, broker="embedded") as flux:
         put_big(flux)
         client = Client(local(flux, 1))
@@ -103,8 +103,8 @@ def test_clients_that_never_read(clients: list[Client]) -> None:
 
 
 @pytest.mark.slow
-def test_answers_come_in_portions(clients: list[Client]) -> None:
-    """Others wait for what is on a link before theirs: so there is not more than the client can take."""
+def test_responses_to_a_client_that_does_not_read_are_throttled(clients: list[Client]) -> None:
+    """Unthrottled responses would fill the broker link and delay the messages of other clients."""
     with pytest_flux.start(size=2, broker="embedded") as flux:
         put_big(flux)
         client = Client(local(flux, 1))
@@ -116,8 +116,8 @@ def test_answers_come_in_portions(clients: list[Client]) -> None:
         assert len(client.read(200)) >= 200
 
 
-def test_a_service_may_need_a_lookup_to_answer_its_own_lookups():
-    """flux-core's job-info does, when it runs beside an embedded broker."""
+def test_a_service_can_do_a_kvs_lookup_while_its_own_lookups_are_pending():
+    """flux-core's job-info does this when it runs beside an embedded broker."""
     with pytest_flux.start(broker="embedded") as flux, Flux(flux.uri) as service:
         flux.kvs.put("key", "value")
         flux.run("flux module remove job-info", check=True)
@@ -147,8 +147,7 @@ def test_subscribers_that_never_read_use_bounded_memory(clients: list[Client]) -
 
 
 @pytest.mark.slow
-def test_unfinished_messages(clients: list[Client]) -> None:
-    """Clients that begin large messages and end none: the longest is cut off, and a proper one gets through."""
+def test_clients_with_large_unfinished_messages_are_disconnected_and_others_served(clients: list[Client]) -> None:
     part = b"x" * (MAX_MESSAGE // 4)
     frame = encode_frame(Message(REQUEST, "kvs.commit", b"x", aux1=NODEID_ANY, aux2=1, routes=[]))
     head = frame[:4] + (MAX_MESSAGE - 8).to_bytes(4, "big")
@@ -212,7 +211,7 @@ def test_too_many_subscriptions() -> None:
 
 
 def test_another_process_cannot_join_as_a_rank() -> None:
-    """A process of the same user says hello as rank 1: it is refused, and the true rank 1 stays."""
+    """A process of the same user that sends overlay.hello as rank 1 gets EPERM; the real rank 1 stays connected."""
     with pytest_flux.start(size=2, broker="embedded") as flux:
         path = f"{os.path.dirname(flux.uri.removeprefix('local://'))}/tbon-0"
         with Flux(flux.uri) as handle:
@@ -265,8 +264,7 @@ def test_nothing_is_left_of_spools(clients: list[Client]) -> None:
 
 
 @pytest.mark.slow
-def test_nobody_reads_the_messages_of_an_instance() -> None:
-    """Its standard error is a pipe, and full. A write that waits for the reader would stop the broker for ever."""
+def test_broker_keeps_responding_when_its_stderr_pipe_is_full() -> None:
     command = [f"{os.path.dirname(sys.executable)}/flux-start", "--broker=embedded", "-s1"]
     line = b"<3>1 2026-01-01T00:00:00.5Z a b 0 - - " + b"x" * 1000
     script = ["sh", "-c", "echo $FLUX_URI; exec sleep 1000"]

@@ -53,7 +53,7 @@ JOBS: dict[str, tuple[Callable[[dict[str, Any]], None], str]] = {
 
 @pytest.mark.parametrize(("change", "reason"), JOBS.values(), ids=JOBS)
 def test_job(flux: FluxInstance, change: Callable[[dict[str, Any]], None], reason: str) -> None:
-    """It is refused, or fails, or runs."""
+    """A job with an extreme or invalid value is rejected, fails or runs, and the broker stays responsive."""
     jobspec = from_command(["true"], environment={"PATH": os.defpath})
     change(jobspec)
     jobs = flux.client.jobs
@@ -76,8 +76,8 @@ def test_job(flux: FluxInstance, change: Callable[[dict[str, Any]], None], reaso
     ],
     ids=["in total", "for each core"],
 )
-def test_very_many_tasks(change: Callable[[dict[str, Any]], None]) -> None:
-    """These jobs need their own instance, because it reports the limit when it stops."""
+def test_a_job_with_too_many_tasks_fails_with_bounded_memory(change: Callable[[dict[str, Any]], None]) -> None:
+    """Each job needs its own instance, because stopping the instance raises an error about the exceeded limit."""
     flux = pytest_flux.start(size=1, broker="embedded")
     test_job(flux, change, "exceeds the limit")
     assert memory(flux) < PEAK
@@ -85,8 +85,8 @@ def test_very_many_tasks(change: Callable[[dict[str, Any]], None]) -> None:
         flux.stop()
 
 
-def test_a_file_with_very_many_hosts(flux: FluxInstance, tmp_path: Path) -> None:
-    """Of a million names on each line as many are made as there are tasks."""
+def test_a_huge_hostfile_is_not_expanded_in_full(flux: FluxInstance, tmp_path: Path) -> None:
+    """Each line stands for a million hosts, but only one host per task is needed."""
     (tmp_path / "hosts").write_text(f"{HOSTS}\n" * 1000)
     jobspec = from_command(["true"], environment={"PATH": os.defpath})
     shell(taskmap={"scheme": "hostfile", "value": str(tmp_path / "hosts")})(jobspec)
@@ -96,8 +96,8 @@ def test_a_file_with_very_many_hosts(flux: FluxInstance, tmp_path: Path) -> None
     check(flux)
 
 
-def test_resources_of_few_bytes(flux: FluxInstance, tmp_path: Path) -> None:
-    """A hundred bytes that stand for a million nodes with 65,536 cores each."""
+def test_reloading_a_small_r_that_describes_huge_resources_is_rejected(flux: FluxInstance, tmp_path: Path) -> None:
+    """About a hundred bytes describe a million nodes with 65,536 cores each."""
     execution = {"R_lite": [{"rank": "0-1048575", "children": {"core": "0-65535"}}], "nodelist": [HOSTS]}
     (tmp_path / "R").write_text(json.dumps({"version": 1, "execution": execution}))
     with pytest.raises(FluxError, match="exceeds the limit"):
@@ -106,8 +106,8 @@ def test_resources_of_few_bytes(flux: FluxInstance, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_directory_of_100000_keys(flux: FluxInstance) -> None:
-    """A further key does not cost as much as all of them."""
+def test_adding_a_key_to_a_directory_of_100000_keys_is_fast(flux: FluxInstance) -> None:
+    """The check is implicit: a slow broker callback fails the test (see tests/slow_callbacks.py)."""
     value = {"ver": 1, "type": "val", "data": "eA=="}
     with Flux(flux.uri) as handle:
         for part in range(10):

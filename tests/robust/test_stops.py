@@ -43,8 +43,8 @@ def test_suspended_broker_is_stopped_in_order(rank: int) -> None:
         os.kill(flux.brokers[rank].pid, signal.SIGSTOP)
 
 
-def test_stop_that_the_front_is_not_waiting_for() -> None:
-    """As early as this, or just after `flux shutdown`, SIGTERM must not kill the front."""
+def test_stopping_an_instance_that_is_still_starting_raises_no_error() -> None:
+    """SIGTERM must not kill the front process this early, nor just after `flux shutdown`."""
     lifecycle = pytest_flux.FluxInstance(pytest_flux.Settings(broker="embedded")).lifecycle
     for _ in range(3):
         lifecycle.begin()
@@ -132,8 +132,8 @@ def test_report_does_not_ask_a_suspended_rank_0(run: Run, pytester: pytest.Pytes
 
 
 @pytest.mark.slow
-def test_canceled_tasks_that_flood() -> None:
-    """Each leaves tens of thousands of lines in its pipe. An event for each would hold up the end of the job."""
+def test_remaining_output_of_canceled_tasks_is_batched_into_events() -> None:
+    """Each task leaves tens of thousands of lines in its pipe. One event per line would delay the job's cleanup."""
     conf = {"resource": {"noverify": True, "config": [{"hosts": "a", "cores": "0-99"}]}}
     with pytest_flux.start(size=1, broker="embedded", conf=conf, hosts="a") as flux:
         job = flux.submit(["yes"], num_tasks=100)

@@ -111,8 +111,8 @@ def test_no_threads(private_tmpdir: str) -> None:
 
 
 @pytest.mark.parametrize("error", ERRORS)
-def test_old_kernel(error: str, private_tmpdir: str) -> None:
-    """All at once, except one that costs the workers their threads."""
+def test_jobs_and_tests_run_when_all_newer_system_calls_fail(error: str, private_tmpdir: str) -> None:
+    """The exception is clone3 with EPERM, which is not injected because glibc then cannot create threads."""
     calls = ",".join(call for call in NEWER if (call, error) != NO_THREADS)
     with programs(Path(private_tmpdir), f"-e inject={calls}:error={error}") as (place, log):
         assert run(Path(private_tmpdir), place) == []

@@ -39,8 +39,8 @@ def test_a_passing_run_keeps_the_dump_of_an_earlier_failure(pytester, run_pytest
 
 
 @pytest.mark.slow
-def test_a_slow_dump_replaces_a_private_one(pytester, run_pytest):
-    """The timeout is for each request, and the mode of the earlier dump stays."""
+def test_a_slow_dump_replaces_an_earlier_one_and_keeps_its_file_mode(pytester, run_pytest):
+    """The timeout applies to each request, not to the whole dump."""
     pytester.makepyfile("""
         import itertools, types
         from pytest_flux.plugin.reports import dumping

@@ -50,8 +50,7 @@ def test_policies(policy: str, starts: list[float]) -> None:
 
 
 @pytest.mark.slow
-def test_all_waiting_jobs_are_tried() -> None:
-    """The last job fits beside the first, but many wait before it."""
+def test_a_job_far_back_in_the_queue_is_backfilled_unless_depth_is_limited() -> None:
     long, short = TraceJob("long", 0.0, 1000.0, 1, 1000.0), TraceJob("short", 0.0, 10.0, 1, 10.0)
     wide = [TraceJob(f"wide{number}", 0.0, 10.0, 2, 10.0 + number) for number in range(200)]
     jobs = [long, *wide, short]
@@ -102,8 +101,7 @@ def test_jobs_that_ran_past_their_limit() -> None:
 
 
 @pytest.mark.slow
-def test_a_replay_leaves_no_jobs() -> None:
-    """They are purged, most before anything of them is written."""
+def test_a_replay_leaves_no_job_data_in_the_kvs() -> None:
     jobs = [TraceJob(str(number), 10.0 * number, 25.0, 1, 30.0) for number in range(1200)]
     conf = {"fake-resources": {"nnodes": 2, "cores-per-node": 1}}
     with pytest_flux.start(broker="embedded", clock="auto", conf=conf) as instance:
@@ -116,8 +114,9 @@ def test_a_replay_leaves_no_jobs() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("mode", "during", "count"), [("auto", "manual", 50000), ("manual", "auto", 1)])
-def test_a_replay_that_is_killed(tmp_path: Path, mode: str, during: str, count: int) -> None:
-    """The clock is as it was before, and the next replay gets it."""
+def test_a_killed_replay_restores_the_clock_mode_and_releases_the_clock(
+    tmp_path: Path, mode: str, during: str, count: int
+) -> None:
     (tmp_path / "trace").write_text("".join(f"{number} {number} -1 1000 1\n" for number in range(count)))
     with pytest_flux.start(broker="embedded", clock=mode) as instance:
         # While it lives, time does not jump to the end of the trace.
@@ -134,8 +133,7 @@ def test_a_replay_that_is_killed(tmp_path: Path, mode: str, during: str, count: 
 
 
 @pytest.mark.slow
-def test_jobs_of_others_stay() -> None:
-    """One has ended, and one is held, for which nobody waits."""
+def test_a_replay_neither_purges_nor_waits_for_unrelated_jobs() -> None:
     conf = {"fake-resources": {"nnodes": 8, "cores-per-node": 1}}
     with pytest_flux.start(broker="embedded", clock="auto", conf=conf) as instance:
         instance.submit_mock("5s").result()
@@ -145,8 +143,7 @@ def test_jobs_of_others_stay() -> None:
 
 
 @pytest.mark.slow
-def test_jobs_that_can_never_start() -> None:
-    """Two nodes are drained, and a policy forbids long jobs."""
+def test_jobs_that_can_never_start_are_rejected_with_a_reason() -> None:
     conf = {
         "fake-resources": {"nnodes": 8, "cores-per-node": 1},
         "policy": {"limits": {"duration": "50s"}},
@@ -165,8 +162,7 @@ def test_jobs_that_can_never_start() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_other_job", [False, True])
-def test_a_stuck_job_does_not_take_others_with_it(has_other_job: bool) -> None:
-    """The scheduler has one job wait for drained nodes, then refuses the next, and starts the last."""
+def test_a_job_stuck_on_drained_nodes_is_rejected_and_later_jobs_still_run(has_other_job: bool) -> None:
     conf = {"fake-resources": {"nnodes": 8, "cores-per-node": 1}, "sched-simple": {"queue-policy": "fcfs"}}
     jobs = [TraceJob(name, 0.0, 5.0, size, 5.0) for name, size in (("stuck", 7), ("huge", 9), ("small", 1))]
     with pytest_flux.start(broker="embedded", clock="auto", conf=conf) as instance:
@@ -179,8 +175,7 @@ def test_a_stuck_job_does_not_take_others_with_it(has_other_job: bool) -> None:
     assert ["no future event" in reason for reason in result.reasons] == [True, False]
 
 
-def test_the_order_is_that_of_the_trace() -> None:
-    """Not that of submission, nor that in which the instance lists jobs."""
+def test_results_are_in_trace_order_rather_than_submission_order() -> None:
     wide = [TraceJob(f"wide{number}", 10.0 - number, 1.0, 99, 1.0) for number in range(3)]
     # The instance itself refuses this one, earlier than the others.
     endless = TraceJob("endless", 50.0, 1e9, 1, 1e9)

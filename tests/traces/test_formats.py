@@ -59,8 +59,7 @@ def test_delimiters_of_sacct(delimiter: str) -> None:
 
 
 @pytest.mark.parametrize("delimiter", ["|", ",", ";"])
-def test_arrays_of_sacct(delimiter: str) -> None:
-    """Each task that has run is a job. One line stands for all that have not."""
+def test_sacct_array_tasks_become_jobs_unless_they_are_pending(delimiter: str) -> None:
     lines = """\
 JobID|Submit|Elapsed|NCPUS|State
 7_1|2024-02-01T10:00:00|00:01:00|2|COMPLETED
@@ -96,7 +95,6 @@ def test_processors_and_nodes_of_sacct(columns: str, values: str, processors: in
 
 
 def test_missing_columns_and_other_spellings_are_accepted() -> None:
-    """Without the last columns, with words for numbers, with other names and formats."""
     assert list(parse_trace(["7\t0 -1 60 4", "8 5 -1 60 -1 -1 -1 2"], "swf")) == [
         TraceJob("7", 0.0, 60.0, 4, 60.0),
         TraceJob("8", 5.0, 60.0, 2, 60.0),
@@ -114,8 +112,8 @@ JobID|Submit|ElapsedRaw|TimelimitRaw|AllocCPUS|State|
     ]
 
 
-def test_short_jobs_and_parts_of_jobs() -> None:
-    """Zero seconds are less than half of one. A job that was swapped out has lines for its parts."""
+def test_zero_runtime_becomes_a_microsecond_and_partial_records_are_skipped() -> None:
+    """Traces round runtimes to seconds. SWF has an extra line for each part of a job that was swapped out."""
     lines = ["1 0 -1 0 4 -1 -1 4 9 -1 1", "2 0 -1 0 4 -1 -1 4 9 -1 5", "3 -1 -1 5 4 -1 -1 4 9 -1 1"]
     lines += ["4 1 -1 5 4 -1 -1 4 9 -1 1", "4 1 -1 2 4 -1 -1 4 9 -1 2", "4 3 -1 3 4 -1 -1 4 9 -1 3"]
     assert [(job.name, job.runtime) for job in parse_trace(lines, "swf")] == [("1", 1e-6), ("4", 5.0)]
@@ -217,8 +215,7 @@ def test_an_unfit_job_says_where_it_is() -> None:
 
 @pytest.mark.slow
 @given(st.lists(st.lists(st.sampled_from(["-1", "0", "7", "1e400", "nan", "x", "9" * 400, ";"]), max_size=20)))
-def test_hostile_lines(lines: list[list[str]]) -> None:
-    """Each line becomes a job or an error, and each job can be replayed or says why not."""
+def test_arbitrary_swf_lines_raise_only_protocol_error(lines: list[list[str]]) -> None:
     try:
         for job in parse_trace((" ".join(words) for words in lines), "swf"):
             job.check()

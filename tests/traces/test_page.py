@@ -48,7 +48,7 @@ schedule.dispatchEvent(new PointerEvent("pointermove", spot));
 @pytest.mark.slow
 @pytest.mark.tools
 def test_a_page_in_a_browser(tmp_path: Path) -> None:
-    """It draws 100,000 jobs, shows which one is under the pointer, and the browser logs no error."""
+    """The page draws 100,000 jobs and shows a tooltip for the job under the pointer, without console errors."""
     jobs = [
         ReplayedJob(str(number), "eve", 1 + number % 8, 60.0, number * 10.0, number * 10.0 + 5, number * 10.0 + 55)
         for number in range(100_000)

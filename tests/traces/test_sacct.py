@@ -72,8 +72,8 @@ def test_delimiters(delimiter):
     assert read(text) == [TraceJob("7", STAMP, 600, 4, 600, nodes=2)]
 
 
-def test_concatenated_dumps_with_command_lines():
-    """Job 2 runs across the end of the month, so both dumps list it."""
+def test_a_job_listed_in_two_concatenated_dumps_is_read_once():
+    """The dumps have different columns, and each is preceded by its shell command line."""
     text = f"""\
 [ann@login ~]$ sacct -P --format=JobID,Submit,Elapsed,NCPUS,JobName
 JobID|Submit|Elapsed|NCPUS|JobName

@@ -54,8 +54,8 @@ def test_three_ways_to_the_same_schedule(policy: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", POLICIES)
-def test_what_the_definitions_leave_open(policy: str) -> None:
-    """Jobs without limits, or beyond them, that end at odd moments, have whole nodes, or can never start."""
+def test_simulation_and_instance_agree_on_edge_cases(policy: str) -> None:
+    """The jobs have no time limit or exceed it, finish at fractional times, take whole nodes, or can never start."""
     source = random.Random(policy)
     with pytest_flux.start(broker="embedded", clock="auto", conf=_conf(policy)) as instance:
         for whole_nodes in (False, True):
@@ -77,8 +77,7 @@ def test_what_the_definitions_leave_open(policy: str) -> None:
             assert len(alone.refused) == 3
 
 
-def test_jobs_in_a_file(tmp_path: Path) -> None:
-    """Neither the trace nor the result is in memory, and the values are the same."""
+def test_replay_streamed_to_csv_matches_replay_in_memory(tmp_path: Path) -> None:
     jobs = [TraceJob(f"j{number}", number * 0.7, 1 + number % 5, 1 + number % NODES, 0.0) for number in range(50)]
     jobs.append(TraceJob("wide", 99.0, 1.0, 99, 1.0))
     there = pytest_flux.replay(iter(jobs), NODES, first=3, count=48, csv=tmp_path / "table")
@@ -99,8 +98,7 @@ def test_jobs_in_a_file(tmp_path: Path) -> None:
             pytest_flux.replay(few, NODES, first=3, csv=tmp_path / "table")
 
 
-def test_jobs_that_follow_others(tmp_path: Path) -> None:
-    """Users wait for the end of a job, think, and submit the next one: earlier or later than in the trace."""
+def test_a_dependent_job_is_submitted_after_its_predecessor_plus_think_time(tmp_path: Path) -> None:
     columns = "-1 -1 {} 60 -1 1 u -1 -1 -1 -1 {}"
     jobs = {
         "1 100 -1 50 4": (4, "-1 -1"),
@@ -136,8 +134,7 @@ def _starts(jobs: list[TraceJob], nodes: int, **how: Any) -> dict[str, float]:
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_priorities(policy: str) -> None:
-    """One user submits many jobs first, and another one few."""
+def test_fair_share_and_custom_priorities_determine_the_start_order(policy: str) -> None:
     jobs = [TraceJob(f"a{number}", 0.0, 10.0, 1, 10.0, "a") for number in range(5)]
     jobs += [TraceJob(f"b{number}", 1.0, 10.0, 1, 10.0, "b") for number in range(2)]
     assert _starts(jobs, 1, policy=policy)["b1"] == 60
@@ -152,8 +149,8 @@ def test_priorities(policy: str) -> None:
     assert sorted(odd, key=lambda name: odd[name]) == ["a4", "a3", "a2", "a1", "a0", "b0", "b1"]
 
 
-def test_usage_is_forgotten() -> None:
-    """Half of it in a week: that of running jobs, too."""
+def test_usage_decays_with_a_half_life_of_one_week() -> None:
+    """The usage of a job already decays while the job is running."""
     week = 7 * 86400.0
     seen: dict[float, float] = {}
 
@@ -168,8 +165,7 @@ def test_usage_is_forgotten() -> None:
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_limits_of_queues(policy: str) -> None:
-    """Jobs over the limit wait, and others pass them."""
+def test_jobs_over_a_queue_limit_wait_while_others_pass_them(policy: str) -> None:
     jobs = [TraceJob(f"d{size}", 0.0, 10.0, size, 10.0, queue="debug") for size in (1, 2, 3, 4)]
     jobs += [TraceJob("other", 0.0, 10.0, 4, 10.0, queue="batch")]
     assert _starts(jobs, 20, policy=policy) == dict.fromkeys(("d1", "d2", "d3", "d4", "other"), 0)
@@ -182,8 +178,8 @@ def test_limits_of_queues(policy: str) -> None:
 
 
 @pytest.mark.parametrize("policy", POLICIES)
-def test_failures_of_nodes(policy: str) -> None:
-    """Two nodes with two cores: "a" is on both, "b" on the first that has room, and "c" follows "a"."""
+def test_a_node_failure_interrupts_its_jobs_and_optionally_requeues_them(policy: str) -> None:
+    """There are two nodes with two cores each. Job "a" runs on both, "b" on node 1, and "d" depends on "a"."""
     jobs = [
         TraceJob("a", 0.0, 10.0, 3, 10.0),
         TraceJob("b", 1.0, 10.0, 1, 10.0),
@@ -207,8 +203,7 @@ def test_failures_of_nodes(policy: str) -> None:
     assert runs((1, 5, math.inf))[:3] == [("a", 0, 5), ("b", 1, 5), ("b", 5, 15)]
 
 
-def test_a_node_fails_when_a_job_ends() -> None:
-    """The job has ended in time. The next one waits for the repair."""
+def test_a_node_failure_at_the_end_of_a_job_delays_only_the_next_job() -> None:
     jobs = [TraceJob(name, 0.0, 10.0, 1, 10.0) for name in "ab"]
     result = pytest_flux.replay(jobs, 1, failures=[(0, 10, 12), (0, 12, 13), (0, 50, 60)])
     assert [(job.start, job.end) for job in result.jobs] == [(0, 10), (13, 23)]
@@ -222,7 +217,6 @@ def _most(changes: list[tuple[float, int]]) -> int:
 
 @pytest.mark.parametrize("policy", POLICIES)
 def test_random_workloads_break_no_rule_and_lose_no_job(policy: str) -> None:
-    """Random dependencies, limits, priorities and failures: no rule is broken, and no job is lost."""
     source, interrupted = random.Random(policy), 0
     for _ in range(12):
         jobs = []
