@@ -19,7 +19,6 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize("release", ["0.82", "0.85", "0.86", "0.87", "0.88"])
 @pytest.mark.heavy
 def test_other_releases_of_flux_python_work(release: str, tmp_path: Path) -> None:
-    """``flux.job``, ``flux.kvs``, FluxExecutor and the rest."""
     instance_client = Client(
         "ours", sys.executable, os.pathsep.join([bindings.directory(), _install(release, tmp_path)])
     )

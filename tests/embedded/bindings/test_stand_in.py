@@ -31,7 +31,7 @@ from tests.embedded.bindings.sides import instance_of, our_client
 
 
 def test_the_bindings_directory_on_pythonpath_is_enough_to_import_them(flux_python: str, tmp_path: Path) -> None:
-    """A Python that does not have pytest-flux finds it by the directory, and leaves sys.path alone."""
+    """Python imports ``_flux`` and ``pytest_flux`` without site-packages, and ``sys.path`` stays unchanged."""
     script = (
         "import sys; before = list(sys.path)\n"
         "import _flux._core, _flux._hostlist, _flux._idset, _flux._security, pytest_flux\n"
@@ -138,8 +138,8 @@ def _declared_functions(declarations: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_signatures_are_those_of_the_header() -> None:
-    """The wheel's wrappers decide by them which arguments are pointers, and what is an error."""
+def test_function_signatures_match_the_c_headers() -> None:
+    """flux-python's wrappers use the signatures to recognize pointer arguments and error return values."""
     assert PARTS
     compared = 0
     for lib, declarations in _headers():
@@ -210,8 +210,8 @@ def test_ffi_imitates_c_values_and_types() -> None:
     assert isinstance(ffi.new_handle(1), Handle)
 
 
-def test_stopped_timers_do_not_stay_until_their_deadline() -> None:
-    """A program may set a limit of an hour for each request, beside a timer that always runs."""
+def test_stopped_timers_are_freed_before_their_deadline() -> None:
+    """Otherwise a program that sets a one-hour timeout for each request would accumulate stopped timers."""
     reactor = Reactor()
     TimerWatcher(reactor, 0.0, 1.0, NULL, NULL).start()
     stopped = []
@@ -223,8 +223,8 @@ def test_stopped_timers_do_not_stay_until_their_deadline() -> None:
     assert sum(timer() is not None for timer in stopped) < 50
 
 
-def test_methods_leave_nothing_behind() -> None:
-    """A service may have a topic of its own for each job."""
+def test_destroying_message_handlers_unregisters_their_topic() -> None:
+    """Otherwise a service that registers one topic per job would leak memory."""
     handle = open_handle("loop://")
     match = ffi.new("struct flux_match *", {"typemask": REQUEST, "topic_glob": b"job.1"})
     handlers = [MessageHandler(handle, match, print, NULL) for _ in range(2)]
@@ -264,8 +264,8 @@ def test_a_handle_in_a_cycle_closes_without_a_warning() -> None:
 
 
 @pytest.mark.slow
-def test_what_nobody_waits_for_does_not_pile_up() -> None:
-    """Each wait for an event leaves the rest of the event log behind."""
+def test_unread_responses_do_not_accumulate_in_a_handle() -> None:
+    """Each ``event_wait()`` call abandons the rest of the eventlog stream. Unread events must still be kept."""
     with instance_of("embedded") as instance:
         assert our_client().run(instance, "-c", _WAITS).stdout == "True kept.one\n"
 
@@ -325,7 +325,7 @@ def test_a_broker_that_dies_ends_what_waits_for_it() -> None:
 
 @pytest.mark.slow
 def test_submitted_jobs_can_import_flux() -> None:
-    """Their environment is that of this process, which knows nothing of the instance."""
+    """Jobs inherit the environment of the test process, which was not set up for the instance."""
     with instance_of("embedded") as instance:
         job = instance.submit([sys.executable, "-c", "import flux; print(flux.Flux().attr_get('size'))"])
         assert job.output().stdout == f"{instance.size}\n".encode()

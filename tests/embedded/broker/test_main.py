@@ -43,8 +43,8 @@ def test_a_signal_that_python_ignores_ends_the_broker_all_the_same() -> None:
     assert done.returncode == 130
 
 
-def test_others_end_if_rank_0_cannot_start() -> None:
-    """They would wait for its card until the launcher times out, and kills them."""
+def test_other_brokers_exit_if_rank_0_cannot_start() -> None:
+    """Otherwise they would wait for rank 0 until the launcher times out and kills them."""
     done = start("-s4", "-Stbon.topo=kary:1", "--conf=resource.path=/nowhere", "true")
     assert "broker.crit[0]: resource: Invalid argument" in done.stderr
     assert "killed" not in done.stderr
@@ -86,8 +86,9 @@ def test_a_nested_instance_reads_a_job_id_in_ascii(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.slow
-def test_commands_of_the_user_stay_in_the_search_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Those of an installed Flux, which are beside its broker, do not."""
+def test_flux_exec_path_keeps_user_directories_and_drops_those_of_an_installed_flux(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for program in (tmp_path / "own/flux-mine", tmp_path / "installed/flux-broker"):
         program.parent.mkdir()
         program.write_text('#!/bin/sh\necho "${FLUX_EXEC_PATH#*:}"\n')

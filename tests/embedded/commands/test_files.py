@@ -180,14 +180,13 @@ def test_in_another_encoding(kind: str, tmp_path: Path, capsys: Capture) -> None
     assert "line 2: not utf-8 (byte 0xe9)" in f"{raised.value}{capsys.readouterr().err}"
 
 
-def test_traces_in_another_encoding(tmp_path: Path) -> None:
-    """Only names have other letters, and those of old traces are in Latin-1."""
+def test_a_sacct_trace_in_latin_1_can_be_read(tmp_path: Path) -> None:
     (tmp_path / "trace").write_bytes(SACCT.encode("latin-1"))
     assert trace(tmp_path / "trace") == [JOB]
 
 
-def test_what_brokers_read(tmp_path: Path) -> None:
-    """Nobody would see a note, so they refuse a byte order mark, as flux-core does."""
+def test_load_json_rejects_a_byte_order_mark(tmp_path: Path) -> None:
+    """Brokers use this function, and nobody would see a warning from them. flux-core rejects the mark too."""
     path = tmp_path / "R"
     path.write_text(json.dumps(R), encoding="utf-8")
     assert load_json(str(path)) == R

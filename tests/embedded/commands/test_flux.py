@@ -54,7 +54,7 @@ def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_table_lists_every_command() -> None:
-    """Each module below `commands` has commands under names that differ, and each of them is in a table."""
+    """The command tables list exactly the commands that the modules define in ``COMMANDS``."""
     modules = {entry.module for entry in (*TABLE, *JOB_TABLE)}
     for module in modules:
         commands = importlib.import_module(f"pytest_flux.embedded.commands.{module}").COMMANDS
@@ -138,7 +138,7 @@ def test_an_option_is_no_argument_of_another(capsys: pytest.CaptureFixture[str],
 
 
 def test_an_argument_may_follow_an_equals_sign(capsys: pytest.CaptureFixture[str]) -> None:
-    """Also that of a short option, in the commands that are Python programs in Flux."""
+    """Short options also accept ``-n=1`` in the commands that flux-core implements in Python."""
     for words in (["-n=1"], ["-n1"], ["-n", "1"], ["--nth=1"]):
         assert main(["hostlist", *words, "a[0-3]"]) == 0
         assert capsys.readouterr().out == "a1\n"
@@ -235,7 +235,7 @@ def test_programs_called_flux_something_are_commands(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_python_programs_called_flux_something_are_commands(tmp_path: Path) -> None:
-    """They need no first line that names Python, find the bindings, and no modules beside them."""
+    """``flux mine`` runs ``flux-mine.py`` without a shebang. It can import the bindings, but not sibling modules."""
     program = tmp_path / "flux-mine.py"
     program.write_text(
         "import sys, _flux, importlib.util\n"
@@ -251,8 +251,8 @@ def test_python_programs_called_flux_something_are_commands(tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-def test_a_wrapper_of_this_flux_is_not_asked_forever(tmp_path: Path) -> None:
-    """It looks like an installed Flux, which may have the unknown command."""
+def test_an_unknown_command_does_not_recurse_through_a_flux_wrapper_script(tmp_path: Path) -> None:
+    """Unknown commands are passed to an installed Flux, and a wrapper around our own ``flux`` looks like one."""
     wrapper, calls = tmp_path / "flux", tmp_path / "calls"
     wrapper.write_text('#!/bin/sh\n[ $((DEPTH += 1)) = 20 ] && exit 9\n: >"$CALLS"\neval "$OURS" \'"$@"\'\n')
     wrapper.chmod(0o755)

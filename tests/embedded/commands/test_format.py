@@ -157,7 +157,7 @@ def test_named_formats(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: 
 
 
 def test_jobs_are_sorted_by_the_number_of_their_id() -> None:
-    """F58 would sort otherwise, and floats have too few digits."""
+    """Sorting the F58 strings would give a different order, and floats cannot represent large IDs exactly."""
     ids = [33554432, 1308622848, 2**60, 2**60 + 1]
     form = Format("{id}", headings_for("{id}"))
     form.set_sort_keys("-id")

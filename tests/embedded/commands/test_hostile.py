@@ -105,8 +105,9 @@ def no_instance(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("uri", ["local:///no-such-path/local-0", "foo://x", "ssh://", "local://" + "x" * 200])
-def test_no_instance(uri: str, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
-    """Every command that needs an instance fails with a message."""
+def test_commands_that_need_an_instance_fail_with_a_message_if_it_is_unreachable(
+    uri: str, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setenv("FLUX_URI", uri)
     for names, _ in LEAVES:
         for arguments in ([], ["f1"], ["f1", "x"], ["a=1"]):
@@ -123,8 +124,7 @@ def test_no_instance(uri: str, monkeypatch: pytest.MonkeyPatch, capfd: pytest.Ca
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_any_command_line(seed: int, capfd: pytest.CaptureFixture[str]) -> None:
-    """Options of each command, with and without arguments, among words that make no sense."""
+def test_random_command_lines_cause_no_traceback(seed: int, capfd: pytest.CaptureFixture[str]) -> None:
     choice = random.Random(seed)
     for names, command in LEAVES:
         for _ in range(8):
@@ -146,7 +146,6 @@ def test_any_command_line(seed: int, capfd: pytest.CaptureFixture[str]) -> None:
 @pytest.mark.parametrize("words", ["jobs --help", "help", "submit --dry-run true", "kvs put --help", "job id 1 2 3"])
 @pytest.mark.parametrize("streams", ["| true", ">&-", ">&- 2>&-", "<&-", ">/dev/full"])
 def test_closed_or_full_streams_cause_no_traceback(words: str, streams: str) -> None:
-    """Who does not read, or has no room, gets no story of our insides."""
     command = f"{PYTHON} -m pytest_flux.embedded.commands.flux {words} {streams}"
     buffered = {name: value for name, value in os.environ.items() if name != "PYTHONUNBUFFERED"}
     done = subprocess.run(

@@ -58,8 +58,8 @@ def test_no_file_has_a_name_that_flux_core_uses(installed: Path) -> None:
 
 
 @pytest.mark.slow
-def test_pages_are_written_before_our_dependencies_are_installed(tmp_path: Path) -> None:
-    """As when pip builds a wheel: all modules of commands are imported, and only pytest is there."""
+def test_man_pages_can_be_generated_without_the_runtime_dependencies(tmp_path: Path) -> None:
+    """When pip builds a wheel, all command modules are imported, but filelock, lz4 and psutil are not installed."""
     program = (
         "import runpy, sys; from pathlib import Path\n"
         "sys.modules.update(dict.fromkeys(['filelock', 'lz4', 'psutil']))\n"

@@ -105,8 +105,10 @@ def test_cron_fires_once_if_the_interval_is_0(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "option", ["--count=x", "--options=timeout=x", "--options=rank=1,tiemout=3", "--options=rank"]
 )
-def test_cron_ignores_no_option(option: str, bed: ScriptedBroker, capsys: pytest.CaptureFixture[str]) -> None:
-    """An entry that is to run twice, not for ever, would do so."""
+def test_cron_rejects_malformed_options_instead_of_ignoring_them(
+    option: str, bed: ScriptedBroker, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """If a mistyped ``--count`` were ignored, the entry would repeat forever."""
     assert main(["cron", "interval", option, "1h", "true"]) == 1
     refused = option.replace("rank=1,", "")
     assert capsys.readouterr().err.startswith(f"flux-cron interval: {refused}: ")

@@ -33,7 +33,7 @@ signal.setitimer(signal.ITIMER_REAL, 0)
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 def test_signals_lose_no_output(unbuffered: str) -> None:
-    """Containers set PYTHONUNBUFFERED; a large write to a pipe then ends early when a signal comes."""
+    """With PYTHONUNBUFFERED, which containers often set, a signal can cut a large write to a pipe short."""
     environ = {**os.environ, "PYTHONUNBUFFERED": unbuffered}
     done = subprocess.run([sys.executable, "-c", _INTERRUPTED], env=environ, stdout=subprocess.PIPE, check=True)
     assert len(done.stdout) == 30_000_000
@@ -48,7 +48,7 @@ print("x" * 30_000_000, end="")
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 def test_non_blocking_pipes_lose_no_output(unbuffered: str) -> None:
-    """Whoever shares a pipe with us can make it non-blocking, as ssh does."""
+    """Another process that shares the pipe, such as ssh, can make it non-blocking."""
     reader, writer = os.pipe()
     os.set_blocking(writer, False)
     environ = {**os.environ, "PYTHONUNBUFFERED": unbuffered}
@@ -76,8 +76,8 @@ stdin.close()
 """
 
 
-def test_input_that_another_program_takes() -> None:
-    """Both were told that there is some. Whoever comes late goes on, and does not wait for more."""
+def test_reading_stdin_does_not_block_if_another_reader_took_the_input() -> None:
+    """Both readers are notified that stdin is readable, but only the first one gets the data."""
     with subprocess.Popen([sys.executable, "-c", _TAKEN], stdin=subprocess.PIPE) as process:
         assert process.stdin is not None
         process.stdin.write(b"x")

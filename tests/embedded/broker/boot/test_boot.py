@@ -157,7 +157,7 @@ def test_many_cards(kvsname: str) -> None:
     ("host", "hostlist"), [("vm", ",".join(["vm"] * 70)), ("n{}", "n[0-69]")], ids=["one", "fake"]
 )
 def test_a_large_instance_skips_fetching_identical_cards(host: str, hostlist: str) -> None:
-    """Then nobody else has to get the cards of all."""
+    """If 70 brokers have business cards that differ only in host and URI, only rank 0 fetches all the cards."""
     topology = Topology("kary:2", 70)
 
     def broker(rank: int) -> PeerCards:

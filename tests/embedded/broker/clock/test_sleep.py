@@ -130,7 +130,7 @@ def test_housekeeping_sleeps_on_the_clock():
 
 @pytest.mark.slow
 def test_advance_waits_for_housekeeping_that_has_exited_unnoticed():
-    """The broker only notices the exit when the output is closed, which a child of the command delays."""
+    """A background child keeps the command's output open, so the broker notices the exit late."""
     conf = {"job-manager": {"housekeeping": {"command": ["sh", "-c", "/bin/sleep 0.2 &"]}}}
     with pytest_flux.start(broker="embedded", clock="manual", conf=conf) as instance:
         begin = instance.clock.now().timestamp()

@@ -49,8 +49,7 @@ def test_time_stands_still(instance: FluxInstance) -> None:
 
 
 @pytest.mark.slow
-def test_all_consequences_have_run(instance: FluxInstance) -> None:
-    """The timer, the exception, the signal, the end of the processes at all ranks, and what the job held."""
+def test_advance_returns_after_a_timed_out_job_is_cleaned_up_and_the_next_has_started(instance: FluxInstance) -> None:
     size = instance.size
     job = instance.submit(["sleep", "inf"], nodes=size, num_tasks=size, exclusive=True, time_limit="8h")
     following = instance.submit_mock("1h", nodes=4, num_tasks=4, exclusive=True)
@@ -86,8 +85,8 @@ def test_run_until(instance: FluxInstance) -> None:
     assert second.info()["state"] == INACTIVE
 
 
-def test_requests_at_a_time(instance: FluxInstance) -> None:
-    """They see their own time, and what else is due then has happened. The answer comes as to any request."""
+def test_clock_at_runs_a_request_at_the_given_time(instance: FluxInstance) -> None:
+    """The request runs after other events due at that time, returns errors as usual, and can be canceled."""
     begin = instance.clock.now().timestamp()
     job = instance.submit_mock("1h")
     lookup = {"id": job.id, "attrs": ["state"]}
@@ -125,8 +124,7 @@ def test_requests_of_a_client_that_has_left(single: FluxInstance) -> None:
         """The broker has not noticed yet."""
 
 
-def test_ranks_agree(four: FluxInstance) -> None:
-    """A message that is logged on each rank has the same time, and that is the present one."""
+def test_log_timestamps_on_all_ranks_follow_the_advanced_clock(four: FluxInstance) -> None:
     four.clock.advance("90m")
     now = four.clock.now()
     for rank in range(4):
@@ -176,7 +174,6 @@ def test_run_until_raises_if_its_condition_is_never_met(single: FluxInstance) ->
 
 @pytest.mark.slow
 def test_real_and_mock_jobs_depend_on_each_other(instance: FluxInstance) -> None:
-    """A job that is being started is a consequence: advance() returns when it runs."""
     begin = instance.clock.now()
     first = instance.submit_mock("1h")
     real = instance.submit(["sleep", "inf"], dependency=f"afterok:{first.id}", time_limit="1h")
@@ -217,8 +214,7 @@ def scenario(instance: FluxInstance) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["single", "four"])
-def test_what_happens_first_does_not_depend_on_the_machine(name: str, request: pytest.FixtureRequest) -> None:
-    """Each job is submitted, and cancelled, when all has happened that the one before has caused."""
+def test_event_order_of_mock_jobs_is_deterministic(name: str, request: pytest.FixtureRequest) -> None:
     instance: FluxInstance = request.getfixturevalue(name)
     # While processes run there is no such order. When they have ended there is.
     process = instance.submit(["cat"], nodes=instance.size, num_tasks=instance.size)
@@ -238,8 +234,8 @@ def test_what_happens_first_does_not_depend_on_the_machine(name: str, request: p
     assert len(histories) == 1
 
 
-def test_a_job_that_never_pauses_can_be_cancelled(single: FluxInstance) -> None:
-    """Its output lets the broker never rest."""
+def test_a_job_with_endless_output_can_be_cancelled(single: FluxInstance) -> None:
+    """The output of ``yes`` keeps the broker from ever becoming idle."""
     job = single.submit("yes")
     job.wait_event("start")
     job.cancel()
@@ -272,8 +268,8 @@ def test_requests_keep_their_order_when_the_mode_changes(single: FluxInstance) -
 
 
 @pytest.mark.slow
-def test_jobs_outlive_their_manager() -> None:
-    """Whoever has got an id has a job, even if the module was loaded anew before the submission had its turn."""
+def test_accepted_jobs_survive_a_reload_of_the_job_manager() -> None:
+    """Every submission that returned an ID is listed, even if it was still queued during the reload."""
     with pytest_flux.start(broker="embedded", clock="manual") as instance:
         flux = instance.client
         spec = from_command(MOCK_COMMAND, environment={})
@@ -294,8 +290,7 @@ def test_jobs_outlive_their_manager() -> None:
 
 
 @pytest.mark.slow
-def test_nodes_are_cleaned_before_time_moves() -> None:
-    """Ten jobs of an hour on one node, each with a program that cleans it."""
+def test_housekeeping_finishes_before_the_clock_advances() -> None:
     conf = {
         "fake-resources": {"nnodes": 1, "cores-per-node": 1},
         "job-manager": {"housekeeping": {"command": ["true"]}},
@@ -370,8 +365,7 @@ def test_auto_jumps(jumping: FluxInstance) -> None:
 
 
 @pytest.mark.slow
-def test_auto_waits_for_real_tasks(jumping: FluxInstance) -> None:
-    """Time passes as in the system while a process lives, so a mock job of a day does not end meanwhile."""
+def test_auto_clock_does_not_jump_while_real_tasks_run(jumping: FluxInstance) -> None:
     begin = jumping.clock.now()
     real = jumping.submit(["sleep", "inf"], nodes=2, num_tasks=2)
     real.wait_event("start")
@@ -394,8 +388,9 @@ def test_auto_waits_for_processes_of_other_ranks(jumping: FluxInstance) -> None:
 
 
 @pytest.mark.slow
-def test_run_until_waits_for_tasks(jumping: FluxInstance, single: FluxInstance, tmp_path: Path) -> None:
-    """Nothing is due while they run, but they do something, and other jobs depend on them."""
+def test_run_until_waits_for_real_tasks_when_no_timer_is_due(
+    jumping: FluxInstance, single: FluxInstance, tmp_path: Path
+) -> None:
     real = jumping.submit("sleep 0.5")
     mock = jumping.submit_mock("1h", dependency=f"afterok:{real.id}")
     jumping.clock.run_until(lambda: mock.info()["state"] == INACTIVE)
@@ -428,8 +423,8 @@ def test_an_invalid_clock_start_is_rejected(start: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_statedir_keeps_the_time(tmp_path: Path) -> None:
-    """The next instance begins where the last one ended, at all ranks, unless it is told when."""
+def test_clock_resumes_from_the_time_saved_in_the_statedir(tmp_path: Path) -> None:
+    """After a restart, all ranks continue at the time of the shutdown, unless ``clock.start`` is set."""
     start = partial(pytest_flux.start, size=2, broker="embedded", clock="manual")
     attrs = {"statedir": str(tmp_path)}
     with start(attrs=attrs) as first:

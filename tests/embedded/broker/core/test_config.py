@@ -199,8 +199,8 @@ class TestUpdates:
             pass
 
 
-def test_a_key_of_thousands_of_dots(tmp_path: Path) -> None:
-    """The parser would take minutes."""
+def test_a_toml_key_with_thousands_of_dots_is_rejected(tmp_path: Path) -> None:
+    """The TOML parser would take minutes to parse such a key."""
     path = tmp_path / "c.toml"
     path.write_text("a" + ".a" * 30_000 + " = 1\n")
     with pytest.raises(ConfigError, match="nested too deeply"):

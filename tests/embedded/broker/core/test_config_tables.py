@@ -169,10 +169,10 @@ def test_a_broker_does_not_start(conf: str, line: str, tmp_path: Path) -> None:
 
 @pytest.mark.system_flux
 @pytest.mark.since("0.88", "the answers were recorded with that release")
-def test_a_real_instance_answers_as_recorded(
+def test_real_flux_accepts_and_rejects_configs_as_recorded(
     flux_instance_factory: Starter, system_flux: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The order of its modules varies, and two of them check policy and queues: so their name is not compared."""
+    """The module name in an error is ignored: two modules check policy and queues, and their order varies."""
     monkeypatch.setenv("PATH", os.path.dirname(system_flux), prepend=os.pathsep)
     instance = flux_instance_factory(size=1, broker="system")
     for config, answer in _recorded():

@@ -120,7 +120,7 @@ def test_what_only_python_calls_an_end_of_line(instance: FluxInstance) -> None:
 
 
 def test_a_commit_does_not_overtake_lookups(instance: FluxInstance) -> None:
-    """Lookups wait at the client's broker until there is room for their answers."""
+    """Lookups sent before an unlink still find the key, even if flow control delays them at the client's broker."""
     instance.kvs.put("old", "value")
     lookup = {"namespace": "primary", "flags": 0, "key": "old"}
     unlink = {"namespace": "primary", "flags": 0, "ops": [{"key": "old", "flags": 0, "dirent": None}]}

@@ -139,7 +139,7 @@ def test_jobs_are_selected_by_as_many_hosts_as_the_site_has(tmp_path):
     ("options", "gpus"), [("", "0,1,2,3 0,1,2,3 0,1"), ("-g1 -o gpu-affinity=per-task", "0,1 2,3 0,1")]
 )
 def test_uneven_tasks_share_the_gpus_of_exclusive_nodes(tmp_path, options, gpus):
-    """The values are those of flux-core 0.88 with Fluxion 0.54."""
+    """The expected values of ``CUDA_VISIBLE_DEVICES`` come from flux-core 0.88 with Fluxion 0.54."""
     (site := tmp_path / "site.toml").write_text("""
         resource.config = [{hosts = "n[0-1]", cores = "0-3", gpus = "0-3"}]
         sched-fluxion-resource.match-policy = "lonodex"

@@ -250,8 +250,8 @@ def test_nodes_of_jobs_that_cannot_be_killed_are_drained(limit: dict[str, Any], 
         assert f"exceeded {text}. Draining" in instance.run(["flux", "dmesg"]).stdout
 
 
-def test_a_job_waits_for_its_server_in_the_background(runner: Runner, tmp_path: Path) -> None:
-    """It has inherited the task's connection to PMI. If the job is canceled, it ends, too."""
+def test_a_job_waits_for_its_background_process_unless_canceled(runner: Runner, tmp_path: Path) -> None:
+    """The background process inherits the task's PMI connection, which keeps the job running."""
     runner.run("sh", "-c", f"(sleep 0.3; echo served >{tmp_path}/log) >/dev/null 2>&1 &")
     assert (tmp_path / "log").read_text() == "served\n"
     jobid = runner.submit("sh", "-c", "sleep 1000 >/dev/null 2>&1 &")
@@ -286,8 +286,9 @@ def test_exit_on_error_and_exit_timeout_end_the_other_tasks(runner: Runner) -> N
     ("signum", "status"),
     [(signal.SIGKILL, 9), (signal.SIGHUP, 1), (signal.SIGTERM, (128 + 15) << 8), (signal.SIGINT, (128 + 2) << 8)],
 )
-def test_a_task_that_signals_its_parent(runner: Runner, signum: int, status: int) -> None:
-    """As with flux-core's shell: the broker is not the parent."""
+def test_a_task_that_signals_its_parent_terminates_the_job_but_not_the_broker(
+    runner: Runner, signum: int, status: int
+) -> None:
     ended = runner.run("sh", "-c", f"kill -{signum:d} $PPID; sleep 1")
     assert (ended.status, ended.exceptions) == (status, [])
     assert runner.run("echo", "alive").text() == "alive\n"
@@ -299,8 +300,7 @@ def test_a_task_that_kills_its_group(runner: Runner) -> None:
     assert runner.run("sh", "-c", "kill -9 0", options={"nosetpgrp": 1}).status == 9
 
 
-def test_tasks_of_a_cancelled_job_need_not_start(runner: Runner, tmp_path: Path) -> None:
-    """Of thousands of tasks few have started. Each of the others has an end all the same."""
+def test_every_task_of_a_cancelled_job_gets_eof_even_if_it_never_started(runner: Runner, tmp_path: Path) -> None:
     tasks = 2000
     jobspec = from_command(["sh", "-c", f"touch {tmp_path}/started; exec sleep 1000"], environment=dict(os.environ))
     jobspec["tasks"][0]["count"] = {"total": tasks}
@@ -349,8 +349,8 @@ def test_a_fifo_that_nobody_reads_holds_up_its_job_only(runner: Runner, tmp_path
     assert runner.ended(waiting).status == 0
 
 
-def test_output_to_a_full_disk_is_lost(runner: Runner, tmp_path: Path) -> None:
-    """As in flux-core, the job does not fail; what can be said of it is said on standard error."""
+def test_output_to_a_full_disk_does_not_fail_the_job(runner: Runner, tmp_path: Path) -> None:
+    """As in flux-core, the output is lost and the write error is reported on the job's stderr."""
     output = {"stdout": {"type": "file", "path": "/dev/full"}}
     options = {"output": output}
     assert runner.run("sh", "-c", "echo a; echo b >&2", options=options).status == 0
@@ -361,8 +361,8 @@ def test_output_to_a_full_disk_is_lost(runner: Runner, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_short_lines_become_events_in_portions(runner: Runner) -> None:
-    """Others wait while events are made. Those of one portion have the same time."""
+def test_output_lines_are_converted_to_events_in_bounded_batches(runner: Runner) -> None:
+    """A large batch would block the broker. The events of one batch are recognized by their shared timestamp."""
     output = runner.run("sh", "-c", "yes | head -c 100000").output
     portions = Counter(event["timestamp"] for event in output)
     assert sum(portions.values()) > 50_000
@@ -448,7 +448,6 @@ def test_job_ids_in_ascii(runner: Runner, tmp_path: Path) -> None:
 def test_the_exit_of_a_task_can_end_the_tasks_of_other_shells(
     runner: Runner, first: int, options: dict[str, object]
 ) -> None:
-    """Whichever shell has no task left: the first one stays to end the job."""
     script = f"test $FLUX_TASK_RANK = {first} && exit 3; sleep 1000"
     ended = runner.run("sh", "-c", script, tasks=2, nodes=2, options=options)
     note = ended.exceptions[0]["note"]

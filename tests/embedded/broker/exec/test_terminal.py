@@ -69,8 +69,7 @@ def flux(runner: Runner) -> Iterator[Flux]:
         yield client
 
 
-def test_a_conversation(flux: Flux) -> None:
-    """The size of the window, echo, and the end, with the wait status."""
+def test_an_attached_terminal_relays_input_echo_window_size_and_exit_status(flux: Flux) -> None:
     job = Attached(flux, "sh", "-c", "read line; stty size; echo got $line; exit 3").attach()
     job.request(type="data", data="hello\r").get(30)
     job.read_until("30 100\r\n")
@@ -103,7 +102,7 @@ def test_a_terminal_closes_with_its_task_on_systems_without_hangups(monkeypatch:
 
 
 def test_a_terminal_waits_for_its_first_client(flux: Flux) -> None:
-    """A task that has ended long ago is there for the first client."""
+    """A client that attaches after the task has exited still receives the exit message."""
     job = Attached(flux, "echo", "hi", capture=1)
     assert job.context["capture"] == 1
     flux.jobs.wait_event(job.jobid, "shell.task-exit", "guest.exec.eventlog", 30)
@@ -113,7 +112,7 @@ def test_a_terminal_waits_for_its_first_client(flux: Flux) -> None:
 
 
 def test_exit_timeout_does_not_end_the_wait_for_a_client(flux: Flux, runner: Runner) -> None:
-    """The option ``exit-timeout`` is about tasks, and none is left."""
+    """``exit-timeout`` only applies to running tasks, so the job stays in RUN until a terminal client attaches."""
     jobspec = from_command(["true"])
     set_option(jobspec, "pty", {"interactive": 1})
     set_option(jobspec, "exit-timeout", 0.05)
@@ -174,8 +173,7 @@ def test_refusals(flux: Flux, request_: dict[str, Any], errnum: int) -> None:
         job.read_exit()
 
 
-def test_terminals_without_clients(flux: Flux) -> None:
-    """What tasks write to them is in the output."""
+def test_pty_output_is_captured_without_a_client_and_invalid_pty_options_are_rejected(flux: Flux) -> None:
     jobspec = from_command(["sh", "-c", "test -t 0 && test -t 1 && test -t 2 && echo tty"], tasks=2)
     set_option(jobspec, "pty", {"ranks": "1"})
     output = flux.jobs.output(flux.jobs.submit(jobspec), 30)
@@ -187,8 +185,7 @@ def test_terminals_without_clients(flux: Flux) -> None:
 
 
 @pytest.mark.parametrize("name", ["initrc", "userrc", "stop-tasks-in-exec"])
-def test_what_only_flux_core_has(flux: Flux, name: str) -> None:
-    """Nothing pretends."""
+def test_shell_options_that_need_flux_core_are_rejected(flux: Flux, name: str) -> None:
     jobspec = from_command(["true"])
     set_option(jobspec, name, "rc.lua" if name == "initrc" else 1)
     result = flux.jobs.result(flux.jobs.submit(jobspec), 30)

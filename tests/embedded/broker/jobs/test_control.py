@@ -24,8 +24,7 @@ def _refused(flux: PlayedInstance, topic: str, payload: dict[str, Any]) -> tuple
     return caught.value.errnum, caught.value.text or ""
 
 
-def test_errors_of_control(tmp_path: Path) -> None:
-    """In flux-core's words, of jobs that are unknown, over, or not yet that far."""
+def test_invalid_job_control_requests_fail_with_the_errors_of_flux_core(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         over = flux.submit(jobspec())
         flux.wait_end(over)
@@ -49,8 +48,7 @@ def test_errors_of_control(tmp_path: Path) -> None:
         assert _refused(flux, "job-manager.getattr", {"id": held, "attrs": ["R"]}) == (errno.ENOENT, "R is NULL")
 
 
-def test_urgency(tmp_path: Path) -> None:
-    """Hold and release: priorities are events, and only what is allocated is beyond reach."""
+def test_urgency_can_release_a_held_job_but_cannot_change_after_allocation(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec("sleep"), urgency=0)
         job = flux.wait_state(job_id, SCHED)
@@ -63,8 +61,8 @@ def test_urgency(tmp_path: Path) -> None:
             flux.rpc("job-manager.urgency", {"id": job_id, "urgency": 1})
 
 
-def test_urgency_of_a_job_that_is_not_in_the_kvs_yet(tmp_path: Path) -> None:
-    """A client learns of a job from the journal, and holds it at once."""
+def test_a_job_can_be_held_before_it_is_committed_to_the_kvs(tmp_path: Path) -> None:
+    """This happens when a client sees a new job in the journal and immediately sets its urgency to 0."""
     with played_instance(tmp_path) as flux:
         events = flux.manager.events
 
@@ -79,8 +77,7 @@ def test_urgency_of_a_job_that_is_not_in_the_kvs_yet(tmp_path: Path) -> None:
         assert not flux.job(job_id).is_queued
 
 
-def test_order_of_urgency(tmp_path: Path) -> None:
-    """The most urgent first, among equals the first that came."""
+def test_jobs_start_in_order_of_urgency_then_submission(tmp_path: Path) -> None:
     with played_instance(tmp_path, ranks=1) as flux:
         first = flux.submit(jobspec("sleep", cores=4))
         flux.wait_state(first, RUN)
@@ -93,8 +90,8 @@ def test_order_of_urgency(tmp_path: Path) -> None:
         assert flux.executor.started == [first, high, normal, second, low]
 
 
-def test_memo_and_annotations(tmp_path: Path) -> None:
-    """Merged, removed by null; volatile ones are not in the log."""
+def test_memos_are_merged_into_the_annotations(tmp_path: Path) -> None:
+    """A null value removes a key, and volatile memos are not written to the eventlog."""
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec("sleep"))
         flux.wait_state(job_id, RUN)
@@ -112,8 +109,7 @@ def test_memo_and_annotations(tmp_path: Path) -> None:
         assert flux.events(job_id).count("memo") == 2
 
 
-def test_signals(tmp_path: Path) -> None:
-    """Are events, for the shells of a job to hear."""
+def test_kill_and_killall_publish_a_shell_kill_event(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         heard: list[tuple[str | None, bytes | None]] = []
         flux.broker.router.subscribe("shell-", lambda message: heard.append((message.topic, message.payload)))
@@ -125,8 +121,7 @@ def test_signals(tmp_path: Path) -> None:
         assert heard == [(f"shell-{job_id}.kill", b'{"signum":%d}\0' % signum) for signum in (10, 12)]
 
 
-def test_raise_all(tmp_path: Path) -> None:
-    """By state and user; a dry run does nothing."""
+def test_raiseall_filters_by_state_and_user_and_supports_dry_runs(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         running, held = flux.submit(jobspec("sleep")), flux.submit(jobspec(), urgency=0)
         flux.wait_state(running, RUN)
@@ -140,8 +135,7 @@ def test_raise_all(tmp_path: Path) -> None:
         assert flux.events(held)[-2:] == ["exception", "clean"]
 
 
-def test_waiting(tmp_path: Path) -> None:
-    """Each waitable job is handed out once."""
+def test_wait_returns_the_result_of_each_waitable_job_once(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         good, bad = (flux.submit(jobspec(*command), flags=4) for command in (("sleep",), ("exit", "3")))
         flux.wait_end(bad)
@@ -162,8 +156,7 @@ def test_waiting(tmp_path: Path) -> None:
         assert flux.rpc("job-manager.wait", {"id": canceled})["errstr"] == "Fatal exception type=cancel no"
 
 
-def test_idle_and_drain(tmp_path: Path) -> None:
-    """Nothing runs; nothing is there."""
+def test_idle_waits_for_running_jobs_and_drain_for_all_active_jobs(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         assert flux.rpc("job-manager.drain") == {}
         running, held = flux.submit(jobspec("sleep")), flux.submit(jobspec(), urgency=0)
@@ -177,8 +170,7 @@ def test_idle_and_drain(tmp_path: Path) -> None:
         assert drain.get() == {}
 
 
-def test_purge(tmp_path: Path) -> None:
-    """From the manager's memory and from the KVS."""
+def test_purge_removes_inactive_jobs_from_memory_and_the_kvs(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         ids = [flux.submit(jobspec()) for _ in range(4)]
         flux.wait_end(*ids)
@@ -198,7 +190,7 @@ def test_purge(tmp_path: Path) -> None:
 
 
 def test_purged_jobs_leave_no_directories(tmp_path: Path) -> None:
-    """Their ids have levels in the KVS, which other jobs may share."""
+    """Jobs share parent directories in the KVS, which are removed when the last job in them is purged."""
     with played_instance(tmp_path) as flux:
         kvs = flux.broker.subsystems.kvs
         ids = [flux.submit(jobspec()) for _ in range(4)]
@@ -210,8 +202,8 @@ def test_purged_jobs_leave_no_directories(tmp_path: Path) -> None:
         assert kvs.list("job") == {}
 
 
-def test_the_order_of_events_in_the_kvs_while_jobs_are_purged(tmp_path: Path) -> None:
-    """To purge a job is to read directories, by which commits end. What follows from those comes later."""
+def test_purging_a_job_does_not_reorder_the_events_of_another(tmp_path: Path) -> None:
+    """A purge reads KVS directories, which completes pending commits. Their callbacks must run afterwards."""
     with played_instance(tmp_path) as flux:
         purged, held = flux.submit(jobspec()), flux.submit(jobspec(), urgency=0)
         flux.wait_end(purged)
@@ -225,8 +217,8 @@ def test_the_order_of_events_in_the_kvs_while_jobs_are_purged(tmp_path: Path) ->
         assert [event["context"]["order"] for event in events if event["name"] == "memo"] == [1, 2]
 
 
-def test_time_limits(tmp_path: Path) -> None:
-    """A job is told when its time is over; its limit may be changed before."""
+def test_a_job_times_out_unless_its_duration_is_extended(tmp_path: Path) -> None:
+    """The extension also updates the expiration time. Invalid updates are rejected."""
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec("sleep", duration=0.05))
         longer = flux.submit(jobspec("sleep", duration=0.05))
@@ -250,8 +242,8 @@ def test_time_limits(tmp_path: Path) -> None:
                 flux.rpc("job-manager.update", {"id": longer, "updates": {path: value}})
 
 
-def test_journal(tmp_path: Path) -> None:
-    """The past, a sentinel, what comes; with and without filters."""
+def test_journal_streams_past_events_then_a_sentinel_then_new_events(tmp_path: Path) -> None:
+    """Listeners can filter events with ``allow`` and ``deny``, and can cancel the stream."""
     with played_instance(tmp_path) as flux:
         over = flux.submit(jobspec())
         flux.wait_end(over)
@@ -273,8 +265,8 @@ def test_journal(tmp_path: Path) -> None:
         assert flux.rpc("job-manager.stats-get")["journal"]["listeners"] == 2
 
 
-def test_lists_and_history(tmp_path: Path) -> None:
-    """The newest job first; what waits before what runs."""
+def test_job_manager_queries_return_the_submitted_jobs(tmp_path: Path) -> None:
+    """``history.get`` returns the newest job first, and ``list`` returns pending jobs before running ones."""
     with played_instance(tmp_path, ranks=1) as flux:
         ids = [flux.submit(jobspec("sleep", cores=4)) for _ in range(3)]
         flux.wait_state(ids[0], RUN)
@@ -293,8 +285,7 @@ def test_lists_and_history(tmp_path: Path) -> None:
         assert ".history" in flux.rpc("job-manager.jobtap", {"query_only": True})["plugins"]
 
 
-def test_posted_events(tmp_path: Path) -> None:
-    """Also of the kind that keeps a job from starting."""
+def test_a_posted_prolog_start_event_delays_the_job_until_prolog_finish(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec(), urgency=0)
         flux.rpc(
@@ -314,8 +305,7 @@ def test_posted_events(tmp_path: Path) -> None:
             flux.rpc("job-manager.post-event.post", payload)
 
 
-def test_a_listener_that_raises_harms_no_job(tmp_path: Path) -> None:
-    """Each raises once, with other events waiting, and is heard of."""
+def test_an_exception_in_an_event_listener_affects_neither_the_job_nor_other_listeners(tmp_path: Path) -> None:
     raised: list[str] = []
 
     def fail_once(place: str) -> None:
@@ -336,8 +326,8 @@ def test_a_listener_that_raises_harms_no_job(tmp_path: Path) -> None:
         assert len(raised) > len(heard)
 
 
-def test_an_event_that_makes_no_sense_holds_up_no_others(tmp_path: Path) -> None:
-    """It is posted while the job is not in the KVS yet, and so is applied later, with others behind it."""
+def test_an_invalid_job_event_does_not_block_later_events(tmp_path: Path) -> None:
+    """Both events are queued, because they are posted before the job is committed to the KVS."""
     with played_instance(tmp_path) as flux:
         manager = flux.manager
 

@@ -207,8 +207,10 @@ def _end(flux: PlayedInstance, job_id: int, how: str) -> None:
     ],
 )
 @pytest.mark.parametrize("late", [False, True])
-def test_after(tmp_path: Path, scheme: str, how: str, *, runs: bool, late: bool) -> None:
-    """Submitted before the other job has ended, or after."""
+def test_after_dependencies_run_a_job_only_if_the_outcome_matches(
+    tmp_path: Path, scheme: str, how: str, *, runs: bool, late: bool
+) -> None:
+    """With ``late``, the target job has already finished, so an unsatisfiable dependency is rejected."""
     with played_instance(tmp_path) as flux:
         target = flux.submit(jobspec("sleep"))
         flux.wait_state(target, RUN)
@@ -235,8 +237,7 @@ def test_after(tmp_path: Path, scheme: str, how: str, *, runs: bool, late: bool)
             assert flux.job(job_id).exception_note == note
 
 
-def test_after_start(tmp_path: Path) -> None:
-    """And its old name, which draws a remark."""
+def test_deprecated_after_scheme_warns_and_acts_as_afterstart(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         target = flux.submit(jobspec("sleep"), urgency=0)
         job_id = flux.submit(jobspec(dependencies=_after("after", target)))
@@ -250,8 +251,7 @@ def test_after_start(tmp_path: Path) -> None:
         assert flux.job(target).state == RUN
 
 
-def test_never_started(tmp_path: Path) -> None:
-    """A job that was cancelled before it could run."""
+def test_canceling_a_pending_job_fails_afterok_and_satisfies_afterany(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         target = flux.submit(jobspec(), urgency=0)
         bad, good = (flux.submit(jobspec(dependencies=_after(scheme, target))) for scheme in ("afterok", "afterany"))
@@ -272,8 +272,9 @@ def test_never_started(tmp_path: Path) -> None:
         ({"scheme": "singleton", "value": ""}, "singleton jobs require a job name"),
     ],
 )
-def test_what_is_refused(tmp_path: Path, dependency: dict[str, str], text: str) -> None:
-    """In flux-core's words; nothing of the job is left."""
+def test_invalid_dependencies_are_rejected_and_leave_no_job(
+    tmp_path: Path, dependency: dict[str, str], text: str
+) -> None:
     with played_instance(tmp_path) as flux:
         with pytest.raises(FluxError) as caught:
             flux.submit(jobspec(dependencies=[dependency]))
@@ -282,8 +283,7 @@ def test_what_is_refused(tmp_path: Path, dependency: dict[str, str], text: str) 
         assert not flux.broker.subsystems.kvs.list("job")
 
 
-def test_begin_time(tmp_path: Path) -> None:
-    """Later, and at once where that has been."""
+def test_begin_time_delays_a_job_unless_it_is_in_the_past(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         begin = time.time() + 0.1
         later, now = (
@@ -297,8 +297,7 @@ def test_begin_time(tmp_path: Path) -> None:
         assert context == {"description": f"begin-time={begin:.3f}"}
 
 
-def test_singleton(tmp_path: Path) -> None:
-    """One job of a name at a time, in the order of submission; others do not mind."""
+def test_singleton_jobs_of_the_same_name_run_one_at_a_time_in_submission_order(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         spec = jobspec("sleep", job={"name": "one"}, dependencies=[{"scheme": "singleton", "value": ""}])
         ids = [flux.submit(spec) for _ in range(3)]
@@ -311,8 +310,7 @@ def test_singleton(tmp_path: Path) -> None:
         flux.wait_end(*ids)
 
 
-def test_a_hold_outlasts_dependencies(tmp_path: Path) -> None:
-    """Urgency is another matter."""
+def test_a_held_job_stays_held_after_its_dependency_is_satisfied(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         target = flux.submit(jobspec())
         job_id = flux.submit(jobspec(dependencies=_after("afterok", target)), urgency=0)
@@ -321,8 +319,8 @@ def test_a_hold_outlasts_dependencies(tmp_path: Path) -> None:
         assert flux.job(job_id).priority == 0
 
 
-def test_alone_a_cancelled_job_that_has_not_ended_yet(waiting: _Waiting) -> None:
-    """As with a batch job whose instance is still shutting down: nobody knows the outcome before it has ended."""
+def test_alone_dependents_of_a_cancelled_job_wait_until_it_is_inactive(waiting: _Waiting) -> None:
+    """A canceled job can stay in CLEANUP for a while, like a batch job whose instance is shutting down."""
     target = waiting.submit()
     waiting.run(target)
     target.start_pending = True

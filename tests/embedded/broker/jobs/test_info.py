@@ -29,8 +29,7 @@ def _names(call: Call) -> list[str]:
     return [json.loads(answer["event"])["name"] if answer else "" for answer in call.answers]
 
 
-def test_lookup(tmp_path: Path) -> None:
-    """As text or as JSON, as it was or as it is."""
+def test_lookup_flags_select_text_or_json_and_original_or_updated_values(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec("sleep"), urgency=0)
         flux.rpc("job-manager.update", {"id": job_id, "updates": {"attributes.system.duration": 50.0}})
@@ -68,8 +67,9 @@ def test_lookup(tmp_path: Path) -> None:
         ("eventlog-watch", {"flags": 4}, errno.EPROTO, "eventlog-watch request rejected with invalid flag"),
     ],
 )
-def test_what_is_refused(tmp_path: Path, topic: str, change: dict[str, Any], errnum: int, text: str) -> None:
-    """In flux-core's words."""
+def test_invalid_requests_fail_with_the_errors_of_flux_core(
+    tmp_path: Path, topic: str, change: dict[str, Any], errnum: int, text: str
+) -> None:
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec(), urgency=0)
         request = {"id": job_id, "keys": [], "flags": 0, "path": "eventlog", "key": "R", **change}
@@ -79,8 +79,8 @@ def test_what_is_refused(tmp_path: Path, topic: str, change: dict[str, Any], err
         assert text in (caught.value.text or "")
 
 
-def test_following_a_job(tmp_path: Path) -> None:
-    """From before its end, and after it; with a mark between what was and what comes."""
+def test_eventlog_watch_streams_all_events_of_a_running_or_finished_job(tmp_path: Path) -> None:
+    """With flag 2, an empty response separates the existing events from new ones."""
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec("sleep"))
         flux.wait_state(job_id, RUN)
@@ -98,8 +98,7 @@ def test_following_a_job(tmp_path: Path) -> None:
         assert flux.rpc("job-info.stats-get")["watchers"] == 0
 
 
-def test_cancelling(tmp_path: Path) -> None:
-    """Ends a stream in the usual way; a client that goes gets nothing more."""
+def test_cancel_and_disconnect_end_an_eventlog_watch(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec("sleep"))
         call = _watch(flux, job_id)
@@ -118,8 +117,8 @@ def _write(flux: PlayedInstance, key: str, number: int, namespace: str = "primar
     flux.broker.subsystems.kvs.commit([op], namespace=namespace)
 
 
-def test_events_come_one_by_one_or_in_batches(tmp_path: Path) -> None:
-    """Only clients that ask for batches can read them; flux-core's cannot."""
+def test_eventlog_watch_batches_events_only_on_request(tmp_path: Path) -> None:
+    """flux-core's clients cannot read a response that contains several events."""
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec("sleep"))
         flux.wait_state(job_id, RUN)
@@ -137,8 +136,8 @@ def test_events_come_one_by_one_or_in_batches(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("own_namespace", [True, False])
 @pytest.mark.parametrize("early", [True, False])
-def test_guest_logs(tmp_path: Path, *, own_namespace: bool, early: bool) -> None:
-    """Wherever they are while the job runs, and whenever one begins to look; nothing comes twice."""
+def test_watching_a_guest_log_delivers_each_event_once(tmp_path: Path, *, own_namespace: bool, early: bool) -> None:
+    """The watch may start before, during or after the job, and the log may be in either KVS namespace."""
     with played_instance(tmp_path) as flux:
         kvs = flux.broker.subsystems.kvs
         job_id = flux.submit(jobspec("sleep"), urgency=0)
@@ -168,7 +167,7 @@ def test_guest_logs(tmp_path: Path, *, own_namespace: bool, early: bool) -> None
 
 
 def test_watching_a_guest_log_that_is_never_created_ends(tmp_path: Path) -> None:
-    """A job that did not start ends the stream; one that wrote nothing has no such key."""
+    """The watch ends with ENODATA if the job never started, and with ENOENT if it ran but wrote no output."""
     with played_instance(tmp_path) as flux:
         never = flux.submit(jobspec(), urgency=0)
         call = _watch(flux, never, "guest.output", 1)
@@ -210,8 +209,7 @@ def test_a_malformed_eventlog_is_an_error(tmp_path: Path) -> None:
             flux.rpc("job-info.lookup", {"id": 7, "keys": ["eventlog"], "flags": 0})
 
 
-def test_following_updates(tmp_path: Path) -> None:
-    """R with its expiration, until the job is over."""
+def test_update_watch_streams_r_again_when_the_expiration_changes(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec("sleep", duration=50))
         flux.wait_state(job_id, RUN)

@@ -125,8 +125,7 @@ class Validator(ValidatorPlugin):
 
 @pytest.mark.usefixtures("flux_python")
 @pytest.mark.parametrize("text", ["hello", *(pytest.param(text, marks=pytest.mark.slow) for text in ("5", "{}"))])
-def test_a_plugin_that_prints(tmp_path: Path, text: str) -> None:
-    """The job is refused, which the error explains; later jobs get their own answers."""
+def test_a_validator_plugin_that_prints_to_stdout_fails_only_that_submission(tmp_path: Path, text: str) -> None:
     validator = tmp_path / "check.py"
     validator.write_text(TALKATIVE)
     config = {"ingest": {"validator": {"plugins": [str(validator)]}}}
@@ -141,8 +140,7 @@ def test_a_plugin_that_prints(tmp_path: Path, text: str) -> None:
         assert jobs.result(jobs.submit(from_command(["true"])), timeout=DEADLINE).exit_code == 0
 
 
-def test_a_worker_that_cannot_start() -> None:
-    """Whoever asks is answered: here, no descriptors are left."""
+def test_a_worker_that_cannot_start_responds_with_an_error() -> None:
     reactor = Reactor()
     worker = IngestWorker(reactor, Attributes(), "validator", [])
     answers: list[dict[str, Any]] = []

@@ -44,8 +44,7 @@ class _Jobs:
             flux.wait_state(job_id, SCHED)
 
 
-def test_order_and_constraints(tmp_path: Path) -> None:
-    """What flux-core's job-list does with the same jobs."""
+def test_list_orders_and_filters_jobs_like_flux_core(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         jobs = _Jobs(flux)
         over = [jobs.timeout, jobs.canceled, jobs.failed, jobs.done]
@@ -81,8 +80,7 @@ def test_order_and_constraints(tmp_path: Path) -> None:
         assert _ids(flux, **legacy) == [jobs.done]
 
 
-def test_stream(tmp_path: Path) -> None:
-    """One job at a time, the first with a version."""
+def test_streaming_list_sends_one_job_per_response_and_the_version_only_once(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         ids = [flux.submit(jobspec()) for _ in range(3)]
         flux.wait_end(*ids)
@@ -121,8 +119,9 @@ def test_stream(tmp_path: Path) -> None:
         ({"constraint": {"t_run": [">-1"]}}, "timestamp value must be >= 0.0"),
     ],
 )
-def test_what_is_refused(tmp_path: Path, change: dict[str, Any], text: str) -> None:
-    """In flux-core's words."""
+def test_invalid_list_requests_fail_with_the_errors_of_flux_core(
+    tmp_path: Path, change: dict[str, Any], text: str
+) -> None:
     with played_instance(tmp_path) as flux:
         flux.submit(jobspec(), urgency=0)
         with pytest.raises(FluxError) as caught:
@@ -130,8 +129,7 @@ def test_what_is_refused(tmp_path: Path, change: dict[str, Any], text: str) -> N
         assert text in (caught.value.text or "")
 
 
-def test_attributes(tmp_path: Path) -> None:
-    """Those that a job has; what is absent is left out."""
+def test_list_id_returns_only_the_attributes_that_a_job_has(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec("/bin/sleep", "1", nodes=2, slots=2, cores=2, bank="b", project="p"), urgency=0)
         job = flux.rpc("job-list.list-id", {"id": job_id, "attrs": ["all"], "state": SCHED})["job"]
@@ -159,8 +157,7 @@ def test_attributes(tmp_path: Path) -> None:
         assert caught.value.errnum == errno.ENOENT
 
 
-def test_waiting_for_a_state(tmp_path: Path) -> None:
-    """The answer comes when the job is that far, or over."""
+def test_list_id_responds_when_the_job_reaches_the_requested_state(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec("sleep"), urgency=0)
         running = flux.call("job-list.list-id", {"id": job_id, "attrs": ["state"], "state": RUN})
@@ -174,8 +171,7 @@ def test_waiting_for_a_state(tmp_path: Path) -> None:
         assert flux.rpc("job-list.stats-get")["idsync"]["waits"] == 0
 
 
-def test_statistics(tmp_path: Path) -> None:
-    """Once, and again when something has changed."""
+def test_job_stats_counts_states_and_results_and_streams_changes(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         stream = flux.call("job-list.job-stats", streaming=True)
         jobs = _Jobs(flux)

@@ -102,12 +102,11 @@ EXAMPLE = (
     ],
 )
 def test_each_policy_gives_the_expected_start_times(policy: str, expected: list[float]) -> None:
-    """8 nodes. Job 2 needs all and waits for job 1, until 20. From 10 on, 6 nodes are idle until then."""
+    """Job 2 needs all 8 nodes and must wait until t=20. From t=10, 6 idle nodes are available for backfilling."""
     assert starts(policy, 8, *EXAMPLE) == expected
 
 
-def test_extra_nodes() -> None:
-    """EASY starts a long job if the head does not need its nodes."""
+def test_backfill_starts_a_long_job_on_nodes_that_the_head_job_does_not_need() -> None:
     wanted = (Wanted(0, 3, 10, 10), Wanted(1, 3, 10, 10), Wanted(2, 1, 1000, 1000), Wanted(3, 1, 1000, 1000))
     assert starts("easy", 4, *wanted) == [0, 10, 2, 20]
     assert starts("conservative", 4, *wanted) == [0, 10, 2, 20]
@@ -115,7 +114,7 @@ def test_extra_nodes() -> None:
 
 
 def test_easy_may_delay_what_conservative_does_not() -> None:
-    """Job 3 does not delay job 1, the head. It delays job 2, which conservative backfill does not allow."""
+    """EASY backfills job 3 although that delays job 2, which is second in the queue. Conservative does not."""
     wanted = (Wanted(0, 3, 20, 20), Wanted(1, 2, 20, 20), Wanted(2, 2, 20, 20), Wanted(3, 1, 30, 30))
     assert starts("easy", 4, *wanted) == [0, 20, 33, 3]
     assert starts("conservative", 4, *wanted) == [0, 20, 20, 40]
@@ -167,8 +166,8 @@ def test_no_job_is_early_and_no_node_is_held_twice(policy: str, wanted: list[Wan
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(st.sampled_from([("fcfs", 1), ("fcfs", 2), ("easy", 1), ("easy", 2), ("conservative", 1)]), JOBS)
-def test_brute_force_agrees(choice: tuple[str, int], wanted: list[Wanted]) -> None:
-    """Conservative backfill counts if nodes have one core; otherwise it chooses nodes ahead, which is less."""
+def test_start_times_match_a_brute_force_scheduler(choice: tuple[str, int], wanted: list[Wanted]) -> None:
+    """Conservative backfill is compared on single-core nodes only: with more cores it reserves specific nodes."""
     policy, cores = choice
     wanted = sorted(wanted)
     assert Simulation(policy, NODES, wanted, cores=cores).starts == Reference(policy, wanted).starts
@@ -178,7 +177,7 @@ def test_brute_force_agrees(choice: tuple[str, int], wanted: list[Wanted]) -> No
 @settings(max_examples=60, deadline=None)
 @given(JOBS)
 def test_easy_never_delays_the_heads_reservation(wanted: list[Wanted]) -> None:
-    """Whenever a job is head, its start was promised; it starts then or before."""
+    """A job at the head of the queue starts no later than any start time that was estimated for it."""
 
     class Watching(Simulation):
         def _run(self) -> None:
@@ -204,8 +203,9 @@ NEEDS = st.one_of(
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.tuples(st.integers(1, 5), st.integers(0, 2)), min_size=1, max_size=5), st.lists(NEEDS, max_size=8))
 @pytest.mark.slow
-def test_a_plan_chooses_what_the_pool_would(sizes: list[tuple[int, int]], needs: list[Need]) -> None:
-    """For a job that can begin now, as long as nothing else is planned."""
+def test_an_empty_plan_reserves_the_same_resources_as_the_pool_finds(
+    sizes: list[tuple[int, int]], needs: list[Need]
+) -> None:
     nodes = {rank: Node(f"n{rank}", (1 << cores) - 1, (1 << gpus) - 1) for rank, (cores, gpus) in enumerate(sizes)}
     pool = ResourcePool(ResourceSet(nodes))
     for need in needs:
@@ -230,8 +230,8 @@ def test_plans_for_thousands_of_nodes_cost_little() -> None:
 @pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(st.sampled_from(["easy", "conservative"]), JOBS, st.integers(0, 5))
-def test_a_second_pass_starts_nothing(policy: str, wanted: list[Wanted], mix: int) -> None:
-    """Or else a job would wait until something happens that has nothing to do with it."""
+def test_a_second_scheduling_pass_starts_no_more_jobs(policy: str, wanted: list[Wanted], mix: int) -> None:
+    """A job that the first pass missed would have to wait until an unrelated event triggers another pass."""
 
     class Twice(Simulation):
         def _job(self, number: int) -> Job:

@@ -43,8 +43,9 @@ def _timeless(event: dict[str, Any]) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("recorded", RECORDED, ids=lambda recorded: recorded["listed"]["name"])
-def test_a_recorded_job(tmp_path: Path, recorded: dict[str, Any]) -> None:
-    """Events with their contexts, R, and what job-list says, times and hosts aside."""
+def test_a_job_has_the_same_eventlog_r_and_listing_as_recorded_from_flux_core(
+    tmp_path: Path, recorded: dict[str, Any]
+) -> None:
     with played_instance(tmp_path) as flux:
         job_id = _play(flux, recorded)
         log = flux.broker.subsystems.kvs.lookup(kvs_key(job_id, "eventlog")).decode()
@@ -70,8 +71,7 @@ def test_a_recorded_job(tmp_path: Path, recorded: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("recorded", RECORDED, ids=lambda recorded: recorded["listed"]["name"])
-def test_a_recorded_log_is_understood(recorded: dict[str, Any]) -> None:
-    """The times of job-list come from the log alone."""
+def test_replaying_a_recorded_eventlog_gives_the_recorded_job_list_attributes(recorded: dict[str, Any]) -> None:
     log = "".join(map(encode_event, recorded["events"])).encode()
     job = replay_job(recorded["id"], log, encode(recorded["jobspec"]), encode(recorded["R"]))
     listed = recorded["listed"]
@@ -83,8 +83,7 @@ def test_a_recorded_log_is_understood(recorded: dict[str, Any]) -> None:
     assert {1: "COMPLETED", 2: "FAILED", 4: "CANCELED", 8: "TIMEOUT"}[job.result] == listed["result"]
 
 
-def test_what_is_in_the_kvs(tmp_path: Path) -> None:
-    """J as it was sent; the jobspec without its environment, otherwise with its members in their order."""
+def test_kvs_stores_j_r_the_eventlog_and_the_jobspec_without_its_environment(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         spec = json.loads(json.dumps(RECORDED[0]["jobspec"]))
         spec["attributes"]["system"] = {"environment": {"SECRET": "1"}, **spec["attributes"]["system"]}

@@ -15,8 +15,7 @@ from pytest_flux.protocol.signed_jobspec import sign_none
 from tests.embedded.broker.jobs.played import encode, jobspec, played_instance
 
 
-def test_restart(tmp_path: Path) -> None:
-    """What is over is listed; what waited goes on; what ran is not run again."""
+def test_restart_keeps_finished_jobs_resumes_pending_jobs_and_fails_running_jobs(tmp_path: Path) -> None:
     with played_instance(tmp_path, ranks=1) as flux:
         done = flux.submit(jobspec(job={"name": "first"}))
         flux.wait_end(done)
@@ -48,8 +47,8 @@ def test_restart(tmp_path: Path) -> None:
         ]
 
 
-def test_singletons(tmp_path: Path) -> None:
-    """None waits for itself, nor for a job that ended with the broker, and they still run one after another."""
+def test_singletons_still_run_one_at_a_time_after_a_restart(tmp_path: Path) -> None:
+    """A singleton waits neither for itself nor for a job that was running when the broker exited."""
     alone = {"scheme": "singleton", "value": ""}
     some_day = {"scheme": "begin-time", "value": "4102444800"}
     with played_instance(tmp_path, ranks=1) as flux:
@@ -69,8 +68,7 @@ def test_singletons(tmp_path: Path) -> None:
         flux.wait_state(second, RUN)
 
 
-def test_a_singleton_that_waited_for_a_job_that_is_gone(tmp_path: Path) -> None:
-    """Nobody will say that the other has ended."""
+def test_a_singleton_runs_after_a_restart_if_its_predecessor_cannot_be_restored(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         gone = flux.submit(jobspec("sleep", job={"name": "one"}))
         alone = flux.submit(jobspec(job={"name": "one"}, dependencies=[{"scheme": "singleton", "value": ""}]))
@@ -81,8 +79,7 @@ def test_a_singleton_that_waited_for_a_job_that_is_gone(tmp_path: Path) -> None:
         assert flux.job(alone).succeeded
 
 
-def test_jobs_that_wait_for_one_that_is_lost(tmp_path: Path) -> None:
-    """They hear of its end as if the instance had not restarted."""
+def test_dependents_see_a_job_lost_in_a_restart_as_failed(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         lost = flux.submit(jobspec("sleep"))
         flux.wait_state(lost, RUN)
@@ -97,8 +94,7 @@ def test_jobs_that_wait_for_one_that_is_lost(tmp_path: Path) -> None:
         assert flux.job(failed).succeeded
 
 
-def test_a_log_that_makes_no_sense(tmp_path: Path) -> None:
-    """Costs that job, and no other."""
+def test_restart_drops_only_the_job_with_a_corrupt_eventlog(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         good, bad = flux.submit(jobspec()), flux.submit(jobspec())
         flux.wait_end(good, bad)
@@ -108,8 +104,8 @@ def test_a_log_that_makes_no_sense(tmp_path: Path) -> None:
         assert list(flux.manager.table.inactive) == [good]
 
 
-def test_a_log_from_before_flux_core_0_48(tmp_path: Path) -> None:
-    """Submissions had no version, and there was no event "validate"."""
+def test_restart_restores_an_eventlog_from_before_flux_core_0_48(tmp_path: Path) -> None:
+    """In those releases the ``submit`` event had no version, and there was no ``validate`` event."""
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec())
         flux.wait_end(job_id)
@@ -124,8 +120,8 @@ def test_a_log_from_before_flux_core_0_48(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["depend", "priority", "alloc", "finish", "clean"])
-def test_a_log_with_a_gap(tmp_path: Path, name: str) -> None:
-    """A commit has failed, on a full disk, and later ones have not. The job has run, and does not run again."""
+def test_restart_does_not_rerun_a_job_whose_eventlog_lacks_an_event(tmp_path: Path, name: str) -> None:
+    """An event can be missing if one commit failed on a full disk and later commits succeeded."""
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec())
         flux.wait_end(job_id)
@@ -138,8 +134,7 @@ def test_a_log_with_a_gap(tmp_path: Path, name: str) -> None:
         assert not flux.executor.started
 
 
-def test_a_job_that_was_invalidated(tmp_path: Path) -> None:
-    """Nothing can be done with it, and it holds up nobody."""
+def test_restart_drops_an_invalidated_job(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec(), urgency=0)
         flux.rpc("job-manager.post-event.post", {"id": job_id, "name": "invalidate"})
@@ -149,8 +144,8 @@ def test_a_job_that_was_invalidated(tmp_path: Path) -> None:
         flux.wait_end(flux.submit(jobspec()))
 
 
-def test_a_job_without_priority(tmp_path: Path) -> None:
-    """The broker was killed before that event was in the KVS."""
+def test_restart_resumes_a_job_that_has_no_priority_event(tmp_path: Path) -> None:
+    """This happens if the broker is killed before the event is committed to the KVS."""
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec(), urgency=0)
         kvs, key = flux.broker.subsystems.kvs, kvs_key(job_id, "eventlog")
@@ -165,8 +160,9 @@ def test_a_job_without_priority(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("spec", [{"attributes": {"system": []}}, {}], ids=str)
-def test_a_job_whose_environment_cannot_be_read(tmp_path: Path, spec: dict[str, Any]) -> None:
-    """It fails, and says why; the next one runs."""
+def test_a_job_with_an_unreadable_environment_fails_and_the_next_job_runs(
+    tmp_path: Path, spec: dict[str, Any]
+) -> None:
     with played_instance(tmp_path) as flux:
         bad = flux.submit(jobspec(), urgency=0)
         flux.broker.subsystems.kvs.put(kvs_key(bad, "J"), sign_none(encode(spec), os.getuid()))
@@ -182,8 +178,8 @@ def test_a_job_whose_environment_cannot_be_read(tmp_path: Path, spec: dict[str, 
         assert flux.job(good).succeeded
 
 
-def test_the_reason_why_a_queue_is_stopped(tmp_path: Path) -> None:
-    """The end of an instance stops all queues, for no reason that would matter later."""
+def test_the_stop_reason_of_a_queue_survives_a_restart(tmp_path: Path) -> None:
+    """Shutdown stops all queues, which must not overwrite the reason that the user gave."""
     with played_instance(tmp_path) as flux:
         flux.rpc("job-manager.queue-start", {"start": False, "reason": "lunch", "all": False})
         flux.manager.settle(flux.broker.reactor.stop)

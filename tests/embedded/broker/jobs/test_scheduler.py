@@ -103,8 +103,7 @@ def test_no_backfill_if_the_head_waits_for_an_unlimited_job() -> None:
 
 
 @pytest.mark.parametrize(("policy", "started"), [("fcfs", []), ("easy", [3]), ("conservative", [3])])
-def test_a_job_that_waits_for_a_drained_node_is_no_head(policy: str, started: list[int]) -> None:
-    """Nobody knows when the node comes back. Strict order waits for it nevertheless."""
+def test_jobs_that_wait_for_a_drained_node_block_the_queue_only_under_fcfs(policy: str, started: list[int]) -> None:
     decisions = _Decisions(ranks=3, policy=policy)
     assert decisions.scheduler.pool is not None
     decisions.scheduler.pool.mark_down([2])
@@ -115,8 +114,10 @@ def test_a_job_that_waits_for_a_drained_node_is_no_head(policy: str, started: li
 
 
 @pytest.mark.parametrize(("policy", "started"), [("fcfs", [1]), ("easy", [1, 4, 7]), ("conservative", [1, 4, 7])])
-def test_an_unlimited_job_stops_only_those_that_may_need_its_nodes(policy: str, started: list[int]) -> None:
-    """Two nodes have the property a, two have b. Nobody knows when the job on a ends."""
+def test_waiting_for_an_unlimited_job_blocks_backfill_only_on_the_nodes_needed(
+    policy: str, started: list[int]
+) -> None:
+    """A job without a time limit runs on a node with property ``a``. Jobs can still start on the ``b`` nodes."""
     decisions = _Decisions(ranks=4, policy=policy)
     properties = {"a": frozenset({0, 1}), "b": frozenset({2, 3})}
     nodes = {rank: Node(f"node{rank}", 0b1111, 0) for rank in range(4)}
@@ -202,8 +203,7 @@ def _waits(flux: PlayedInstance, job_id: int) -> bool:
     return flux.job(job_id).state == SCHED
 
 
-def test_backfill(tmp_path: Path) -> None:
-    """A short job passes one that has to wait, if that does not delay it."""
+def test_a_short_job_is_backfilled_if_it_does_not_delay_the_head_job(tmp_path: Path) -> None:
     with played_instance(tmp_path, ranks=2) as flux:
         flux.manager.scheduler.configure("easy", None)
         running = flux.submit(jobspec("sleep", cores=4, duration=100))
@@ -227,8 +227,7 @@ def test_backfill(tmp_path: Path) -> None:
         assert flux.executor.started == [running, short, head, long, unlimited]
 
 
-def test_no_backfill_before_an_unlimited_job(tmp_path: Path) -> None:
-    """Nobody knows how long it would wait."""
+def test_no_backfill_while_the_head_job_waits_for_a_job_without_time_limit(tmp_path: Path) -> None:
     with played_instance(tmp_path, ranks=2) as flux:
         flux.manager.scheduler.configure("easy", None)
         running = flux.submit(jobspec("sleep", cores=4))
@@ -237,8 +236,7 @@ def test_no_backfill_before_an_unlimited_job(tmp_path: Path) -> None:
         assert _waits(flux, flux.submit(jobspec("sleep", duration=1)))
 
 
-def test_constraints(tmp_path: Path) -> None:
-    """Hosts and ranks; what no node fulfils is refused."""
+def test_host_and_rank_constraints_select_nodes_and_unsatisfiable_ones_are_rejected(tmp_path: Path) -> None:
     with played_instance(tmp_path, ranks=3) as flux:
         for constraint, ranks in (
             ({"ranks": ["2"]}, "2"),
@@ -255,8 +253,7 @@ def test_constraints(tmp_path: Path) -> None:
             flux.submit(jobspec(constraints={"hostlist": ["nowhere"]}))
 
 
-def test_exclusive_nodes(tmp_path: Path) -> None:
-    """All of a node, or nothing of it."""
+def test_an_exclusive_job_waits_for_an_idle_node_and_gets_all_its_cores(tmp_path: Path) -> None:
     with played_instance(tmp_path, ranks=2) as flux:
         small = flux.submit(jobspec("sleep"))
         flux.wait_state(small, RUN)
@@ -271,8 +268,7 @@ def test_exclusive_nodes(tmp_path: Path) -> None:
         flux.wait_state(waiting, RUN)
 
 
-def test_a_node_that_is_down(tmp_path: Path) -> None:
-    """Is not used until it is back."""
+def test_a_down_node_is_not_allocated_until_it_is_up_again(tmp_path: Path) -> None:
     with played_instance(tmp_path, ranks=2) as flux:
         flux.pool.mark_down([1])
         both = flux.submit(jobspec("sleep", nodes=2))
@@ -282,8 +278,7 @@ def test_a_node_that_is_down(tmp_path: Path) -> None:
         flux.wait_state(both, RUN)
 
 
-def test_the_anonymous_queue(tmp_path: Path) -> None:
-    """Stop and start, disable and enable."""
+def test_the_anonymous_queue_can_be_stopped_started_and_disabled(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         assert flux.rpc("job-manager.queue-list")["queues"] == []
         stop = {"start": False, "reason": "lunch", "all": False}
@@ -308,8 +303,7 @@ def _still(flux: PlayedInstance, job_id: int) -> bool:
     return flux.job(job_id).state == SCHED
 
 
-def test_named_queues(tmp_path: Path) -> None:
-    """Each stopped at first; a job names one, and may be moved."""
+def test_named_queues_are_initially_stopped_and_only_pending_jobs_can_change_queue(tmp_path: Path) -> None:
     config = {"queues": {"a": {}, "b": {"requires": ["node1"]}}}
     with played_instance(tmp_path, config) as flux:
         assert flux.rpc("job-manager.queue-list")["queues"] == ["a", "b"]
@@ -352,8 +346,8 @@ def test_a_new_configuration_is_obeyed_at_once() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", ["easy", "conservative"])
-def test_a_new_time_limit_makes_room(policy: str) -> None:
-    """If the running job may go on for longer, then so may one that ends before the head begins."""
+def test_extending_a_running_job_lets_a_longer_job_backfill(policy: str) -> None:
+    """The extension postpones the job at the head of the queue, so the longer job no longer delays it."""
     with pytest_flux.start(broker="embedded", clock="manual", conf=_conf(policy)) as instance:
         running = instance.submit_mock("1h", time_limit="1h")
         instance.submit_mock("1h", nodes=2, num_tasks=2, time_limit="1h")
@@ -366,8 +360,8 @@ def test_a_new_time_limit_makes_room(policy: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_queue_depth_without_limit() -> None:
-    """A job behind more than the 128 that are tried by default, with the configuration, then with an argument."""
+def test_unlimited_queue_depth_backfills_jobs_beyond_the_default_depth() -> None:
+    """The default depth is 128. It can be changed in the configuration or with a module argument."""
     with pytest_flux.start(broker="embedded", clock="manual", conf=_conf("easy")) as instance:
         for nodes in (1, *[2] * 130):
             instance.submit_mock("1h", nodes=nodes, num_tasks=nodes, time_limit="1h")

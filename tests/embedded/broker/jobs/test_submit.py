@@ -32,8 +32,9 @@ from tests.protocol.inputs import mutate
         ({"J": sign_none(b"[]", os.getuid())}, errno.EINVAL, "jobspec must be a mapping"),
     ],
 )
-def test_what_is_refused(tmp_path: Path, change: dict[str, Any], errnum: int, text: str) -> None:
-    """As flux-core's job-ingest does."""
+def test_invalid_submissions_fail_with_the_errors_of_flux_core(
+    tmp_path: Path, change: dict[str, Any], errnum: int, text: str
+) -> None:
     with played_instance(tmp_path) as flux:
         request = {"J": sign_none(encode(jobspec()), os.getuid()), "urgency": 16, "flags": 0, **change}
         with pytest.raises(FluxError) as caught:
@@ -43,8 +44,7 @@ def test_what_is_refused(tmp_path: Path, change: dict[str, Any], errnum: int, te
         assert not flux.broker.subsystems.kvs.list("job")
 
 
-def test_ids_grow(tmp_path: Path) -> None:
-    """And so does what job-ingest calls its clock."""
+def test_job_ids_increase_and_getinfo_keeps_up_with_them(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         ids = [flux.submit(jobspec()) for _ in range(5)]
         assert ids == sorted(set(ids))
@@ -52,8 +52,7 @@ def test_ids_grow(tmp_path: Path) -> None:
         assert flux.rpc("job-manager.getinfo") == {"max_jobid": ids[-1]}
 
 
-def test_without_validation(tmp_path: Path) -> None:
-    """The scheduler then is the first to report an error."""
+def test_an_invalid_jobspec_that_skips_validation_fails_in_the_scheduler(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         job_id = flux.submit({"version": 1}, flags=8)
         flux.wait_end(job_id)
@@ -65,7 +64,6 @@ def test_without_validation(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("config", [{}, {"policy": {"limits": {"job-size": {"max": {"nnodes": 2}}}}}], ids=str)
 def test_a_malformed_unvalidated_job_does_not_stay_active(tmp_path: Path, config: dict[str, Any]) -> None:
-    """Such a job is refused, or fails. Nothing stays active."""
     spec = jobspec()
     spec["resources"][0]["type"] = []
     with played_instance(tmp_path, config) as flux:
@@ -79,8 +77,7 @@ def test_a_malformed_unvalidated_job_does_not_stay_active(tmp_path: Path, config
         assert not flux.manager.table.active
 
 
-def test_what_can_never_run(tmp_path: Path) -> None:
-    """Is refused by the scheduler, in flux-core's words."""
+def test_an_unsatisfiable_job_is_rejected_by_the_scheduler_and_the_feasibility_check(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
         job_id = flux.submit(jobspec(nodes=3))
         flux.wait_end(job_id)
@@ -96,8 +93,7 @@ def test_what_can_never_run(tmp_path: Path) -> None:
         assert flux.rpc("feasibility.check", {"jobspec": jobspec(nodes=2)}) == {}
 
 
-def test_policy(tmp_path: Path) -> None:
-    """Defaults are filled in, limits kept."""
+def test_policy_fills_in_defaults_and_enforces_limits(tmp_path: Path) -> None:
     config = {
         "policy": {
             "jobspec": {"defaults": {"system": {"duration": "1m", "queue": "batch"}}},
@@ -127,8 +123,7 @@ def test_policy(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_thousands_of_malformed_requests(tmp_path: Path) -> None:
-    """An answer to each, and then a job runs."""
+def test_thousands_of_malformed_submissions_are_answered_and_jobs_still_run(tmp_path: Path) -> None:
     chance = random.Random(15)
     good = {"J": sign_none(encode(jobspec()), os.getuid()), "urgency": 16, "flags": 0}
     with played_instance(tmp_path) as flux:

@@ -72,8 +72,9 @@ def test_without_the_package_lz4(store: ContentStore, tmp_path: Path, monkeypatc
     assert rows(tmp_path)[digest] == ("text", -1, LARGE)
 
 
-def test_without_sqlite(reactor: Reactor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Blobs stay in memory, if the state may end with the instance. Otherwise the instance does not start."""
+def test_without_sqlite_a_volatile_store_uses_memory_and_a_statedir_is_rejected(
+    reactor: Reactor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setitem(sys.modules, "pytest_flux.storage.content_sqlite", None)
     monkeypatch.setitem(sys.modules, "sqlite3", None)
     said: list[str] = []
@@ -193,7 +194,7 @@ def test_checkpoints_are_few_and_the_newest_first(store: ContentStore, reactor: 
 
 
 def test_a_checkpoint_is_on_disk_when_it_is_answered(store: ContentStore, tmp_path: Path) -> None:
-    """Not in SQLite's cache or in a lock that dies with us: a copy of the files is enough."""
+    """A copy of the database files, taken right after the checkpoint, contains the stored blob."""
     digest = store.store(LARGE)
     store.put_checkpoint({"version": 1, "rootref": "x", "sequence": 1, "timestamp": 0})
     copy = tmp_path / "copy"
@@ -205,8 +206,8 @@ def test_a_checkpoint_is_on_disk_when_it_is_answered(store: ContentStore, tmp_pa
     assert digest in rows(copy)
 
 
-def test_old_databases_are_brought_up_to_date(reactor: Reactor, tmp_path: Path) -> None:
-    """Before 0.60 there was one checkpoint, by name; before 0.80 there was no epoch."""
+def test_a_database_with_an_old_schema_is_migrated(reactor: Reactor, tmp_path: Path) -> None:
+    """Before flux-core 0.60 there was a single named checkpoint, and before 0.80 there was no epoch."""
     db = sqlite3.connect(tmp_path / "content.sqlite")
     db.execute("CREATE TABLE objects (hash BLOB PRIMARY KEY, size INT, object BLOB)")
     db.execute("CREATE TABLE checkpt (key TEXT UNIQUE, value TEXT)")

@@ -533,8 +533,7 @@ def test_a_stream_ends_with_what_it_began_with(store: Store, change: Op) -> None
     assert watcher.heard == [b"x", b"y", errno.ENODATA]
 
 
-def test_a_watcher_may_commit(store: Store) -> None:
-    """What one commit leads to comes after it, for every watcher."""
+def test_watchers_see_appends_in_order_when_one_of_them_commits(store: Store) -> None:
     first: list[bytes] = []
     second: list[bytes] = []
 
@@ -744,8 +743,8 @@ def test_a_gc_threshold_counts_as_a_watcher(store: Store) -> None:
     assert not store.kvs.is_watched
 
 
-def test_a_failed_sync_loses_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The directory that it would have replaced counts on, and must reach the disk with the next checkpoint."""
+def test_a_failed_sync_commit_does_not_lose_earlier_commits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The directory that the failed commit would have replaced must still be saved by the next checkpoint."""
     first = Store(tmp_path, volatile=False)
     first.commit(*(put_op(f"big.key{number:06}", "1") for number in range(6000)))
     first.kvs.checkpoint()

@@ -26,8 +26,7 @@ def start(tmp_path: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, env=environ, capture_output=True, text=True, timeout=WAIT, check=False)
 
 
-def test_scripts_of_rc_extra(tmp_path: Path) -> None:
-    """In the order of FLUX_RC_EXTRA, then of names; flux-core's rc1 runs them last, and so does its rc3."""
+def test_rc_extra_scripts_run_in_order_of_directory_then_name(tmp_path: Path) -> None:
     notes = tmp_path / "notes"
     for name in ("b/rc1.d/1", "a/rc1.d/2", "a/rc1.d/1", "a/rc3.d/1"):
         script(tmp_path / name, f"echo {name} >>{notes}; flux getattr rank >/dev/null")
@@ -40,8 +39,7 @@ def test_scripts_of_rc_extra(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_script_that_fails(tmp_path: Path) -> None:
-    """There is no rc2 then."""
+def test_a_failing_rc1_script_skips_rc2_and_sets_the_exit_code(tmp_path: Path) -> None:
     script(tmp_path / "a/rc1.d/1", "echo sorry >&2; exit 3")
     done = start(tmp_path)
     assert (done.returncode, done.stdout) == (3, "")
@@ -50,7 +48,7 @@ def test_a_script_that_fails(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_crontabs_do_not_need_the_shell_of_the_user(tmp_path: Path) -> None:
-    """It may be tcsh, which has another syntax."""
+    """Crontabs are loaded even if ``$SHELL`` is unusable: it could be tcsh, which has a different syntax."""
     script(tmp_path / "shell", "exit 1")
     (tmp_path / "cron").mkdir()
     (tmp_path / "cron/tab").write_text("0 0 1 1 * echo new year\n")

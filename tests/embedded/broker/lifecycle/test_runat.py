@@ -71,8 +71,8 @@ def test_commands_run_last_pushed_first(phases: Phases) -> None:
     assert [text for _, text in phases.lines if "Exited" not in text] == ["rc1.0: first", "rc1.1: second"]
 
 
-def test_a_command_may_push_another(phases: Phases) -> None:
-    """flux-core runs the first one again, and never the other."""
+def test_a_command_pushed_while_another_runs_is_run_next(phases: Phases) -> None:
+    """This differs from flux-core, which repeats the running command and never runs the pushed one."""
     phases.runat.push_shell("rc1", "echo last", logged=True)
     phases.runat.push_shell("rc1", "echo first", logged=True)
     phases.reactor.call_soon(lambda: phases.runat.push_shell("rc1", "echo pushed", logged=True))

@@ -226,8 +226,8 @@ def test_a_deadly_signal_hangs_up_the_initial_program(make: Callable[..., Rig]) 
 
 
 @pytest.mark.parametrize("state", ["load-builtins", "join", "config-sync", "init", "quorum", "run"])
-def test_a_deadly_signal_ends_a_broker_in_each_state(make: Callable[..., Rig], state: str) -> None:
-    """Although events are waiting that lead to the next state."""
+def test_sigint_shuts_the_broker_down_in_each_state(make: Callable[..., Rig], state: str) -> None:
+    """The signal takes effect even if events that lead to the next state are already queued."""
     rig = make()
     if state == "load-builtins":
         rig.reactor.call_soon(lambda: rig.machine.kill(signal.SIGINT))
@@ -333,8 +333,8 @@ def test_a_clock_that_was_set_back_does_not_stop_the_broker(make):
     assert "rc2-success: run->cleanup 0s" in rig.texts()
 
 
-def test_a_signal_before_rc1_has_started(make: Callable[..., Rig]) -> None:
-    """The broker may still be waiting for Slurm. It must not skip rc1 and then run."""
+def test_sigterm_before_rc1_prevents_the_run_state(make: Callable[..., Rig]) -> None:
+    """The signal can arrive while the broker waits for Slurm. The broker must not skip rc1 and then run rc2."""
     rig = make()
     rig.runat.push("rc1", ["true"], logged=True)
     rig.runat.push("rc2", ["true"], logged=True)

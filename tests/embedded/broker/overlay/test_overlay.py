@@ -408,8 +408,8 @@ def test_without_pmi_the_secret_is_in_a_file(short_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_traces_do_not_report_each_other() -> None:
-    """Their answers to a client of another rank pass a module and a link."""
+def test_module_and_overlay_traces_do_not_trace_each_other_endlessly() -> None:
+    """Trace responses to a client on another rank pass through a module and the overlay, which are both traced."""
     with pytest_flux.start(size=2, broker="embedded") as instance:
         uri = instance.run("flux exec -r1 flux getattr local-uri").stdout.strip()
         with Flux(uri) as client:

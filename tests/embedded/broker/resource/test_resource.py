@@ -225,8 +225,8 @@ def test_fake_resources(start: Starter) -> None:
     assert jobs.get(jobid, ["ranks"])["ranks"] == "[0-999]"
 
 
-def test_resources_from_topologies(start: Starter, tmp_path: Path) -> None:
-    """Topologies of hwloc: one for all fake nodes, or one for each rank."""
+def test_resources_can_be_loaded_from_hwloc_xml(start: Starter, tmp_path: Path) -> None:
+    """``fake-resources`` uses one XML file for all nodes, and ``resource.reload`` reads one file per rank."""
     (tmp_path / "0.xml").write_text(TOPOLOGY)
     conf = {"fake-resources": {"nnodes": 3, "hwloc-xml-path": str(tmp_path / "0.xml"), "host-prefix": "n"}}
     instance = start(size=1, broker="embedded", conf=conf)
@@ -256,8 +256,10 @@ def amend(R, hwloc_xml=None):
 
 
 @pytest.mark.slow
-def test_the_amended_resources_are_flushed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The hook imitates coverage, after which Python does not flush a stream that is no longer ``sys.stdout``."""
+def test_the_result_of_amend_r_is_flushed_before_the_subprocess_exits(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The ``atexit`` hook skips Python's final flush of the output stream, as happens under coverage.py."""
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
     (tmp_path / "own.py").write_text("""\
 import atexit, os

@@ -178,8 +178,8 @@ def test_a_job_without_an_end_of_its_own_runs_until_its_limit(flux_moved: FluxIn
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_used", [True, False], ids=["used", "unused"])
-def test_a_lost_rank_comes_back(is_used: bool) -> None:
-    """Jobs may use it again, whether or not some have run before. Rank 0 of flux-core refuses such a broker."""
+def test_a_killed_broker_can_rejoin_and_run_jobs(is_used: bool) -> None:
+    """This differs from flux-core, where rank 0 rejects a restarted broker."""
     with pytest_flux.start(size=3, broker="embedded") as three:
         if is_used:
             assert three.submit(["true"], nodes=3, num_tasks=3).result().success
@@ -191,8 +191,8 @@ def test_a_lost_rank_comes_back(is_used: bool) -> None:
 
 
 @pytest.mark.slow
-def test_the_log_has_the_times_of_the_events() -> None:
-    """Not that of the first reader. They follow each other, as clients ask for what came after an event."""
+def test_resource_events_are_timestamped_when_they_happen_not_when_they_are_read() -> None:
+    """The timestamps must also increase strictly, because clients ask for the events after a given time."""
     with pytest_flux.start(broker="embedded", clock="manual") as instance:
         begin = instance.clock.now()
         instance.clock.advance("5h")

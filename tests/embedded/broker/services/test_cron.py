@@ -109,7 +109,7 @@ def test_an_hour_that_comes_twice(local_zone: Callable[[str], None]) -> None:
 
 @pytest.mark.parametrize("steps", [[80], [76, 4], [75, 5]], ids=str)
 def test_tasks_start_when_they_are_due(instance: FluxInstance, steps: list[int]) -> None:
-    """However time gets there: they do not wait for a heartbeat."""
+    """A cron task starts exactly on time, not at the next heartbeat, however the clock is advanced."""
     begin = instance.clock.now()
     number = create(instance, "interval", {"interval": 0, "after": 75})["id"]
     assert instance.clock.next_event() == begin + timedelta(seconds=75)
@@ -132,16 +132,17 @@ def test_tasks_run_although_the_directory_of_the_broker_is_gone(
         assert entry(instance, made["id"])["stats"]["success"] == 1
 
 
-def test_time_waits_for_tasks(instance: FluxInstance) -> None:
-    """Each has ended when the next one is due."""
+def test_advancing_the_clock_waits_for_each_cron_task_to_finish(instance: FluxInstance) -> None:
     number = create(instance, "interval", {"interval": 3600.0})["id"]
     instance.clock.advance("1d")
     assert entry(instance, number)["stats"]["success"] == 24
     instance.rpc("cron.delete", {"id": number})
 
 
-def test_time_waits_for_tasks_with_a_limit_and_not_for_ever(instance: FluxInstance) -> None:
-    """The first would have to end within a minute of the instance. The second waits for time itself."""
+def test_the_clock_waits_for_a_task_with_a_timeout_but_not_for_one_that_needs_the_clock(
+    instance: FluxInstance,
+) -> None:
+    """The first cron task must not hit its timeout. The second runs a mock job, so waiting for it would deadlock."""
     request = {
         "type": "interval",
         "args": {"interval": 3600.0},
@@ -202,8 +203,7 @@ def test_at_counts_from_the_time_of_the_instance(
 
 
 @pytest.mark.parametrize("line", ["at yesterday true", "tab", "at 2000-01-01 true"])
-def test_entries_stop_when_no_date_is_to_come(line: str) -> None:
-    """Whoever waits for their command would wait forever."""
+def test_an_entry_with_a_past_or_impossible_date_is_stopped_with_an_error(line: str) -> None:
     with pytest_flux.start(broker="embedded") as instance:
         done = instance.run(["flux", "cron", *line.split()], input="0 0 30 feb * true\n")
         assert (done.returncode, done.stdout) == (1, "")
@@ -225,8 +225,8 @@ def test_an_entry_stops_after_its_last_date() -> None:
         assert (entry["stopped"], entry["stats"]["total"]) == (True, 2)
 
 
-def test_commands_find_flux(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They have the environment of all programs of the broker, as the initial program."""
+def test_cron_commands_find_flux_when_it_is_not_on_the_original_path(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Cron commands get the same environment as the broker's initial program."""
     monkeypatch.setenv("PATH", "/usr/bin:/bin")
     with pytest_flux.start(broker="embedded", size=2) as instance:
         instance.rpc("cron.sync", {"disable": True})

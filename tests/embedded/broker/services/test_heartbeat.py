@@ -48,7 +48,7 @@ def test_arguments_and_configuration(instance: FluxInstance) -> None:
 
 
 def test_infinite_durations_can_be_encoded_in_statistics(instance: FluxInstance) -> None:
-    """JSON has no infinity."""
+    """JSON cannot represent infinity, so ``stats-get`` reports a very large number instead."""
     forever = "infinity"
     config = {
         "heartbeat": {"period": forever, "timeout": "0"},

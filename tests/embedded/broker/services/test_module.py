@@ -96,8 +96,7 @@ def test_jobs_outlive_a_reload_of_the_job_manager(instance: FluxInstance) -> Non
     ("method", "note"),
     [("bulk-exec", "reattach to running job is not implemented: Function not implemented"), ("bgexec", "enough")],
 )
-def test_jobs_when_the_executor_is_loaded_again(instance: FluxInstance, method: str, note: str) -> None:
-    """Those of bgexec go on until they are canceled. Others end."""
+def test_only_bgexec_jobs_survive_a_reload_of_job_exec(instance: FluxInstance, method: str, note: str) -> None:
     jobs = instance.client.jobs
     _remove(instance, "job-exec")
     _load(instance, "job-exec", f"method={method}")
@@ -319,8 +318,8 @@ def test_wrong_arguments_leave_the_module_as_it_was() -> None:
 
 
 @pytest.mark.slow
-def test_a_job_outlives_its_logs(instance: FluxInstance) -> None:
-    """They are gone with the module that had them. Real Flux leaves such a job active."""
+def test_a_running_job_can_be_canceled_after_a_reload_of_the_kvs(instance: FluxInstance) -> None:
+    """The reload discards the job's guest logs. flux-core leaves such a job active."""
     job = instance.submit(["cat"])
     job.wait_event("start")
     instance.run("flux module reload kvs", check=True)

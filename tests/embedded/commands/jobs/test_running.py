@@ -298,8 +298,7 @@ def test_batch(flux: Commands) -> None:
 
 @pytest.mark.since("0.80", "it logs no commands that succeed")
 @pytest.mark.slow
-def test_the_instance_of_a_batch_job_cleans_up(flux: Commands) -> None:
-    """By commands, in flux-core's order: others may still ask for the job or cancel it."""
+def test_a_batch_instance_runs_the_cleanup_commands_of_flux_core_in_order(flux: Commands) -> None:
     lines = ("#!/bin/sh", "# flux: -N1 --broker-opts=-v", "# flux: --output=out", "flux submit sleep 1000", "")
     Path(flux.directory, "script").write_text("\n".join(lines))
     assert flux("job", "status", flux.id("batch", "script")).code == 0
@@ -381,8 +380,7 @@ def test_lines_of_several_tasks_stay_apart(flux: Commands) -> None:
 
 
 @pytest.mark.slow
-def test_search(flux: Commands) -> None:
-    """By name, and by range of ids; what is found can be canceled."""
+def test_pgrep_finds_jobs_by_name_or_id_range_and_pkill_cancels_them(flux: Commands) -> None:
     first = flux.id("submit", "--wait", "--job-name=needle-1", "true")
     last = flux.id("submit", "--urgency=hold", "--job-name=needle-2", "true")
     assert flux("pgrep", "needle").out.split() == [last]
@@ -404,8 +402,7 @@ def test_uri_of_a_process(flux: Commands) -> None:
 
 @pytest.mark.slow
 @pytest.mark.since("0.72", "it has no resource.journal")
-def test_eventlog_of_resources(flux: Commands) -> None:
-    """Up to an event, of some ranks, for so long."""
+def test_resource_eventlog_waits_for_an_event_filters_by_rank_and_times_out(flux: Commands) -> None:
     assert flux("resource", "drain", "2", "broken").code == 0
     assert flux("resource", "undrain", "2").code == 0
     waited = flux("resource", "eventlog", "-w", "undrain", "-m", 'idset="2"', "-t", "30s")
@@ -424,8 +421,8 @@ def test_help(flux: Commands, words: tuple[str, ...]) -> None:
 
 
 @pytest.mark.slow
-def test_resources_that_are_written_out(flux: Commands, tmp_path: Path) -> None:
-    """As a shape (RFC 46), or as part of a jobspec (RFC 14): other options that count resources do not matter."""
+def test_resources_can_be_given_as_a_shape_or_as_json(flux: Commands, tmp_path: Path) -> None:
+    """``--resources-shape`` takes RFC 46 syntax and overrides ``-n``. ``--resources-json`` takes RFC 14 JSON."""
     shape = "node=2/slot=2/core"
     assert flux("run", "-n1", f"--resources-shape={shape}", "echo", "x").out == "x\n" * 4
     jobspec = json.loads(flux("submit", "--dry-run", f"--resources-shape={shape}", "true").out)

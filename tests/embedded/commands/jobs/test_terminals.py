@@ -67,8 +67,7 @@ class Screen:
 
 @pytest.mark.needs("signals of terminals")
 @pytest.mark.slow
-def test_a_shell_in_an_instance(flux: Commands) -> None:
-    """`flux alloc` without a command: our shell, on our terminal, with job control."""
+def test_alloc_without_a_command_starts_an_interactive_shell_with_job_control(flux: Commands) -> None:
     screen = Screen(flux, "alloc", "-N2")
     screen.until("prompt$ ")
     screen.after("flux getattr size\r", "2\r\n")

@@ -43,7 +43,6 @@ def test_programs_and_jobs_have_our_bindings_on_pythonpath(instance: FluxInstanc
 
 @pytest.mark.slow
 def test_flux_commands_set_pythonpath(instance: FluxInstance) -> None:
-    """As flux-core's do, wherever they run."""
     bare = {"env": {**instance.env, "PYTHONPATH": "/users"}}
     links = output(instance, "flux", "config", "builtin", "python_path").rstrip()
     shown = instance.run(["flux", "env"], **bare).stdout
@@ -56,8 +55,8 @@ def test_flux_commands_set_pythonpath(instance: FluxInstance) -> None:
 
 
 @pytest.mark.usefixtures("flux_python")
-def test_another_python_needs_only_that_directory(tmp_path):
-    """It has the dependencies of the bindings, but neither them nor pytest-flux."""
+def test_another_python_imports_flux_with_only_get_path_on_pythonpath(tmp_path):
+    """``flux python --get-path`` suffices for a Python that has only the dependencies of the bindings."""
     for name in filter(find_spec, ("yaml", "ply", "cffi")):
         (tmp_path / name).symlink_to(os.path.dirname(find_spec(name).origin))
     with pytest_flux.start(broker="embedded", rundir=tmp_path / "run") as instance:
@@ -98,7 +97,7 @@ def test_a_real_flux_command_imports_its_own_bindings(instance: FluxInstance, sy
 
 @pytest.mark.system_flux
 def test_real_bindings_later_on_pythonpath_use_their_own_c_module(instance: FluxInstance, system_flux: str) -> None:
-    """As in a program whose author has put Flux's own bindings on PYTHONPATH."""
+    """If flux-core's bindings follow ours on PYTHONPATH, ``import flux`` loads their ``_core.so``."""
     script = "import os, sys, flux; print(sys.executable, os.path.dirname(os.path.dirname(flux.__file__)))"
     python, place = output(instance, system_flux, "python", "-c", script).split()
     environ = {**instance.env, "PYTHONPATH": f"{OURS}:{place}"}

@@ -40,8 +40,10 @@ def resource(monkeypatch: pytest.MonkeyPatch, value: object, *words: str) -> int
     return main(["resource", *words, "--from-stdin"])
 
 
-def test_a_host_of_several_ranks_is_its_first(place: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
-    """As in instances for tests, whose brokers share one host."""
+def test_including_a_host_with_several_ranks_selects_its_first_rank(
+    place: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture
+) -> None:
+    """Several ranks share a host in test instances."""
     cores = [{"rank": "0-2", "children": {"core": "0"}}]
     value = {
         "all": {"version": 1, "execution": {"R_lite": cores, "nodelist": ["a,b,b"], "starttime": 0, "expiration": 0}}
@@ -89,7 +91,7 @@ def test_list(place: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> 
 def test_a_virtual_queue_has_the_resources_of_its_parent(
     place: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
-    """It is not in the list unless it is named, because the parent is."""
+    """``flux resource list`` shows a virtual queue only if ``--queue`` names it. An unknown parent is an error."""
     queues = {"a": {"requires": ["fast"]}, "urgent": {"parent": "a"}, "lost": {"parent": "nowhere"}}
     listed, form = {"all": R, "allocated": None, "down": None}, ("-no", "{nnodes} {queue}", "-s", "free")
     config = f"--config-file={place}/queues.json"

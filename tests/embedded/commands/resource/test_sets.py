@@ -57,8 +57,8 @@ def test_options_that_make_no_sense(
     assert capsys.readouterr().err.endswith(f"flux-hostlist: error: {error}\n")
 
 
-def test_characters_of_properties(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`flux R decode` would refuse the set."""
+def test_encode_rejects_an_invalid_character_in_a_property(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise ``flux R encode`` would produce a resource set that ``flux R decode`` rejects."""
     assert _run(["R", "encode", "-p", "f^o:0"], "", monkeypatch) == 1
     assert capsys.readouterr().err == (
         "flux-R: failed to assign properties: invalid character '^' in property \"f^o\"\n"
@@ -145,8 +145,8 @@ def test_a_configuration_is_loaded(instance: FluxInstance, capsys: Capture, monk
 
 
 @pytest.mark.slow
-def test_data_of_the_scheduler_stay_with_a_set(tmp_path: Path) -> None:
-    """Fluxion keeps its graph there."""
+def test_flux_r_commands_preserve_the_scheduling_key(tmp_path: Path) -> None:
+    """Fluxion stores its resource graph under that key."""
     (tmp_path / "graph.json").write_text('{"graph": 1}')
     config = f'[resource]\nscheduling = "{tmp_path}/graph.json"\n[[resource.config]]\nhosts = "a"\ncores = "0-1"\n'
     (tmp_path / "resource.toml").write_text(config)
