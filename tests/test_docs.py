@@ -142,7 +142,10 @@ def test_each_setting_has_one_row_in_the_reference() -> None:
 
 
 def test_the_followed_release_is_named_in_one_place() -> None:
-    """Other code may name it only for a fact about that very release, which stays true after the next one."""
+    """Only ``protocol/release.py`` names the flux-core release that we follow.
+
+    The exceptions are modules that state a fact about that specific release, which stays true after an upgrade.
+    """
     release = FOLLOWED.removesuffix(".0")
     naming = {
         str(path.relative_to(PACKAGE))
@@ -208,7 +211,7 @@ def test_messages_and_comments_name_pages_and_sections_that_exist() -> None:
 
 
 def test_modules_name_files_that_exist() -> None:
-    """In comments and docstrings, a file that has moved is easily forgotten."""
+    """Every Python file that a comment or docstring in the package mentions exists."""
     # Files of users may have the names of standard modules.
     others = {"conftest.py", "test_a.py", *(f"{name}.py" for name in sys.stdlib_module_names)}
     files = {path.name for folder in (PACKAGE, ROOT / "tests", DOCS) for path in folder.rglob("*.py")} | others

@@ -96,7 +96,10 @@ def test_names_that_have_moved_inside_the_plugin(earlier, now, names):
 
 @pytest.mark.slow
 def test_no_attribute_of_a_package_hides_a_moved_module():
-    """``from package import module`` prefers an attribute. Use a new process, because importing an alias sets it."""
+    """``from package import old_name`` finds the moved module, not a package attribute of the same name.
+
+    The test runs in a subprocess because importing an alias sets that attribute.
+    """
     program = """
 from importlib import import_module
 from pytest_flux._moved import MOVED

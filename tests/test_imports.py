@@ -55,7 +55,10 @@ def test_entry_points_import_nothing_unused(statement: str, unused: set[str]) ->
 
 
 def test_a_session_imports_nothing_unused(tmp_path: Path) -> None:
-    """From the front to the last broker's end, inside functions too: an audit hook outlives forks."""
+    """Neither the launcher nor the brokers import modules that they do not need, even lazily.
+
+    An audit hook, which forked processes inherit, records every import.
+    """
     log = tmp_path / "imports"
     program = """\
 import os, sys

@@ -87,7 +87,7 @@ def test_each_attribute_is_on_the_api_page_or_is_an_older_name(shown):
 
 @pytest.mark.slow
 def test_a_release_records_no_internal_name(shown, monkeypatch):
-    """Nor does it record a new parameter of an internal name that earlier releases had."""
+    """The recorded public API omits undocumented attributes, and new parameters of undocumented methods."""
     for name in ("helper", "close", "add"):
         monkeypatch.setattr(pytest_flux.Faults, name, lambda self, novelty: None, raising=False)
     assert {line for line in documented_surface(shown) if "novelty" in line} == {"Faults.add(novelty)"}

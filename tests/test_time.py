@@ -86,7 +86,7 @@ def _last_name(node: ast.expr) -> str:
 @pytest.mark.slow
 @pytest.mark.parametrize(("kind", "table"), [("instance", IN_INSTANCE_TIME), ("real", IN_REAL_TIME)])
 def test_each_wait_is_classified_as_real_or_virtual(kind: str, table: dict[str, str]) -> None:
-    """Whoever adds a wait decides whether a test that moves the clock moves its end."""
+    """Every module that waits is listed as using virtual or real time, so adding a wait forces that decision."""
     assert {name for name, tree in _modules() if kind in waits(tree)} == table.keys()
 
 

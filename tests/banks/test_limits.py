@@ -222,7 +222,7 @@ def test_a_substitute_for_flux_account_comes_first(start, tmp_path):
 
 @pytest.mark.parametrize("reaches_sched", [False, True])
 def test_released_jobs_count_once_against_the_limit_on_waiting_jobs(reaches_sched):
-    """A job that also waits for another job stays in DEPEND when the bank releases it."""
+    """With a limit of 2, two of four held jobs are released, whether they reach SCHED or stay in DEPEND."""
     usage, demand, removed = Usage(Bank("a", max_sched_jobs=2), {}), Demand("", 1, 1), []
 
     def remove(jobid, _):

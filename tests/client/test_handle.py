@@ -364,7 +364,6 @@ def test_close_is_seen_by_the_broker(broker: ScriptedBroker) -> None:
 
 
 def test_invalid_ranks_are_rejected_and_infinite_timeouts_work(flux: Flux) -> None:
-    """An error of Flux's kind, whatever a user has made of a rank or a duration."""
     for nodeid in (-1, 1 << 32):
         with pytest.raises(FluxError, match="is not a valid broker rank"):
             flux.rpc("echo.echo", {}, nodeid=nodeid)
@@ -373,7 +372,7 @@ def test_invalid_ranks_are_rejected_and_infinite_timeouts_work(flux: Flux) -> No
 
 
 def test_a_relay_takes_requests_while_responses_wait() -> None:
-    """As it was, neither side got any further."""
+    """The relay does not deadlock if both sides send megabytes and the client reads its responses last."""
     (client, near), (broker, far) = socket.socketpair(), socket.socketpair()
     pairs = [(near.fileno(), far.fileno()), (far.fileno(), near.fileno())]
     requests, responses = b"request " * 300_000, b"response" * 300_000

@@ -139,8 +139,8 @@ def test_resources(uri: str) -> None:
 
 
 @pytest.mark.slow
-def test_asyncio_under_pressure(uri: str) -> None:
-    """Large requests from many tasks, some of which are canceled half way: every message stays whole."""
+def test_async_connection_survives_canceled_large_requests(uri: str) -> None:
+    """Other requests still succeed after some tasks are canceled. Closing the connection fails pending calls."""
 
     async def main() -> None:
         async with AsyncFlux(uri) as flux:

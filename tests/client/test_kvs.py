@@ -80,8 +80,8 @@ def test_values(kvs: Kvs) -> None:
 
 
 @pytest.mark.slow
-def test_large_values(kvs: Kvs, far: Flux) -> None:
-    """They go another way, and become the same blobs."""
+def test_large_values_are_stored_like_ordinary_ones(kvs: Kvs, far: Flux) -> None:
+    """A 1 MiB value takes another code path, but can be read and appended to, and gives the same root reference."""
     data = os.urandom(1 << 20)
     root = kvs.put("large", data)
     assert kvs.get("large") == Kvs(far, kvs.namespace).get("large") == data
@@ -275,8 +275,7 @@ def malformed(generator: random.Random) -> bytes | dict[str, Any]:
 
 
 @pytest.mark.slow
-def test_malformed_requests(flux: Flux) -> None:
-    """An error each, in Flux's terms, and the instance goes on."""
+def test_malformed_requests_get_known_error_codes_and_the_kvs_keeps_working(flux: Flux) -> None:
     generator = random.Random(17)
     Kvs(flux).create_namespace("fuzzed")
     for _ in range(1500):
@@ -311,8 +310,7 @@ def test_a_clean_stop_keeps_what_was_answered(embedded: Engine, tmp_path: Path) 
 
 
 @pytest.mark.slow
-def test_what_was_synchronized_survives_a_kill(embedded: Engine, tmp_path: Path) -> None:
-    """Rank 0 is killed while commits stream in; those that were answered are there after a restart."""
+def test_synchronized_commits_survive_a_kill_of_rank_0(embedded: Engine, tmp_path: Path) -> None:
     statedir = f"-Sstatedir={tmp_path}"
     answered = -1
     with embedded.running("-s1", statedir) as running:

@@ -106,8 +106,7 @@ def test_the_python_binding_of_a_real_flux(running: Running, system_flux: str) -
 
 @pytest.mark.system_flux
 @pytest.mark.since("0.77", "its statedirs have another table of checkpoints, which newer releases do not write")
-def test_a_real_broker_reads_what_ours_wrote_and_the_other_way_round(system_flux: str, tmp_path: Path) -> None:
-    """One statedir, three instances of two kinds."""
+def test_embedded_and_real_brokers_read_each_others_statedir(system_flux: str, tmp_path: Path) -> None:
     ours = Engine("embedded", os.environ.get("PATH", os.defpath))
     script = "set -e; {}; flux kvs put large=$(printf '%01000d' {}) small={}; flux kvs put -A -r log={}"
     statedir = f"-Sstatedir={tmp_path}"

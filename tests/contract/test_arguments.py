@@ -195,7 +195,7 @@ def declared_form(parameter):
 
 
 def test_list_tuple_and_generator_agree(check):
-    """A form that the annotation does not allow may be rejected, but must not mean something else."""
+    """Sequence parameters give the same result for each type, or reject a type that is not in their annotation."""
     for signature, parameter in check.each("forms", "list", "tuple"):
         what, values = (
             f"{signature.name}.{parameter.name}",

@@ -24,7 +24,10 @@ def job(flux):
 
 
 def test_iterable_classes_define_in():
-    """Otherwise Python compares with each item. For Events that never ends, so it raises TimeoutError."""
+    """Every public iterable class except ``Events`` defines ``__contains__``.
+
+    Without it, ``in`` compares with each item. For ``Events`` that never finishes, so it raises TimeoutError.
+    """
     kinds = [each for each in surface.classes() if not issubclass(each, _BY_PYTHON)]
     iterable = [each for each in kinds if hasattr(each, "__iter__") or hasattr(each, "__getitem__")]
     assert [each for each in iterable if not hasattr(each, "__contains__")] == [pytest_flux.Events]

@@ -117,8 +117,8 @@ def test_a_day_that_ends_at_once() -> None:
 
 
 @pytest.mark.slow
-def test_a_day_that_ends_early(notices) -> None:
-    """The tested code lives on, in its own time."""
+def test_virtual_time_continues_after_the_instance_expires(notices) -> None:
+    """Requests fail after the expiry, sleeps still advance the clock, and a later fault is reported as missed."""
     with bad_day(expire(at="1h"), drain(rank=1, at="2h")).instance() as flux:
         job, begin = flux.submit_mock("3h"), time.time()
         time.sleep(3599)
@@ -139,8 +139,7 @@ def test_a_day_that_ends_early(notices) -> None:
 
 
 @pytest.mark.slow
-def test_faults_that_overlap() -> None:
-    """The damage remains until the last of them ends."""
+def test_overlapping_faults_stay_in_effect_until_the_last_one_ends() -> None:
     day = bad_day(
         drain(rank=0, at="1m"), hold(job=2, at="1m"), drain(rank=0, at="2m", lasts="5m"), hold(job=2, at="3m"), size=1
     )

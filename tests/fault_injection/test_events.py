@@ -132,8 +132,8 @@ def test_conditions_are_checked_after_the_last_event():
         flux.submit_mock("1h", status=1).wait()
 
 
-def test_a_condition_that_breaks_while_the_last_check_begins(monkeypatch):
-    """The watcher finds the condition broken, and removes it, after check() has looked for errors."""
+def test_check_raises_if_the_watcher_finds_a_broken_condition_meanwhile(monkeypatch):
+    """The watcher thread removes the broken condition after ``check()`` has already looked for recorded errors."""
     with pytest_flux.start(broker="embedded", clock="manual") as flux:
         faults = flux.faults
         faults.always(lambda flux: not flux.client.jobs.list())
@@ -219,8 +219,8 @@ def test_outside_pytest_they_are_warnings(monkeypatch):
 
 
 @pytest.mark.slow
-def test_faults_at_the_same_instant():
-    """Each job starts, or is submitted, because the previous one was killed."""
+def test_consecutive_kill_faults_all_fire_at_the_same_instant():
+    """Each job starts, or is submitted, when the previous one is killed. No virtual time passes between the kills."""
     with bad_day(*(kill(job=number) for number in range(1, 5)), size=1).instance() as flux:
         start = time.time()
         queued = [flux.submit_mock("1h", nodes=1, exclusive=True) for _ in range(2)]

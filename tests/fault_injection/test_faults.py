@@ -183,7 +183,7 @@ def test_faults_of_nodes_and_queues(engine: str) -> None:
 
 @pytest.mark.slow
 def test_a_fault_that_was_undone_happens_again(engine: str) -> None:
-    """Although the first one still lasts."""
+    """A rank that the test has undrained is drained by a new fault, although the first fault is still active."""
     with pytest_flux.start(2, broker=engine) as flux:
         flux.faults.add(stop_queue(lasts=None))
         job = flux.submit(["true"], urgency=20)
@@ -198,8 +198,8 @@ def test_a_fault_that_was_undone_happens_again(engine: str) -> None:
         assert job.info()["urgency"] == 20
 
 
-def test_delays_that_overlap() -> None:
-    """The process follows the time of the instance only after the delays have begun."""
+def test_the_latest_active_slow_fault_sets_the_delay() -> None:
+    """Two ``slow`` faults overlap, and both start before the process follows the clock of the instance."""
     pytest.importorskip("time_machine")
     with pytest_flux.start(broker="embedded", clock="manual") as flux, pytest_flux.Flux(flux.uri) as tested:
         flux.faults.add(slow(by="30s", lasts="2h"), slow(by="10s", lasts="1h"))

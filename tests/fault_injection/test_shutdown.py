@@ -175,8 +175,8 @@ def test_a_program_counts_without_subprocess(flux_instance_factory):
 
 
 @pytest.mark.parametrize("error", [ValueError, KeyboardInterrupt, pytest.fail.Exception])
-def test_what_the_last_check_does_not_excuse(flux_instance_factory, error):
-    """Neither a program of the condition, nor an error that the test is handling, is an excuse there."""
+def test_check_propagates_the_error_of_a_condition_after_rank_0_has_died(flux_instance_factory, error):
+    """This holds even if the condition has run a program and the test is handling a ``FluxError``."""
     flux, main = flux_instance_factory(broker="embedded"), threading.current_thread()
 
     def condition(flux):

@@ -65,7 +65,7 @@ def test_pedantic_option_with_start(pytester, run_pytest):
 
 
 def test_advice_adds_no_field_to_a_finding():
-    """Programs unpack findings, and earlier releases read them from the log by position."""
+    """``Finding`` gains no field: programs unpack it, and earlier releases read it from the log by position."""
     assert Finding._fields[9:] == ("is_blamed",)
 
 

@@ -188,7 +188,7 @@ def test_mocks_of_re_see_no_call(table, record):
 
 
 def test_ordinary_entries_have_the_fields_of_release_1_1(table, record, tmp_path):
-    """Otherwise, a tool whose Python has that release cannot read the table, and its failed requests are lost."""
+    """An entry in the table of failed calls has 8 fields, so that a tool that uses release 1.1 can still read it."""
     record("flux tree")
     [row] = json.loads((tmp_path / "pytest-flux-failed-calls").read_text().partition("\n")[0])
     assert len(row) == 8

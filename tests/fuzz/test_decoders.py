@@ -60,8 +60,10 @@ def change(data: bytes, chance: random.Random) -> bytes:
 
 @pytest.mark.parametrize("count", COUNTS)
 @pytest.mark.parametrize(("decode", "seeds"), DECODERS.values(), ids=DECODERS)
-def test_decoder(decode: Callable[[bytes], object], seeds: list[bytes], count: int) -> None:
-    """What is accepted is changed further."""
+def test_decoder_raises_only_value_error_and_uses_bounded_memory(
+    decode: Callable[[bytes], object], seeds: list[bytes], count: int
+) -> None:
+    """The inputs are random mutations of valid messages. Accepted inputs are mutated further."""
     peak = _peak()
     chance = random.Random(count)
     pool = list(seeds)

@@ -101,8 +101,8 @@ def _attack(path: str, data: bytes) -> None:
 
 @pytest.mark.parametrize("count", SOCKET_COUNTS)
 @pytest.mark.parametrize("name", ["local-0", "local-1", "tbon-0", "start"])
-def test_sockets_of_an_instance(instance: FluxInstance, name: str, count: int) -> None:
-    """Whatever a client sends, others are served, and the processes stay and do not grow."""
+def test_instance_survives_malformed_frames_on_its_sockets(instance: FluxInstance, name: str, count: int) -> None:
+    """Afterwards, a new client is served, the overlay is healthy, and the brokers' memory has stayed bounded."""
     path = f"{instance.rundir}/{name}"
     pids = [int(instance.rpc("attr.get", {"name": "broker.pid"}, rank=rank)["value"]) for rank in range(2)]
     before = sum(psutil.Process(pid).memory_info().rss for pid in pids)

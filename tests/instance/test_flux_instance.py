@@ -249,8 +249,8 @@ def test_limit_of_a_wait_is_for_all_events_together(outside: pytest_flux.FluxIns
         watch()
 
 
-def test_waiting_for_a_status_leaves_no_stream(outside: pytest_flux.FluxInstance) -> None:
-    """Flux would send an answer at every change, until the connection is closed."""
+def test_wait_status_leaves_no_streaming_request_open(outside: pytest_flux.FluxInstance) -> None:
+    """Otherwise, Flux would send a response at every status change until the connection is closed."""
     # On this connection, tests before may still wait for answers.
     outside.close_connection()
     outside.wait_status("full")

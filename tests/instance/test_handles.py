@@ -115,8 +115,8 @@ def test_a_killed_broker_is_not_running_in_any_thread(engine, flux_instance_fact
         assert not any(pool.map(lambda broker: broker.is_running, flux.brokers * 2))
 
 
-def test_wait_status_of_ranks_that_are_gone(engine, flux_instance_factory):
-    """Rank 1 has the children 3 and 4, and rank 2 the child 5."""
+def test_wait_status_distinguishes_lost_from_offline_ranks(engine, flux_instance_factory):
+    """A killed rank and its child are lost; a terminated rank is offline. Rank 5 is the child of rank 2."""
     flux = flux_instance_factory(6, broker=engine, exit_mode="leader", attrs={"tbon.topo": "kary:2"})
     for rank in 0, 3:
         with pytest.raises(TimeoutError, match=f"rank {rank} not lost within 0 s: it is full"):

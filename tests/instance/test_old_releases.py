@@ -150,7 +150,7 @@ def test_conf_that_no_file_can_replace_needs_the_embedded_broker(install, versio
 
 @pytest.mark.slow
 def test_the_spooler_keeps_no_descriptor_of_rc1(tmp_path):
-    """Older brokers leak pipes to rc1, and wait for their end, as `cat` does here."""
+    """Older brokers leak pipes to rc1 and wait for EOF, as ``cat`` does here, so the spooler must close them."""
     script = Path(EMBEDDED_BROKER).parent / "archive/rc1.d/spool-jobs"
     rc1 = f"PYTEST_FLUX_ARCHIVER={PYTHON} PYTEST_FLUX_SPOOL={tmp_path} {shlex.quote(str(script))} 7>&1 | cat"
     with pytest_flux.start(broker="embedded") as flux:

@@ -9,8 +9,8 @@ import psutil
 from pytest_flux.instance.ownership import identify
 
 
-def test_a_process_that_nobody_has_reaped_has_ended() -> None:
-    """As in containers whose init does not reap."""
+def test_a_zombie_process_counts_as_exited() -> None:
+    """Zombies persist in containers whose init process does not reap them."""
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
         owner = identify(process.pid)
         assert not owner.wait_for_end(0.01)

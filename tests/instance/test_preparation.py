@@ -9,8 +9,8 @@ import pytest_flux
 from pytest_flux.protocol.resource_set import ResourceSet
 
 
-def test_the_personality_job_has_cores_that_are_made_up() -> None:
-    """However many cores the machine has: the broker must have read the R that was written for it."""
+def test_the_job_personality_has_two_fake_cores_per_node() -> None:
+    """The broker uses the R file that was generated for it, regardless of the machine's core count."""
     with pytest_flux.start(size=2, broker="embedded", personality="job") as flux:
         path = flux.rpc("config.get", {})["resource"]["path"]
         with open(path, encoding="utf-8") as file:

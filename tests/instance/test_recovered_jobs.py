@@ -115,7 +115,7 @@ def test_the_personality_job_leaves_saved_jobs_alone(engine, crashed):
 
 @pytest.mark.system_flux
 def test_the_personality_job_respects_the_switch_for_the_cleanup(system_flux, tmp_path, monkeypatch):
-    """Every release has the switch, although the script that reads it differs."""
+    """With ``FLUX_DISABLE_JOB_CLEANUP``, a running job is not canceled at shutdown, on any flux-core release."""
     monkeypatch.setenv("FLUX_DISABLE_JOB_CLEANUP", "1")
     with pytest_flux.start(broker=system_flux, personality="job", statedir=tmp_path) as flux:
         flux.run("flux submit --setattr=system.exec.test.run_duration=600s --wait-event=start true", check=True)

@@ -21,8 +21,8 @@ CONF: dict[str, Any] = {
 }
 
 
-def test_every_configuration_arrives() -> None:
-    """Empty tables, lists of tables, names with periods."""
+def test_conf_reaches_the_broker_unchanged() -> None:
+    """The configuration includes empty tables, lists of tables, and keys that contain periods."""
     options = [f"--conf={text}" for text in Settings(conf=CONF).spec().conf]
     command = (sys.executable, "-m", "pytest_flux.launcher.flux_start", "--broker=embedded", *options)
     read = (sys.executable, "-m", "pytest_flux.embedded.commands.flux", "config", "get")

@@ -154,7 +154,10 @@ while running:
 
 @pytest.mark.slow
 def test_start_after_an_interrupted_one(tmp_path: Path) -> None:
-    """The new fork server also ends the programs that the first one knew, if this process is killed."""
+    """After ^C interrupts ``start()``, the next call succeeds with a new fork server.
+
+    If the test process is then killed, the new server also kills the programs that the first server tracked.
+    """
     done = run(
         """
 import os, signal, psutil, pytest_flux
@@ -184,7 +187,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 
 
 def test_interrupted_start_of_the_fork_server(tmp_path: Path) -> None:
-    """^C comes when the server has been forked, and Python does not know its process id yet."""
+    """No child process is left if ^C arrives after the fork of the server, but before Python has stored its pid."""
     done = run(
         """
 import signal, sys, psutil, pytest_flux
@@ -246,7 +249,10 @@ except KeyboardInterrupt:
 @pytest.mark.parametrize("place", ["start", "wait_rundir", "dump"])
 @pytest.mark.slow
 def test_interrupted_start_for_later_runs_leaves_nothing(tmp_path: Path, place: str) -> None:
-    """An instance without a lifeline, which only its record could end. ^C comes when a function returns."""
+    """^C during the start of a persistent instance leaves neither a process nor a record in the store.
+
+    Such an instance has no lifeline, so without a record nothing could stop it.
+    """
     done = run(
         f"""
 import sys

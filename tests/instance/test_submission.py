@@ -38,7 +38,7 @@ def test_text_is_run_by_a_shell(flux: pytest_flux.FluxInstance, tmp_path: Path) 
 
 @pytest.mark.parametrize("how", [{}, {"environment": dict(os.environ)}], ids=["default", "given"])
 def test_jobs_find_flux(flux: pytest_flux.FluxInstance, how: SubmitKeywords) -> None:
-    """Although the PATH of this process has none: where Flux is installed, they find it, too."""
+    """A job can run ``flux`` even if the command is not on the ``PATH`` of the submitting process."""
     assert flux.submit(["flux", "getattr", "size"], **how).output().stdout == b"2\n"
 
 
@@ -72,8 +72,7 @@ def test_names_of_the_command_line_and_of_jobspec() -> None:
     assert Submission(["true"], {"urgency": 0, "flags": "debug,waitable"}).flags == 6
 
 
-def test_each_node_has_a_task(flux: pytest_flux.FluxInstance) -> None:
-    """As with `flux submit -N2`."""
+def test_submit_with_nodes_runs_one_task_per_node(flux: pytest_flux.FluxInstance) -> None:
     assert sorted(flux.submit("flux getattr rank", nodes=2).output().stdout.split()) == [b"0", b"1"]
 
 

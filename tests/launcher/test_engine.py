@@ -175,8 +175,8 @@ def test_a_flux_that_hangs(tmp_path: Path, embedded: Path, monkeypatch: pytest.M
     assert time.monotonic() - started < 30
 
 
-def test_inside_of_an_embedded_instance(tmp_path: Path, embedded: Path) -> None:
-    """Its brokers have the package's directory as search path, and its own `flux` comes first on PATH."""
+def test_find_engine_inside_an_embedded_instance(tmp_path: Path, embedded: Path) -> None:
+    """``auto`` selects the embedded broker, whose ``flux`` is first on PATH; ``system`` still finds flux-core."""
     exec_path = f"FLUX_EXEC_PATH={embedded.parent}"
     executable(tmp_path / "rundir" / "bin" / "flux", f'#!/bin/sh\nexport {exec_path}\nexec "$@"\n')
     broker = install(tmp_path / "opt")
@@ -235,8 +235,7 @@ def test_no_system_broker(tmp_path: Path, embedded: Path) -> None:
 
 
 @pytest.mark.system_flux
-def test_the_environment_of_real_brokers(system_flux: str, tmp_path: Path) -> None:
-    """What the real `flux start` gives to a broker is what our engine gives to it."""
+def test_engine_gives_brokers_the_same_environment_as_the_real_flux_start(system_flux: str, tmp_path: Path) -> None:
     own = executable(tmp_path / "flux-broker", f"#!/bin/sh\nexec /usr/bin/env -0 > {tmp_path}/environ\n")
     path = path_with(Path(system_flux).parent, FLUX_EXEC_PATH_PREPEND=str(own.parent), LD_PRELOAD="")
     pid = os.posix_spawn(system_flux, ["flux", "start", "true"], path)

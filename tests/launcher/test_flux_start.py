@@ -152,7 +152,7 @@ def test_enough_recordings_are_replayed() -> None:
 @pytest.mark.system_flux
 @pytest.mark.since("0.84", "its options and their abbreviations are others")
 def test_output_matches_the_real_flux_start(args: list[str | bytes], place: Place, system_flux: str) -> None:
-    """With a real Flux at hand: what was never recorded. Its broker path is what both shall show."""
+    """Exit code and output match those of the installed ``flux start``, for arguments that have no recording."""
     environ = {"PATH": f"{os.path.dirname(system_flux)}:/usr/bin:/bin", "TMPDIR": str(place.temporary)}
     place.environ.pop("FLUX_EXEC_PATH")
     finished = subprocess.run(

@@ -35,7 +35,7 @@ def test_page_of_a_command(engine: str, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_hangup_reaches_the_command(tmp_path: Path) -> None:
-    """SIGTERM ends the instance in order: its command gets SIGHUP, and the page is written before the end."""
+    """On SIGTERM, the launcher sends SIGHUP to the initial program and writes the HTML report before it exits."""
     fifo = tmp_path / "fifo"
     os.mkfifo(fifo)
     argv = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "-s2", "--broker=embedded", "--report=page.html"]

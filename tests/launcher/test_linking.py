@@ -193,7 +193,10 @@ def python_without_the_wheel(place: Path) -> str:
 
 @pytest.mark.slow
 def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
-    """With a wheel that stands for PyPI's: its Python files, a C module that cannot be loaded, and more."""
+    """``--install-bindings`` installs usable bindings from a flux-python wheel that was built for another platform.
+
+    It verifies the hash and tolerates concurrent runs. The fake wheel has a C module that cannot be loaded.
+    """
     # Neither the newest Python that it could be for, nor the one that runs this.
     version = "cp313" if sys.version_info.minor != 13 else "cp312"
     info = f"flux_python-{python_path.FLUX_PYTHON}.dist-info"
@@ -239,7 +242,7 @@ def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
 
 @pytest.mark.slow
 def test_bindings_of_an_earlier_release_survive_a_change_of_home(machine: Machine, flux_python: str) -> None:
-    """They are only in the user's data directory."""
+    """Bindings that are installed only in the user's data directory still work after a test changes ``HOME``."""
     python = python_without_the_wheel(machine.home / "venv")
     files = Path(python_path.installed_files(machine.environ))
     files.mkdir(parents=True)

@@ -199,8 +199,8 @@ def test_removal_by_another_process(here: Path) -> None:
 
 
 @pytest.mark.forks
-def test_removal_by_several_at_once(here: Path) -> None:
-    """As when a supervisor and whoever watches it both clean up."""
+def test_concurrent_removals_of_a_rundir_all_succeed(here: Path) -> None:
+    """A supervisor and the process that watches it may both clean up."""
     rundir = prepare_rundir(LaunchSpec(size=1))
     for number in range(20):
         os.mkdir(f"{rundir.path}/{number}")

@@ -66,7 +66,7 @@ def test_places_for_temporary_files(place: Path, name: str) -> None:
 
 @pytest.mark.slow
 def test_batch_jobs_below_a_place_with_a_blank(place: Path) -> None:
-    """Their scripts are there."""
+    """``flux batch`` works if ``TMPDIR``, where the job script is stored, contains a space."""
     (place / "with a blank").mkdir()
     program = (
         "flux batch -n1 --output=out --wrap flux getattr size >id && flux job attach $(cat id) 2>/dev/null; cat out"
@@ -92,7 +92,7 @@ def test_modules_in_the_current_directory_are_not_imported(place: Path) -> None:
 
 @pytest.mark.slow
 def test_modules_on_pythonpath_are_for_jobs(place: Path) -> None:
-    """The current directory is on the path as well."""
+    """Modules on ``PYTHONPATH`` or in the cwd that shadow the standard library affect jobs, but not Flux itself."""
     for name in ("resource", "signal", "json", "socket", "subprocess"):
         (place / f"{name}.py").write_text(f"print('the {name} of the user')")
     program = 'flux run "$0" -c "import resource"; flux exec -r1 "$0" -c "import json"; flux run true'

@@ -103,7 +103,7 @@ def test_stand_ins_with_noexec(pytester, short_path):
 
 @pytest.mark.slow
 def test_only_the_users_statedir_needs_locks(no_locks, tmp_path):
-    """Our own databases: that of a nested instance, of an opened dump, and the copy of a statedir."""
+    """Without file locks, nested instances and recovery from a dump or a copy work; using a statedir is rejected."""
     no_locks["NO_LOCKS"] = str(errno.ENOLCK)
     state, dump = tmp_path / "state", tmp_path / "dump.tar"
     state.mkdir()

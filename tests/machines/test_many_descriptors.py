@@ -27,7 +27,7 @@ def uses_select(node):
 
 
 def test_select_is_used_only_for_standard_streams():
-    """Use ``select.poll`` or ``system/current_process.py:is_readable`` instead."""
+    """``select()`` fails for descriptors above 1023. Use ``select.poll`` or ``current_process.is_readable``."""
     package, found = Path(pytest_flux.__file__).parent, []
     for path in package.rglob("*.py"):
         source = path.read_text(encoding="utf-8")

@@ -65,7 +65,10 @@ def test_racy_job_fails_while_the_test_moves_time(flux_instance, tmp_path):
 @pytest.mark.skipif(not has_proc(), reason="needs /proc")
 @pytest.mark.parametrize("call", ["wait_all", "advance", "follow", "follow processes"])
 def test_delay_ends_before_its_limit(flux_instance, call):
-    """Only real time shows why a delay has ended. One attempt within the limit is proof."""
+    """Advancing the virtual clock ends a nested instance's pedantic delay before its real-time limit expires.
+
+    Only the elapsed real time shows why the delay ended, so one fast attempt out of three is enough.
+    """
 
     def measure():
         job = flux_instance.submit(["flux", "start", "true"])

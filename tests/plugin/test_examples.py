@@ -73,7 +73,7 @@ def test_starter(pytester):
 
 @pytest.mark.slow
 def test_starter_notices_a_misspelled_option(pytester, run_pytest):
-    """Even the test that expects a rejection fails, because the reason is another one."""
+    """The starter's test that expects a rejected job fails if the rejection is caused by a misspelled option."""
     write_starter(pytester.path)
     tool = pytester.path / "tool.py"
     tool.write_text(tool.read_text().replace('"-N4"', '"--nodez=4"'))
@@ -118,7 +118,7 @@ def _pages():
 @pytest.mark.parametrize("page", list(_pages()))
 @pytest.mark.slow
 def test_snippets(pytester, run_pytest, page, engine, monkeypatch):
-    """The snippets of a page make up a project, whose tests pass on every engine or are skipped with a reason."""
+    """The code examples of each documentation page form a project whose tests pass or skip on every engine."""
     files = write_snippets(page, pytester.path)
     if any("sandbox=" in text for text in files.values()) and lacks("bubblewrap"):
         pytest.skip("this system lacks bubblewrap")

@@ -289,7 +289,7 @@ def test_data_waits_in_memory_while_the_disk_is_full(tmp_path: Path) -> None:
 
 
 def test_a_full_disk_cuts_the_peer_off_at_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The peer is lost, and nobody else."""
+    """If the spool file cannot be written, the stream closes once its unread data exceeds the memory limit."""
     monkeypatch.setattr("pytest_flux.reactor.stream.UNREAD_ON_FULL_DISK", 200_000)
     reactor = Reactor()
     ours, peer = socket.socketpair()

@@ -94,8 +94,8 @@ def test_a_very_short_period_comes_to_an_end(stage: Stage) -> None:
     assert stage.seen == [("beat", 1.0)]
 
 
-def test_timers_in_a_thousand_years(stage: Stage) -> None:
-    """Where a float of seconds cannot tell microseconds from each other."""
+def test_timers_fire_a_thousand_years_ahead(stage: Stage) -> None:
+    """At that distance, a float of seconds cannot resolve microseconds."""
     far = 1000 * 365.25 * 86400 + 1e-6
     for number in range(3):
         stage.clock.call_later(far + number * 0.1, stage.note("late"))
@@ -103,8 +103,7 @@ def test_timers_in_a_thousand_years(stage: Stage) -> None:
     assert len(stage.seen) == 3
 
 
-def test_moments_are_exact(stage: Stage) -> None:
-    """Ten times a tenth of a second is a second, which is not so for floats."""
+def test_timer_fires_exactly_after_ten_steps_of_a_tenth_of_a_second(stage: Stage) -> None:
     stage.clock.call_later(1.0, stage.note("second"))
     for tenth in range(1, 11):
         assert stage.seen == []

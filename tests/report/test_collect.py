@@ -77,7 +77,6 @@ def test_a_rank_is_dead() -> None:
 
 @pytest.mark.slow
 def test_a_suspended_rank_times_out_and_the_rest_is_collected() -> None:
-    """A rank that is stopped costs no more than the total_timeout, and the rest is there."""
     with pytest_flux.start(size=2, broker="embedded") as instance:
         instance.brokers[1].stop()
         began = time.monotonic()

@@ -59,7 +59,7 @@ def test_programs_are_not_overwritten(tmp_path, name, text, mode):
 
 @pytest.mark.parametrize(("name", "text"), [("report", "<html>"), ("report.txt", "old"), ("report.html", "old")])
 def test_an_executable_document_is_replaced(tmp_path, name, text):
-    """On some file systems, every file is executable."""
+    """The report overwrites an old document even if it is executable, because on some file systems every file is."""
     (path := tmp_path / name).write_text(text)
     path.chmod(0o755)
     page.write(str(path), {})

@@ -133,7 +133,7 @@ def test_stand_in_is_not_taken_for_bubblewrap(tmp_path):
 
 
 def test_socket_is_masked_in_a_rebuilt_directory(project, storage, monkeypatch):
-    """bubblewrap 0.4 cannot mount anything on a socket, so the socket must not be in the view."""
+    """The sandbox hides a socket by rebuilding its directory, because bubblewrap 0.4 cannot mount over a socket."""
     monkeypatch.chdir(project)
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind("local")

@@ -26,7 +26,7 @@ instance = flux_instance(broker="embedded", clock="manual", conf={"exec": {"kill
 
 @pytest.mark.slow
 def test_time_does_not_move_on_after_a_timeout(instance: FluxInstance, tmp_path: Path, monkeypatch) -> None:
-    """A job that ignores signals holds time. When it ends at last, nobody waits for `advance` any more."""
+    """After ``advance()`` times out on a job that ignores signals, the clock stays put when the job finishes."""
     ready = tmp_path / "ready"
     os.mkfifo(ready)
     job = instance.submit(f"trap '' TERM ALRM; echo >{shlex.quote(str(ready))}; exec sleep inf", time_limit="1h")
@@ -56,7 +56,7 @@ def test_the_limit_of_run_until_is_inclusive(instance: FluxInstance, seconds: fl
 
 @pytest.mark.slow
 def test_the_sleep_command_ends_on_the_clock(instance: FluxInstance) -> None:
-    """A sleep that only ended in real time would take a day."""
+    """A ``sleep 1d`` job finishes when the virtual clock has advanced by one day."""
     job = instance.submit(["sleep", "1d"])
     job.wait("RUN")
     instance.clock.advance("23h")
@@ -89,8 +89,7 @@ def test_wait_all_names_the_process_that_holds_the_clock(instance: FluxInstance,
 
 
 @pytest.mark.slow
-def test_after_the_last_date(instance: FluxInstance) -> None:
-    """A timer may be due after the year 9999, and the clock can get there."""
+def test_clock_methods_return_datetime_max_after_the_year_9999(instance: FluxInstance) -> None:
     last = datetime.max.replace(tzinfo=timezone.utc)
     job = instance.submit_mock(1e12)
     assert instance.clock.next_event() == last
@@ -100,8 +99,8 @@ def test_after_the_last_date(instance: FluxInstance) -> None:
     assert instance.run("flux clock now").stdout == "33688-09-26T01:46:40+00:00\n"
 
 
-def test_a_dead_instance_can_be_shown() -> None:
-    """pytest shows the clock in its report of a test that has killed rank 0, say."""
+def test_repr_of_the_clock_works_after_the_instance_has_died() -> None:
+    """pytest calls ``repr()`` on the clock when it reports a test that has killed rank 0, for example."""
     with pytest_flux.start(broker="embedded", clock="manual", attrs={"clock.start": "2030-01-31"}) as instance:
         clock = instance.clock
         clock.advance("1d")
@@ -136,7 +135,10 @@ def test_the_condition_of_run_until_may_submit_jobs(instance: FluxInstance) -> N
 @pytest.mark.parametrize("held", [0, 0.2])
 @pytest.mark.parametrize("mode", ["alone", "follow", "thread"])
 def test_run_until_sees_what_happens_just_after_a_check(instance, tmp_path, mode, held):
-    """A job holds time until it ends, after ``held`` seconds. Its successor is only running before the next jump."""
+    """``run_until()`` checks again before it jumps, so it sees a job that started just after the previous check.
+
+    The first job holds the clock for ``held`` seconds. The second job is running only until the next jump.
+    """
     flag, clock, is_over = tmp_path / "flag", instance.clock, threading.Event()
     first = instance.submit(["sh", "-c", 'while [ ! -e "$0" ]; do :; done', flag])
     second = instance.submit_mock("1h", dependency=f"afterok:{first.id}")
@@ -184,7 +186,7 @@ def test_the_condition_of_run_until_may_submit_a_job_after_a_process(instance: F
 
 @pytest.mark.slow
 def test_the_condition_of_run_until_may_ask_a_process_of_a_job(instance: FluxInstance, tmp_path: Path) -> None:
-    """The process has run during each check, which must not keep time from jumping."""
+    """The clock still jumps if the condition makes a job's process run during each check."""
     os.mkfifo(tmp_path / "questions")
     os.mkfifo(tmp_path / "answers")
     worker = "while read -r _ <&3; do if [ -e done ]; then echo yes; else echo no; fi; done 3<questions >answers"
@@ -265,7 +267,7 @@ def test_a_job_that_waits_for_time_says_so(instance: FluxInstance) -> None:
 
 @pytest.mark.slow
 def test_a_dump_has_the_time_of_the_instance(instance: FluxInstance, tmp_path: Path) -> None:
-    """So an instance that begins with it goes on from there."""
+    """An instance that is recovered from a dump resumes at the virtual time at which the dump was made."""
     job = instance.submit_mock("10h", time_limit="20h")
     instance.clock.advance("3h")
     instance.run(["flux", "dump", "--quiet", str(tmp_path / "dump.tar")], check=True)

@@ -80,7 +80,7 @@ def test_flux_executor_with_an_earlier_job_shuts_down_in_the_block(instance):
 @pytest.mark.slow
 @pytest.mark.parametrize("context", [nullcontext(), waiting.real_time], ids=["in the test", "in our code"])
 def test_an_idle_flux_executor_shuts_down_without_the_clock(instance, context):
-    """The garbage collector may shut down the executor of an earlier test anywhere."""
+    """Shutting down an idle executor takes no virtual time. The garbage collector may trigger it anywhere."""
     with flux_executor(instance) as (_, shutdown), instance.clock.follow():
         begin = time.time()
         with context:

@@ -34,8 +34,8 @@ def now() -> datetime:
 
 
 @pytest.mark.slow
-def test_clocks(instance: FluxInstance) -> None:
-    """Also those that were imported by name, as here."""
+def test_follow_patches_the_time_functions_and_restores_them(instance: FluxInstance) -> None:
+    """Inside ``follow()``, even functions that were imported with ``from time import ...`` use the virtual clock."""
     real, clocks = time.time(), (time.sleep, threading.Thread.start)
     with instance.clock.follow():
         begin, started = now(), monotonic()
@@ -117,7 +117,10 @@ def test_a_poll_that_cannot_have_a_new_answer_sends_no_request(instance: FluxIns
 
 @pytest.mark.slow
 def test_a_finalizer_may_wait_at_any_point_of_a_wait(instance: FluxInstance) -> None:
-    """A profile function stands in for the garbage collector."""
+    """A finalizer that blocks on another thread during ``sleep()`` causes no deadlock, wherever it interrupts.
+
+    A profile function simulates the garbage collector.
+    """
     requests, served = queue.Queue(), []
 
     def serve() -> None:
@@ -170,8 +173,8 @@ def test_a_tool_that_polls_sees_each_minute(instance: FluxInstance) -> None:
 
 
 @pytest.mark.slow
-def test_threads_that_poll_look_less_often_if_nothing_happens(instance: FluxInstance) -> None:
-    """Also if another one looks every few seconds."""
+def test_stretch_lengthens_short_polling_sleeps(instance: FluxInstance) -> None:
+    """A 10 ms loop polls fewer than 2,000 times in 12 idle hours, even if another thread polls every 5 seconds."""
     with instance.clock.follow(stretch=True):
         end, looks = monotonic() + 12 * 3600, 0
 
@@ -190,7 +193,6 @@ def test_threads_that_poll_look_less_often_if_nothing_happens(instance: FluxInst
 
 @pytest.mark.slow
 def test_sleeps_of_one_second_are_not_stretched(instance: FluxInstance) -> None:
-    """Only shorter waits are stretched."""
     with instance.clock.follow(stretch=True):
         begin = now()
         for _ in range(2000):
@@ -221,8 +223,8 @@ def test_threads(instance: FluxInstance) -> None:
 
 
 @pytest.mark.slow
-def test_a_thread_outlives_the_statement(instance: FluxInstance) -> None:
-    """Its deadlines are hours away on the real clock."""
+def test_a_thread_started_inside_follow_can_finish_after_the_block(instance: FluxInstance) -> None:
+    """Its timeouts must still expire, although its virtual deadlines are hours ahead of the real clock."""
     stop, nothing = threading.Event(), queue.Queue[None]()
 
     def work() -> None:
@@ -254,8 +256,8 @@ def test_the_end_of_the_block_does_not_end_a_wait(instance: FluxInstance) -> Non
     assert late.is_set()
 
 
-def test_an_error_while_a_thread_begins(instance: FluxInstance) -> None:
-    """The thread runs all the same, and its end does not end the replacement of the clocks."""
+def test_an_error_during_thread_start_leaves_the_clock_patched(instance: FluxInstance) -> None:
+    """The thread still runs in virtual time, and ``time.sleep`` is restored only when ``follow()`` exits."""
     original = time.sleep
     with instance.clock.follow():
         thread = threading.Thread(target=sleep, args=(3600,))
@@ -284,8 +286,8 @@ def test_asyncio(instance: FluxInstance) -> None:
 
 
 @pytest.mark.needs("exact processor time")
-def test_zmq(instance: FluxInstance) -> None:
-    """pyzmq waits in C, as do its polls."""
+def test_zmq_polls_and_receive_timeouts_use_virtual_time(instance: FluxInstance) -> None:
+    """pyzmq blocks in C code, not in the standard library's functions."""
     zmq = pytest.importorskip("zmq")
     with instance.clock.follow(), zmq.Context() as context:
         begin, server, client = now(), context.socket(zmq.PAIR), context.socket(zmq.PAIR)
@@ -313,8 +315,7 @@ def test_zmq(instance: FluxInstance) -> None:
 
 
 @pytest.mark.slow
-def test_programs(instance: FluxInstance) -> None:
-    """Time stands still while a program starts, and moves on when it waits for the instance."""
+def test_time_stops_while_a_subprocess_starts_and_advances_while_it_waits_for_a_job(instance: FluxInstance) -> None:
     with instance.clock.follow():
         begin = now()
         jobid = subprocess.check_output(["flux", "submit", "--mock=5h", "true"], env=instance.env, text=True).strip()
@@ -327,8 +328,8 @@ def test_programs(instance: FluxInstance) -> None:
 
 
 @pytest.mark.slow
-def test_waits_for_input_end_later_than_their_deadline(instance: FluxInstance) -> None:
-    """`multiprocessing` tries again until then."""
+def test_multiprocessing_wait_times_out_in_virtual_time(instance: FluxInstance) -> None:
+    """``multiprocessing`` retries until the clock is strictly later than its deadline."""
     reader, _writer = multiprocessing.Pipe()
     with instance.clock.follow():
         begin = monotonic()
@@ -359,8 +360,8 @@ def test_a_wait_without_end_fails(instance: FluxInstance) -> None:
 
 
 @pytest.mark.slow
-def test_idle_threads_of_an_older_pool_wait(instance: FluxInstance) -> None:
-    """Otherwise, this test would not end."""
+def test_idle_pool_threads_do_not_block_the_clock(instance: FluxInstance) -> None:
+    """With an idle pool from before ``follow()``, an endless wait raises NothingDue instead of hanging."""
     with ThreadPoolExecutor(2) as pool:
         with instance.clock.follow():
             assert pool.submit(now).result().year == 2000
@@ -383,7 +384,7 @@ def test_one_instance_at_a_time(instance: FluxInstance) -> None:
 
 @pytest.mark.slow
 def test_each_wait_fails_after_the_end_of_the_instance() -> None:
-    """Otherwise, a tool that tries again after each error would never end."""
+    """After rank 0 has died, every wait raises ConnectionError, so that retry loops cannot hang."""
     with start(broker="embedded", clock="manual") as flux, flux.clock.follow():
         flux.brokers[0].kill()
         flux.brokers[0].wait()

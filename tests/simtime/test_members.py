@@ -70,7 +70,7 @@ def test_the_waits_of_a_child_are_virtual(flux):
 
 @pytest.mark.slow
 def test_polling_does_not_involve_the_instance(flux, monkeypatch):
-    """A child moves time by itself, and the instance has caught up when the child acts."""
+    """A child that sleeps in a loop advances time locally; the instance catches up when the child queries it."""
     from pytest_flux.simtime.driving.members import Members
 
     if not os.path.exists("/proc/self/io"):
@@ -215,8 +215,11 @@ def test_a_child_can_use_time_machine(flux):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
-def test_multiprocessing(pytester, method):
-    """In a process of its own, because multiprocessing keeps its servers, here from before the block."""
+def test_multiprocessing_child_follows_clock(pytester, method):
+    """A child sleeps in virtual time, even if the servers of multiprocessing were started before ``follow()``.
+
+    The test runs in a subprocess because those servers stay until the interpreter exits.
+    """
     script = f"""
         import multiprocessing, time, pytest_flux
         def work(results):
@@ -257,7 +260,7 @@ def test_children_of_a_killed_test_return_to_real_time(tmp_path):
 
 @pytest.mark.slow
 def test_the_option_applies_to_an_inner_block(instance):
-    """A bad day follows the clock around the whole test."""
+    """With ``follow(processes=True)`` nested in ``follow()``, only children of the inner block use virtual time."""
     with instance.clock.follow():
         begin = time.monotonic()
         time.sleep(60)
@@ -478,7 +481,7 @@ def test_only_a_few_bare_seconds_around_python_guard_against_a_hang(flux):
 
 @pytest.mark.slow
 def test_a_wait_that_begins_as_the_process_leaves_the_clock_does_not_expire(flux):
-    """The thread of an alarm did that during exec(), so the alarm rang an hour early."""
+    """Regression test: an alarm's thread started to wait during ``exec()``, and the alarm fired an hour early."""
     script = """
         import threading
         from pytest_flux import simtime
@@ -564,7 +567,7 @@ def test_a_forked_child_does_not_declare_the_waits_of_its_parent(flux):
 
 @pytest.mark.slow
 def test_a_forked_child_can_join_the_threads_of_its_parent(flux):
-    """In many versions of Python, a child of multiprocessing does that with the threads of a pool when it exits."""
+    """``join()`` returns in the child. In many Python versions, multiprocessing children call it at exit."""
     script = """
         import os, threading
         thread = threading.Thread(target=threading.Event().wait, daemon=True)

@@ -143,7 +143,7 @@ def act_with_processes(other, log, begin, kind, times, does_real_work):
     ],
 )
 def test_order_with_processes_finalizers_and_two_instances(instance, tmp_path, seed):
-    """All kinds of actors at once. Each event is logged at its time, as an observer in the test sees it."""
+    """Randomly scheduled actors of all kinds log their events in order, each at its scheduled virtual time."""
     draw, log, kinds = random.Random(seed), tmp_path / "log", KINDS_WITH_PROCESSES
     times = draw.sample(range(1, 31), 2 * len(kinds))
     program = [(kind, sorted(times[2 * index :][:2]), draw.random() < 0.5) for index, kind in enumerate(kinds)]

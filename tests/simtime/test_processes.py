@@ -101,7 +101,7 @@ def test_a_real_sleep_beside_a_virtual_one(flux):
 @pytest.mark.slow
 @pytest.mark.needs("exact processor time")
 def test_a_thread_that_a_program_wakes_sees_the_new_time(flux, monkeypatch):
-    """Even if the OS is slow to run the thread that has moved the clock."""
+    """A thread that wakes when ``sleep 1h`` exits sees the advanced clock, even if the advancing thread is slow."""
     ask, begin = Link._ask, time.time()
 
     def ask_slowly(self, payload):
@@ -147,7 +147,7 @@ def test_a_polling_shell_script(flux):
 
 @pytest.mark.slow
 def test_the_test_wakes_before_a_task_that_sleeps_as_long(flux):
-    """As on a cluster, where the task starts later."""
+    """If the test and a job both sleep for 60 s, the test wakes first, as it would on a cluster."""
     job = flux.submit(["sleep", "60"])
     job.wait("RUN")
     time.sleep(60)
@@ -197,7 +197,10 @@ def test_a_shell_driver_gives_the_same_event_logs():
 
 @pytest.mark.slow
 def test_another_instance_does_not_slow_the_clock(pytester):
-    """In a process of its own, so that the fork server is started within follow()."""
+    """A fork server that is started inside ``follow()`` does not keep a one-day sleep from finishing.
+
+    The test runs in a subprocess so that no fork server exists beforehand.
+    """
     script = """
         import subprocess, time, pytest_flux
         from pytest_flux.launcher import forkserver

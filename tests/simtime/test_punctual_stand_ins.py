@@ -28,19 +28,16 @@ def batch(flux_instance, tmp_path):
     return run
 
 
-def test_beside_work_of_the_same_script(batch):
-    """A ``timeout`` does not limit a background command."""
+def test_stand_in_meets_its_timeout_beside_a_busy_background_command(batch):
     script = "bash work.sh & timeout 3 quick"
     assert batch(script) == 0
 
 
-def test_beside_a_busy_step(batch):
-    """A ``timeout`` does not limit a step that its command does not wait for."""
+def test_stand_in_meets_its_timeout_beside_a_busy_job_step(batch):
     script = "flux submit --wait-event=start bash work.sh; timeout 3 quick"
     assert batch(script) == 0
 
 
-def test_watchdog_beside_a_step_on_another_node(batch):
-    """The stand-in ends before its watchdog fires."""
+def test_stand_in_finishes_before_its_watchdog_beside_a_step_on_another_node(batch):
     script = "flux run --requires=rank:1 bash work.sh & quick & p=$!; (sleep 3; kill $p) & wait $p"
     assert batch(script, "-N2") == 0

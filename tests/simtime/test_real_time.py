@@ -58,8 +58,8 @@ def bound_sleep(sleep=time.sleep):
         pytest.param(lambda: subprocess.run(["/bin/sleep", str(SECONDS)], check=True), id="other process"),
     ],
 )
-def test_waits(flux, wait):
-    """Each takes real time, during which virtual time runs no faster."""
+def test_unpatched_waits_take_real_time(flux, wait):
+    """Virtual time advances no faster than real time during such a wait."""
     job = flux.submit_mock("1h")
     real, virtual = unpatched.time.monotonic(), time.monotonic()
     wait()
@@ -71,8 +71,8 @@ def test_waits(flux, wait):
 
 @pytest.mark.slow
 @pytest.mark.tools
-def test_uvloop(pytester):
-    """In a process of its own, because libuv never closes its signal pipe."""
+def test_uvloop_sleeps_in_real_time(pytester):
+    """The test runs in a subprocess because libuv never closes its signal pipe."""
     pytest.importorskip("uvloop")
     script = """
         import asyncio, os, time, pytest_flux, uvloop

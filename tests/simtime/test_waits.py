@@ -125,8 +125,11 @@ def test_time_jumps_while_a_thread_waits_for_the_lock_of_a_sleeping_one(clock):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
-def test_process_pool(pytester, method):
-    """In a process of its own, because multiprocessing keeps its servers until the interpreter exits."""
+def test_process_pool_works_inside_follow(pytester, method):
+    """Tasks return their results before a virtual timeout expires, with every start method.
+
+    The test runs in a subprocess because multiprocessing keeps its servers until the interpreter exits.
+    """
     script = f"""
         import concurrent.futures, multiprocessing, time, pytest_flux
         if __name__ == "__main__":
@@ -272,7 +275,7 @@ def test_flux_executor_does_not_race_with_the_test():
 
 @pytest.mark.slow
 def test_the_idle_polls_of_flux_executor_are_skipped():
-    """A month has 26 million of them. A job that a callback submits must still start on time."""
+    """The clock skips the executor's 26 million idle polls per month, yet a job from a callback starts on time."""
     conf = {"exec": {"mock": "30d"}}
     with start(broker="embedded", clock="manual", conf=conf) as flux, flux.environ(), flux.clock.follow():
         job = pytest.importorskip("flux.job")

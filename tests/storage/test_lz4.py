@@ -74,8 +74,7 @@ def test_an_empty_uncompressed_block_does_not_end_the_frame(frame, step):
 
 
 @given(TEXTS, st.data())
-def test_damage(text: bytes, data: st.DataObject) -> None:
-    """A damaged block is refused, or has other content, which its hash reveals."""
+def test_damaged_block_raises_protocol_error_or_stays_within_the_size_limit(text: bytes, data: st.DataObject) -> None:
     block = bytearray(compress_block(text))
     block[data.draw(st.integers(0, len(block) - 1))] = data.draw(st.integers(0, 255))
     del block[data.draw(st.integers(1, len(block))) :]

@@ -92,7 +92,7 @@ def test_the_recorded_archive_byte_by_byte() -> None:
 
 
 def test_headers_are_those_of_libarchive() -> None:
-    """Each header of the recorded archive comes out again, byte by byte."""
+    """Encoding each member of an archive that libarchive wrote reproduces its header byte for byte."""
     data, start = RECORDED.read_bytes(), 0
     for member, content in decode(data):
         header = encode_member(member)

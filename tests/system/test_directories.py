@@ -125,15 +125,18 @@ def test_discarding_follows_no_link_and_ignores_owners(top, tmp_path):
     assert os.listdir(tmp_path) == ["link"]
 
 
-def test_the_package_has_no_other_way_to_remove_trees():
-    """The standard library's functions empty bind mounts."""
+def test_the_package_uses_neither_rmtree_nor_temporary_directory():
+    """Both would delete the contents of bind mounts."""
     calls = re.compile(rb"rmtree\(|import .*\brmtree|TemporaryDirectory")
     sources = Path(pytest_flux.__file__).parent.rglob("*.py")
     assert [str(path) for path in sources if calls.search(path.read_bytes())] == []
 
 
 def test_the_links_at_the_top_are_removed_last(tmp_path: Path) -> None:
-    """A nested broker may be killed halfway. A link then proves that the enclosing instance may remove the rest."""
+    """``discard_tree()`` removes top-level symlinks after all files.
+
+    If a nested broker is killed halfway, a remaining link proves that the enclosing instance may remove the rest.
+    """
     (top := tmp_path / "top").mkdir()
     for number in range(10):
         (top / f"link{number}").symlink_to("nowhere")

@@ -34,8 +34,8 @@ def run(lacking: str, code: str) -> str:
 
 
 @pytest.mark.slow
-def test_only_one_place_asks_what_a_system_has() -> None:
-    """``hasattr(os, "fork")`` and the like stand in ``system/``, where each has its fallback."""
+def test_os_features_are_probed_only_in_the_system_package() -> None:
+    """Checks such as ``hasattr(os, "fork")`` belong in ``system/``, next to their fallbacks."""
     question = re.compile(r"\b(hasattr|getattr)\((os|select|signal|_?socket|resource|fcntl|time), \"")
     found = [
         f"{path.relative_to(PACKAGE)}:{number}: {line.strip()}"
@@ -133,7 +133,7 @@ def test_processors(lacking: str) -> None:
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="psutil stands in for /proc")
 def test_processes_are_found_without_proc() -> None:
-    """As on macOS, by psutil, which reads /proc here."""
+    """The psutil fallback for macOS gives the same process information as the implementation that reads /proc."""
     lacking = "import os, psutil; os.uname = lambda: os.uname_result(['Darwin'] * 5)"
     code = """
 import subprocess, sys
@@ -160,7 +160,7 @@ leader.wait()
 
 
 def test_unlimited_is_a_number_that_jobspecs_can_hold() -> None:
-    """Python 3.15 has 2**64 - 1 for it."""
+    """``soft_limits()`` gives the same values if ``RLIM_INFINITY`` is 2**64 - 1, as in Python 3.15."""
     lacking = """
 import resource
 old, new, get = resource.RLIM_INFINITY, 2**64 - 1, resource.getrlimit
@@ -200,8 +200,8 @@ print(termios.tcgetattr(terminal) == settings)
     assert run(lacking, code) == run("", code) == "True\n"
 
 
-def test_the_limit_of_open_files_stays_if_the_system_refuses_another() -> None:
-    """macOS has an infinite hard limit, and refuses an infinite soft one. Sandboxes may refuse any."""
+def test_raise_open_files_tolerates_rejected_limits() -> None:
+    """It falls back to 10240 if an infinite limit is rejected (macOS), and changes nothing if all are (sandboxes)."""
     lacking = """
 import resource
 def set_limit(kind, values):

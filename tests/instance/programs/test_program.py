@@ -65,7 +65,10 @@ def test_killed_and_timed_out_before_it_writes(engine, tmp_path):
 
 @pytest.mark.slow
 def test_a_forked_stand_in_behaves_like_an_executed_one(tmp_path):
-    """On a virtual clock, the job shell forks tasks that are stand-ins."""
+    """On a virtual clock, the job shell forks stand-in programs without executing them.
+
+    Their output, files, exit status, recorded calls and response to signals must be the same.
+    """
     with pytest_flux.start(2, broker="embedded", clock="manual", personality="job") as flux:
         solver = flux.program(
             "solver", takes="1h", status=[3, -signal.SIGKILL, 0], stdout="out\n", stderr="err\n", writes={"d/e": "1"}

@@ -61,7 +61,10 @@ def test_block_ends_with_the_fixture(run, environ):
 
 @pytest.mark.parametrize("body", ["pass", pytest.param("raise KeyboardInterrupt", marks=pytest.mark.slow)])
 def test_the_cleanup_of_another_fixture_stays_inside_its_block(run, pytester, body):
-    """Outside the block, a `flux cancel --all` would reach the user's own jobs."""
+    """A fixture's teardown inside ``environ()`` still sees the test instance's ``FLUX_URI``.
+
+    Otherwise, a ``flux cancel --all`` in the teardown would cancel the user's own jobs.
+    """
     source = f"""
         import contextlib, os, pathlib, pytest
 

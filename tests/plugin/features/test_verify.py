@@ -419,7 +419,10 @@ def test_the_timer_of_pytest_timeout_stands_still(verify):
 
 @pytest.mark.system_flux
 def test_a_job_manager_that_has_missed_the_removal_of_job_exec(system_flux, run, monkeypatch):
-    """Before flux-core 0.88, only the first job meets this race. Here every job does, with every release."""
+    """``--flux-verify`` checks all jobs even if the job manager has not noticed that job-exec was removed.
+
+    Before flux-core 0.88, only the first job hits this race. The test forces it for every job and release.
+    """
     monkeypatch.setenv("PATH", str(Path(system_flux).parent), prepend=":")
     source = """
         from pytest_flux.verify.judge import Judge

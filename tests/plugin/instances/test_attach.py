@@ -252,7 +252,7 @@ while True:
 @pytest.mark.slow
 @pytest.mark.usefixtures("outside")
 def test_instances_that_end_while_the_newest_is_sought(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a machine that runs tests, some always do."""
+    """``find_instance("last")`` succeeds while other run directories appear and disappear, as on a busy machine."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     with (
         tempfile.TemporaryDirectory(prefix="flux-", dir="/tmp") as rundir,

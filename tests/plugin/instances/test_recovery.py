@@ -249,7 +249,7 @@ def test_an_instance_that_cannot_be_dumped(run: Run) -> None:
 
 @pytest.mark.slow
 def test_an_instance_that_does_not_answer(run: Run) -> None:
-    """Suspended, it keeps nobody waiting for long."""
+    """If rank 0 is suspended, ``--flux-dump`` reports that it is not responding instead of hanging."""
     result = run(
         """
         def test(flux_instance):

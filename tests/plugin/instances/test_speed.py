@@ -112,7 +112,6 @@ def test_an_attached_run_starts_nothing_ahead(run: Run) -> None:
 
 @pytest.mark.slow
 def test_prestart_does_not_pass_on_the_environment_or_cwd_of_a_test(run: Run) -> None:
-    """The environment and the working directory, which an instance has from the moment of its start."""
     result = run(
         """
         import psutil, pytest, tempfile

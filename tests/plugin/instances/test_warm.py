@@ -90,7 +90,7 @@ def test_good(): pass
 
 @pytest.mark.slow
 def test_groups_are_in_ids_only_if_need_be(run: Run) -> None:
-    """`--lf` looks for the ids of tests that have failed."""
+    """With ``--dist=loadgroup``, test ids get a group suffix only if xdist needs it, since ``--lf`` matches ids."""
     result = run(GROUPS, "-n1", "--dist=loadgroup")
     result.assert_outcomes(passed=1, failed=1)
     result.stdout.fnmatch_lines([f"FAILED test_it.py::test_bad{'@g' if has_groups_in_ids() else ''} - assert 0"])
@@ -98,6 +98,6 @@ def test_groups_are_in_ids_only_if_need_be(run: Run) -> None:
 
 @pytest.mark.slow
 def test_limit_of_shared_instances(run: Run, pytester: pytest.Pytester) -> None:
-    """Those that nobody uses make room; beyond the limit there are only those in use."""
+    """A suite that needs several kinds of shared instances passes on two workers with ``--flux-max-instances=1``."""
     result = run(SUITE, "--flux-shared", "-n2", "--flux-max-instances=1")
     result.assert_outcomes(passed=50)

@@ -353,7 +353,7 @@ addEventListener("hashchange", () => {
 @pytest.mark.slow
 @pytest.mark.tools
 def test_page_in_chromium(run: Run, pytester: pytest.Pytester, tmp_path: Path) -> None:
-    """A run with 3 failures and 5,000 jobs: tree, timeline and log are drawn, and can be used."""
+    """Chromium renders the tree, timeline and log of a report with 5,000 jobs, and its controls and links work."""
     run(BIG, "--flux-report=page.html").assert_outcomes(passed=1, failed=3)
     path = pytester.path / "page.html"
     assert len(page_of(pytester)["instances"][0]["jobs"]) == 5000

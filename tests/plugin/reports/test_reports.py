@@ -174,7 +174,7 @@ def test_failed_jobs_of_a_teardown(run: Run, scope: str) -> None:
 
 @pytest.mark.slow
 def test_failed_jobs_of_the_last_teardown_of_a_module(run: Run) -> None:
-    """All fixtures of the module are torn down before the report is made."""
+    """The report shows a job that failed in a teardown, although the module's fixtures are torn down before it."""
     source = """
         import pytest
 
@@ -195,7 +195,7 @@ def test_failed_jobs_of_the_last_teardown_of_a_module(run: Run) -> None:
 
 @pytest.mark.slow
 def test_failed_jobs_of_an_instance_with_a_clock(run: Run) -> None:
-    """Its jobs are submitted in the year 2000. Those of the test before are not told again."""
+    """On a virtual clock, which starts in 2000, a test's report shows its failed job but not earlier ones."""
     result = run(
         """
         import pytest

@@ -157,7 +157,10 @@ def test_patch(pytester, name, order):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PATCHES)
 def test_patch_before_the_plugin_is_active(pytester, name):
-    """Without options, the copies of the standard library are built while the patches are in place."""
+    """Jobs and failure reports work if a library patches the standard library before the plugin is activated.
+
+    Without command-line options, the plugin copies the standard library while the patches are in place.
+    """
     pytest.importorskip(name)
     pytester.makeconftest(CONFTEST.format(patch=PATCHES[name], order="patch"))
     source = """
@@ -192,7 +195,7 @@ def test_gevent_before_pytest(pytester):
 
 
 def test_modules_survive_their_removal_from_sys_modules():
-    """pyfakefs removes every module that was imported while it was active."""
+    """Reimporting one of our modules gives the same classes. pyfakefs unloads modules imported while it is active."""
     from pytest_flux.instance.job import JobTimeout
 
     with mock.patch.dict(sys.modules):
@@ -201,7 +204,7 @@ def test_modules_survive_their_removal_from_sys_modules():
 
 
 def test_files_are_opened_with_the_unpatched_function():
-    """ruff bans the modules, but cannot ban a built-in function."""
+    """Modules that run in the test process import ``open`` from ``unpatched``; ruff cannot ban a builtin."""
     offenders = []
     for path in PACKAGE.rglob("*.py"):
         text = path.read_text(encoding="utf-8")
@@ -246,7 +249,7 @@ def test_a_patched_executable_does_not_reach_later_tests(pytester):
 @pytest.mark.slow
 @pytest.mark.parametrize("directory", [".", "project/unit"])
 def test_a_conftest_repairs_the_executable(pytester, directory):
-    """A program that embeds Python may name itself there."""
+    """Instances start if ``sys.executable`` names a program that embeds Python and a conftest.py corrects it."""
     repair = f"import sys; sys.executable = {sys.executable!r}"
     test = "def test_it(flux_instance): assert flux_instance.run('flux getattr size').stdout.strip() == '1'"
     pytester.makepyfile(**{f"{directory}/conftest": repair, f"{directory}/test_it": test})

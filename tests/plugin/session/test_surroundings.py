@@ -44,7 +44,7 @@ def test_a_project_with_a_psutil_of_its_own(pytester: pytest.Pytester) -> None:
 def test_a_project_with_names_of_the_standard_library(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`python -m pytest` imports from the current directory first."""
+    """Jobs run even if the project has modules named json, signal and socket, which ``python -m pytest`` imports."""
     # Other plugins may import these modules, and fail.
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     for name in ("json", "signal", "socket"):
@@ -121,7 +121,7 @@ def test_threads_and_forks_have_connections_of_their_own(run: Run) -> None:
 
 @pytest.mark.slow
 def test_instances_inside_of_instances(pytester: pytest.Pytester) -> None:
-    """A session within the process of another: each has its own."""
+    """A nested in-process pytest session has its own instances and leaves those of the outer session working."""
     pytester.makeconftest('pytest_plugins = ["pytester"]')
     pytester.makepyfile(
         '''
@@ -162,7 +162,7 @@ def test_unittest(run: Run) -> None:
 @pytest.mark.slow
 @pytest.mark.needs("user namespaces")
 def test_file_systems_that_run_no_programs(pytester: pytest.Pytester, short_path: Path) -> None:
-    """TMPDIR mounted with noexec."""
+    """Instances and batch jobs work if ``TMPDIR`` is mounted with ``noexec``."""
     pytester.makepyfile(test_it=TEST + BATCH)
     script = 'mount -t tmpfs -o noexec tmpfs "$1" && TMPDIR=$1 exec "$0" -m pytest --flux-broker=embedded'
     pytester.run("unshare", "-Urm", "sh", "-c", script, sys.executable, short_path).assert_outcomes(passed=2)

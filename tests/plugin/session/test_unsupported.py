@@ -137,7 +137,7 @@ def test_placeholders_resemble_the_real_names():
 
 
 def test_a_patched_platform_alone_is_not_windows(pytester):
-    """Tests of portable code patch the name, and may import us for the first time meanwhile."""
+    """Instances start even if ``pytest_flux`` was first imported while ``sys.platform`` was patched to win32."""
     program = """
 import shutil, subprocess, sys, tempfile
 from unittest import mock

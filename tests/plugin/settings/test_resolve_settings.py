@@ -378,7 +378,7 @@ def test_toml_with_types(run: Run, pytester: pytest.Pytester) -> None:
 
 
 def test_values_of_any_type_are_converted() -> None:
-    """What TOML files have, and what ini files of older versions of pytest have."""
+    """Options accept native TOML values and the strings of ini files. A value of the wrong type is a usage error."""
     from pytest_flux.plugin.settings import options
     from pytest_flux.settings.table import OPTIONS
 

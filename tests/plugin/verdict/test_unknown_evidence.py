@@ -45,7 +45,10 @@ def test_only_a_filter_that_needs_the_instance_gets_a_notice(run):
 
 
 def test_rank_0_exits_during_the_last_check_of_a_condition(run, engine):
-    """That can happen after `flux shutdown`, which returns shortly before the exit."""
+    """A condition that the exit of rank 0 interrupts gives a notice; one that is false or raises otherwise fails.
+
+    This can happen after ``flux shutdown``, which returns shortly before the broker exits.
+    """
     source = """
         import threading, pytest
 

@@ -75,7 +75,10 @@ def test_the_rest_of_a_real_sleep(monkeypatch, call, threads, expected):
 
 
 def test_a_process_that_wakes_while_its_sleep_is_read_has_no_time_left(monkeypatch):
-    """Its memory then holds something else, and the clock would jump over what looks like a very long sleep."""
+    """``seconds_left()`` returns None if the process wakes up while the duration is being read from its memory.
+
+    The memory then holds unrelated data, which could look like a very long sleep and make the clock jump.
+    """
     read_seconds = real_sleep._read_seconds
 
     def wake_and_read(pid, address):

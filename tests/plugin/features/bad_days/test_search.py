@@ -99,8 +99,11 @@ def test_the_test_chooses_its_faults(run: Run) -> None:
 
 
 @pytest.mark.slow
-def test_fixtures(run: Run) -> None:
-    """Those of the test are new on each day, and wider ones stay. Threads that they start live in its time."""
+def test_fixture_scopes_across_bad_days(run: Run) -> None:
+    """Function fixtures are set up again for each bad day, module fixtures only once.
+
+    Threads that a fixture starts follow the virtual clock.
+    """
     result = run(
         """
         import threading, time

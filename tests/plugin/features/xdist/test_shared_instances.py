@@ -190,8 +190,7 @@ def test_workers_that_are_killed(run: Run, pytester: pytest.Pytester) -> None:
 
 
 @pytest.mark.slow
-def test_runs_that_are_started_again_when_files_change(pytester: pytest.Pytester) -> None:
-    """``--looponfail``: what fails is run again in a process of its own, with an instance of its own, until ^C."""
+def test_looponfail_starts_a_new_instance_for_each_run(pytester: pytest.Pytester) -> None:
     source = 'def test(flux_instance): open("uris", "a").write(flux_instance.uri + "\\n"); assert RESULT\n'
     module = pytester.makepyfile(test_it=source.replace("RESULT", "False"))
     arguments = ["--looponfail", "--flux-broker=embedded", "--flux-scope=session", "-p", "no:cacheprovider"]
@@ -221,7 +220,7 @@ def wait_until(is_so: Callable[[], bool], seconds: float = 30.0) -> bool:
 
 @pytest.mark.slow
 def test_workers_do_not_move_the_time_of_others(run: Run) -> None:
-    """Not even if they share instances."""
+    """Each xdist worker's manual clock advances independently, even with ``--flux-shared``."""
     source = """
         import pytest
 

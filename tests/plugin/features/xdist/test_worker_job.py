@@ -196,7 +196,7 @@ def test(shared, number, worker_id):
 def test_nodes_with_other_names_are_reached_over_the_network(
     run: Run, pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Instances that workers share are shared by those of a node, and end with them."""
+    """xdist workers on two hosts run the tests; each host has one shared instance, which exits with its workers."""
     with pytest_flux.start(broker="embedded", hosts="one,other") as instance:
         monkeypatch.setenv("FLUX_URI", instance.uri)
         arguments = ["-n4", "--flux-workers", "--flux-workers-args=-N2 --tasks-per-node=2", "--dist=each", *PLAIN]
@@ -214,8 +214,10 @@ def test_nodes_with_other_names_are_reached_over_the_network(
 
 
 @pytest.mark.slow
-def test_two_networks(run: Run, pytester: pytest.Pytester, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Rank 1 in a network of its own, which one address of ours leads to."""
+def test_worker_in_another_netns(
+    run: Run, pytester: pytest.Pytester, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An xdist worker runs tests from a separate network namespace, which can reach only one of our addresses."""
     name = f"pf{uuid.uuid4().hex[:6]}"
     commands = [
         f"ip netns add {name}",

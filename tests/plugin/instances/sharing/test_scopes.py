@@ -107,7 +107,7 @@ def test_last_test_of_a_module_is_a_culprit_too(run: Run) -> None:
 
 @pytest.mark.slow
 def test_report_of_a_leak_does_not_show_the_stop_of_the_instance(run: Run) -> None:
-    """The instance of the last test of a module may have ended before the report is made. Here it always has."""
+    """The log in a leak report omits the shutdown, even if the instance has exited before the report is built."""
     result = run(
         """
         import pytest
@@ -158,7 +158,7 @@ def test_what_fixtures_clean_up_is_not_a_leak(run: Run) -> None:
 
 @pytest.mark.slow
 def test_jobs_of_fixtures_stay(run: Run) -> None:
-    """Also those that have ended, although later ones are purged."""
+    """Between tests, the finished job of a module-scoped fixture is kept, while the jobs of the tests are purged."""
     source = """
         import pytest
 
@@ -398,7 +398,7 @@ def test_fixtures_that_depend_on_it_follow(run: Run) -> None:
 
 @pytest.mark.slow
 def test_keys_of_a_restored_instance_stay(run: Run) -> None:
-    """A key that was there before is not reported, however often the root directory changes."""
+    """A KVS key that existed before the baseline was taken is neither reported as leaked nor removed."""
     result = run(
         """
         import pytest, pytest_flux

@@ -93,7 +93,7 @@ def test_only_idle_instances_stop_in_the_background(run, engine):
 
 @pytest.mark.slow
 def test_the_check_for_idleness_creates_no_job_services(run):
-    """Creating them for every instance would make a short test a fifth slower."""
+    """The job services stay dormant, because creating them for every instance would slow a short test by 20%."""
     source = """
         from pytest_flux.plugin.instances.sharing.idleness import is_idle
 
