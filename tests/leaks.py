@@ -1,16 +1,19 @@
 """A pytest plugin that fails a test which leaves something behind, and names what it left.
 
-Processes, descriptors and environment of the test process, ``flux-*`` directories and listening UNIX sockets are
-compared before and after each test, and once more around the whole session, for what fixtures of a wider scope own.
+Processes, descriptors and environment of the test process, and ``flux-*`` directories, are compared before and after
+each test, and once more around the whole session, for what fixtures of a wider scope own. Listening UNIX sockets are
+leaks if they were bound in between.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import gc
 import os
 import re
 import shutil
+import socket
 import stat
 import tempfile
 import time
@@ -24,6 +27,7 @@ from pytest_flux.launcher import forkserver
 from pytest_flux.plugin.instances.run import finish_loop
 from pytest_flux.plugin.instances.sharing.command import command_of
 from pytest_flux.plugin.session.ticker import ticker
+from pytest_flux.system import unpatched
 from pytest_flux.system.process_table import descendants, environment_of
 
 TOKEN = f"PYTEST_FLUX_TEST_PROCESS_{os.getpid()}"
@@ -59,26 +63,29 @@ class Snapshot(NamedTuple):
     processes: frozenset[int]
     descriptors: frozenset[int]
     directories: frozenset[str]
-    sockets: frozenset[str]
     environ: dict[str, str]
+    time: float
 
 
-def take_snapshot(places: tuple[str, ...]) -> Snapshot:
-    """What there is now; ``places`` are the directories in which sockets are ours."""
+def take_snapshot() -> Snapshot:
+    """What there is now."""
     return Snapshot(
-        frozenset(psutil.pids()), _open_descriptors(), _flux_directories(), listening_sockets(places), _environ()
+        frozenset(psutil.pids()), _open_descriptors(), _flux_directories(), _environ(), unpatched.time.time()
     )
 
 
 def find_leaks(before: Snapshot, places: tuple[str, ...]) -> list[str]:
-    """One line for each thing of ours that has appeared since ``before``. Processes among them are killed."""
+    """One line for each thing of ours that has appeared since ``before``. Processes among them are killed.
+
+    ``places`` are the directories in which sockets are ours.
+    """
     leaks = _leaked_processes(before.processes)
     if _open_descriptors() - before.descriptors:
         gc.collect()  # an exception that the test caught may hold its objects in a cycle
         ticker.stop()  # the watch for stuck tests may be connected to an instance right now
         leaks += _leaked_descriptors(_open_descriptors() - before.descriptors)
     leaks += [f"directory {path}" for path in sorted(_flux_directories() - before.directories)]
-    leaks += [f"listening socket {path}" for path in sorted(listening_sockets(places) - before.sockets)]
+    leaks += [f"listening socket {path}" for path in sorted(_leaked_sockets(before, places))]
     leaks += [f"environment variable {name}" for name in sorted(_restore_environ(before.environ))]
     return leaks
 
@@ -215,18 +222,53 @@ def _flux_directories() -> frozenset[str]:
 _BEFORE = _flux_directories()
 
 
-def listening_sockets(places: tuple[str, ...]) -> frozenset[str]:
-    """Paths of the listening sockets below ``places``, as far as the system tells."""
+def _leaked_sockets(before: Snapshot, places: tuple[str, ...]) -> set[str]:
+    """The system's table only yields candidates, which need further proof.
+
+    Two readings cannot be compared, because Linux skips rows while other sockets come and go. And the table also
+    lists the sockets of other mount namespaces, where the same path is another file.
+    """
+    leaked = set()
+    # Merge several readings, so that a skipped row does not hide a leak.
+    candidates = {row for _ in range(3) for row in listening_sockets(places).items()}
+    for inode, path in candidates:
+        try:
+            is_leaked = os.stat(path).st_mtime > before.time and _accepts_connections(path)
+        except OSError:
+            is_leaked = any(_holds_socket(pid, inode) for pid in set(psutil.pids()) - before.processes)
+        if is_leaked:
+            leaked.add(path)
+    return leaked
+
+
+def _accepts_connections(path: str) -> bool:
+    with socket.socket(socket.AF_UNIX) as client:
+        client.setblocking(False)
+        return client.connect_ex(path) not in (errno.ECONNREFUSED, errno.ENOENT)
+
+
+def _holds_socket(pid: int, inode: int) -> bool:
+    """Whether a process is in our mount namespace, and has this socket open."""
+    try:
+        if not os.path.samefile(f"/proc/{pid}/ns/mnt", "/proc/self/ns/mnt"):
+            return False
+        return any(os.readlink(f"/proc/{pid}/fd/{fd}") == f"socket:[{inode}]" for fd in os.listdir(f"/proc/{pid}/fd"))
+    except OSError:
+        return False
+
+
+def listening_sockets(places: tuple[str, ...]) -> dict[int, str]:
+    """The paths of the listening sockets below ``places``, by inode, as far as the system tells."""
     if not os.path.exists(_UNIX_SOCKETS):
-        return frozenset()
+        return {}
     prefixes = (*places, *(f"{place}/flux-" for place in SHARED_DIRECTORIES))
-    found = set()
+    found = {}
     with open(_UNIX_SOCKETS, encoding="utf-8", errors="surrogateescape") as table:
         for line in table:
             fields = line.split(maxsplit=7)  # number, references, protocol, flags, type, state, inode, path
             if len(fields) == 8 and fields[7].startswith(prefixes) and int(fields[3], 16) & _ACCEPTS_CONNECTIONS:
-                found.add(fields[7].rstrip("\n"))
-    return frozenset(found)
+                found[int(fields[6])] = fields[7].rstrip("\n")
+    return found
 
 
 @pytest.hookimpl(hookwrapper=True, tryfirst=True)
@@ -271,7 +313,7 @@ def no_leaks_of_the_session(socket_places: tuple[str, ...], request: pytest.Fixt
     forkserver.current()
     # So does the `flux` command, with the pipe to its sweeper.
     command_of(request.config)
-    before = take_snapshot(socket_places)
+    before = take_snapshot()
     yield
     finish_loop(request.config)
     _fail_for(find_leaks(before, socket_places), "the session")
@@ -280,7 +322,7 @@ def no_leaks_of_the_session(socket_places: tuple[str, ...], request: pytest.Fixt
 @pytest.fixture(autouse=True)
 def no_leaks(socket_places: tuple[str, ...], request: pytest.FixtureRequest) -> Iterator[None]:
     """Fail the test if it leaves something behind."""
-    before = take_snapshot(socket_places)
+    before = take_snapshot()
     yield
     # The plugin stops instances while the next test runs; here that test would be blamed for them.
     finish_loop(request.config)

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import re
+import socket
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import psutil
 import pytest
 
+from tests import leaks
 from tests.leaks import find_leaks, take_snapshot, wait_for_end
 
 LEAKING = """
@@ -137,9 +142,64 @@ def test_what_workers_leave_is_found_at_the_end(pytester: pytest.Pytester, share
 
 
 def test_a_process_that_is_being_collected_has_ended(monkeypatch: pytest.MonkeyPatch) -> None:
-    before = take_snapshot(())
+    before = take_snapshot()
     # The state lasts for microseconds: no test can meet it.
     monkeypatch.setattr(psutil.Process, "status", lambda _: psutil.STATUS_DEAD)
     with subprocess.Popen(["sleep", "600"]) as process:
         assert find_leaks(before, ()) == []
         process.kill()
+
+
+needs_table = pytest.mark.skipif(not os.path.exists("/proc/net/unix"), reason="needs Linux's table of sockets")
+
+LISTEN = """
+import socket, sys
+listener = socket.socket(socket.AF_UNIX)
+listener.bind(sys.argv[1])
+listener.listen()
+print("up", flush=True)
+sys.stdin.read()
+"""
+
+
+@contextlib.contextmanager
+def listening(path: Path, *wrapper: str) -> Iterator[None]:
+    command = [*wrapper, sys.executable, "-c", LISTEN, path]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdout.readline()
+        yield
+
+
+def find_sockets(before: leaks.Snapshot, place: Path) -> set[str]:
+    return leaks._leaked_sockets(before, (str(place),))
+
+
+@needs_table
+def test_an_older_socket_is_no_leak_even_if_the_table_has_skipped_it(short_path, monkeypatch) -> None:
+    with listening(short_path / "socket"):
+        with monkeypatch.context() as patch:
+            patch.setattr(leaks, "_UNIX_SOCKETS", os.devnull)
+            before = take_snapshot()
+        assert not find_sockets(before, short_path)
+
+
+@needs_table
+@pytest.mark.parametrize("has_file", [True, False])
+def test_a_new_socket_is_a_leak_even_without_its_file(short_path, has_file) -> None:
+    before, path = take_snapshot(), short_path / "socket"
+    with listening(path):
+        if not has_file:
+            path.unlink()
+        assert find_sockets(before, short_path) == {str(path)}
+
+
+@needs_table
+@pytest.mark.needs("bubblewrap")
+@pytest.mark.parametrize("has_file", [True, False])
+def test_a_socket_of_another_mount_namespace_is_no_leak(short_path, has_file) -> None:
+    before, path = take_snapshot(), short_path / "socket"
+    with listening(path, "bwrap", "--dev-bind", "/", "/", "--tmpfs", str(short_path)):
+        if has_file:
+            with socket.socket(socket.AF_UNIX) as closed:
+                closed.bind(str(path))
+        assert not find_sockets(before, short_path)

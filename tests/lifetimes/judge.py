@@ -42,7 +42,7 @@ def run_project(project: Project, template: Template, broker: str, *options: str
         files.mkdir()
         temporary.mkdir()
         arguments = [each.format(files=files) for each in (*project.arguments, *options)]
-        before = leaks.take_snapshot((place,))
+        before = leaks.take_snapshot()
         with pytest.MonkeyPatch.context() as patch, contextlib.redirect_stdout(io.StringIO()) as output:
             for name in ("FLUX_URI", "PYTEST_XDIST_WORKER"):
                 patch.delenv(name, raising=False)

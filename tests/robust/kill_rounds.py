@@ -191,7 +191,7 @@ class Round:
     def _sockets(self) -> list[str]:
         """Linux frees the memory of an exiting process, with our mark, before it closes the descriptors."""
         place = f"{self.tmpdir}/"
-        return [f"socket {path}" for path in listening_sockets((place,)) if path.startswith(place)]
+        return [f"socket {path}" for path in listening_sockets((place,)).values() if path.startswith(place)]
 
     def _testers(self) -> list[str]:
         if not self.is_pytest:
