@@ -10,6 +10,9 @@ from pytest_flux.simtime.following.wait import Wait
 S = 1_000_000
 """A second, in microseconds."""
 
+NO_PID = 1 << 30
+"""No process can have this id or a higher one."""
+
 
 def kind_of(holds):
     """The kind of the first hold; empty if there is none."""

@@ -21,7 +21,7 @@ from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING
 from pytest_flux.simtime.inspection import activity, real_sleep
 from pytest_flux.simtime.inspection.thread_states import BLOCKED, NETWORK, PASSIVE, RUNNING, SOCKET, UNKNOWN
 from pytest_flux.system import process_table
-from tests.simtime.logic.fakes import S, begin, kind_of
+from tests.simtime.logic.fakes import NO_PID, S, begin, kind_of
 
 PID = os.getpid()
 
@@ -206,16 +206,17 @@ def test_polled_waits_are_checked_after_each_change(block, join):
 
 
 def test_members_that_have_exited_are_forgotten(driver, instance, block, join, monkeypatch):
-    monkeypatch.setattr(process_table, "has_exited", lambda pid: pid == 7)
-    monkeypatch.setattr(block.outsiders, "detached", lambda: [5])
-    agent = join(7, S)
-    join(8, 2 * S, is_busy=True)
+    detached, exited, busy = range(NO_PID, NO_PID + 3)
+    monkeypatch.setattr(process_table, "has_exited", lambda pid: pid == exited)
+    monkeypatch.setattr(block.outsiders, "detached", lambda: [detached])
+    agent = join(exited, S)
+    join(busy, 2 * S, is_busy=True)
     block.wake_all(0)
     block.wake_first(2 * S, 0)
     assert (kind_of(driver.look(3)[1]), block.board.fields[shared.REACHED]) == (CHANGED, 3)
-    assert (instance.looks[0]["programs"], instance.looks[0]["members"]) == ([5], [8])
+    assert (instance.looks[0]["programs"], instance.looks[0]["members"]) == ([detached], [busy])
     assert (received(agent), received(agent), block.next_deadline()) == (WAKE_FIRST, b"", 2 * S)
-    assert sorted(os.listdir(block.board.directory)) == ["8", "board"]
+    assert sorted(os.listdir(block.board.directory)) == [str(busy), "board"]
 
 
 @pytest.mark.parametrize(

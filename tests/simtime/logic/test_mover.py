@@ -23,7 +23,7 @@ from pytest_flux.simtime.inspection import real_sleep
 from pytest_flux.simtime.inspection.thread_states import BLOCKED, PASSIVE, RUNNING, UNKNOWN
 from pytest_flux.simtime.thresholds import EARLY_HOLD, LONGEST_PAUSE, SHORTEST_PAUSE
 from pytest_flux.system import process_table
-from tests.simtime.logic.fakes import S, begin
+from tests.simtime.logic.fakes import NO_PID, S, begin
 
 STEP = 1 / 32
 
@@ -85,7 +85,7 @@ def test_a_thread_that_an_executor_has_released_races_with_pedantic_delays(drive
 @pytest.mark.parametrize(("kind", "delaying"), [(WORKING, [True, True]), (WAITING, [True, False])])
 def test_pedantic_delays_last_while_something_is_working(driver, instance, mover, kind, delaying):
     begin(driver, 10, driver.leader)
-    instance.holds, instance.is_delaying = [Hold(kind, 7)], True
+    instance.holds, instance.is_delaying = [Hold(kind, NO_PID)], True
     for expected in delaying:
         mover._move()
         assert (instance.is_delaying, driver.now) == (expected, 0)
@@ -140,13 +140,13 @@ def test_our_clocks_do_not_pass_the_guard_of_a_fault(driver, instance, mover):
 
 
 def test_time_flows_beside_an_idle_process(driver, instance, mover, real):
-    instance.holds, instance.now = [Hold(WAITING, 7)], 5
+    instance.holds, instance.now = [Hold(WAITING, NO_PID)], 5
     driver.look()
     wait = begin(driver, 0.15, driver.leader)
     move(mover, real, 4)
     assert driver.now == 5 * S
     assert move(mover, real, 1) > SHORTEST_PAUSE
-    assert (driver.now, mover.arbiter.holds[0].pid, wait.is_over) == (5.125 * S, 7, False)
+    assert (driver.now, mover.arbiter.holds[0].pid, wait.is_over) == (5.125 * S, NO_PID, False)
     assert (move(mover, real, 1), driver.now, wait.is_over) == (SHORTEST_PAUSE, 5.15 * S, True)
     instance.holds = []
     begin(driver, 10, driver.leader)

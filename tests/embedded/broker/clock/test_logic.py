@@ -35,6 +35,8 @@ from pytest_flux.simtime.holds import WORKING, Hold
 
 S = 1_000_000
 START = 1000
+PID = 1 << 30
+"""No process can have this id or a higher one."""
 
 
 class Attributes(dict):
@@ -112,7 +114,7 @@ class Broker:
         self.change()
         return channel
 
-    def sleep(self, seconds, *, or_real=False, watch=False, pid=7):
+    def sleep(self, seconds, *, or_real=False, watch=False, pid=PID):
         return self.connect(sleep=seconds, pid=pid, or_real=or_real, watch=watch)
 
     def sent(self, method):
@@ -132,8 +134,6 @@ class Broker:
 @pytest.fixture
 def broker(monkeypatch, tmp_path):
     monkeypatch.setattr("pytest_flux.reactor.virtual_clock._real_now", lambda: 0)
-    # The sleepers have invented process ids. In a container, these may belong to the children of a real shell.
-    monkeypatch.setattr("pytest_flux.embedded.broker.clock.table._is_script", lambda pid: False)
     monkeypatch.setenv(clock_socket.VARIABLE, "/outer/clock")
     return Broker(rundir=tmp_path)
 
@@ -296,9 +296,9 @@ def test_a_look_leads_its_client_into_a_guard(broker, is_withdrawn):
 
 def test_sleepers_wake_when_the_driver_says_so(broker):
     broker.keeper.drive(request())
-    channels = [broker.sleep(5, pid=pid) for pid in (8, 7)]
+    channels = [broker.sleep(5, pid=pid) for pid in (PID + 1, PID)]
     for wakes, calls in ((False, [0, 0]), (False, [0, 0]), (True, [0, 1]), (True, [1, 1])):
-        answer = answer_to(broker.advance(5, look=Look(driver=1, wakes=wakes)))
+        answer = answer_to(broker.advance(5, look=Look(driver=PID + 2, wakes=wakes)))
         assert [channel.send.call_count for channel in channels] == calls
         assert answer["next"] == (None if all(calls) else START + 5)
     assert broker.keeper._sleepers.pids == []
@@ -308,10 +308,10 @@ def test_sleepers_wake_when_the_driver_says_so(broker):
 def test_sleepers_do_not_wait_for_the_driver_in_vain(broker, cause):
     broker.keeper.drive(driver := request())
     channel = broker.sleep(5)
-    broker.advance(5, look=Look(driver=1))
+    broker.advance(5, look=Look(driver=PID + 2))
     assert not channel.send.called
     {
-        "later goal": lambda: broker.advance(6, look=Look(driver=1)),
+        "later goal": lambda: broker.advance(6, look=Look(driver=PID + 2)),
         "advance": lambda: broker.advance(5),
         "driver leaves": lambda: broker.keeper.let_go(driver),
         "kill": lambda: broker.change(unsettled=True, killed_jobs=[1]),
@@ -324,9 +324,9 @@ def test_sleepers_do_not_wait_for_the_driver_in_vain(broker, cause):
 @pytest.mark.parametrize(("count", "woken"), [(thresholds.MOST_TURNS, 1), (thresholds.MOST_TURNS + 1,) * 2])
 def test_a_crowd_of_jobs_takes_one_turn(broker, count, woken):
     broker.keeper.drive(request())
-    script, jobs = broker.sleep(5), [broker.connect(sleep=5, pid=7, job=f"/f{each}") for each in range(count)]
+    script, jobs = broker.sleep(5), [broker.connect(sleep=5, pid=PID, job=f"/f{each}") for each in range(count)]
     for wakes in (False, True):
-        broker.advance(5, look=Look(driver=1, wakes=wakes))
+        broker.advance(5, look=Look(driver=PID + 2, wakes=wakes))
     assert (sum(each.send.called for each in jobs), script.send.called) == (woken, False)
 
 
@@ -341,7 +341,7 @@ def test_instant_tasks_wait_for_a_driver_within_limits(broker):
 
 def test_the_order_of_turns(broker):
     # With an initial program, an expired `timeout` is not reported.
-    broker.work.initial_program = 1
+    broker.work.initial_program = PID + 3
     turns = [
         [{"watch": True}],
         [{"job": "/fz", "task": "0"}, {"job": "/fz", "task": "1"}],
@@ -351,10 +351,10 @@ def test_the_order_of_turns(broker):
         [{}],
     ]
     broker.keeper.drive(request())
-    channels = [[broker.connect(sleep=5, pid=7, **each) for each in turn] for turn in reversed(turns)]
-    broker.advance(5, look=Look(driver=1))
+    channels = [[broker.connect(sleep=5, pid=PID, **each) for each in turn] for turn in reversed(turns)]
+    broker.advance(5, look=Look(driver=PID + 2))
     while channels:
-        broker.advance(5, look=Look(driver=1, wakes=True))
+        broker.advance(5, look=Look(driver=PID + 2, wakes=True))
         assert all(each.send.called for each in channels.pop())
         assert not any(each.send.called for turn in channels for each in turn)
 
@@ -362,7 +362,7 @@ def test_the_order_of_turns(broker):
 @pytest.mark.parametrize("obstacle", ["kill", "no driver"])
 def test_a_sleep_ends_in_real_time_only_if_the_clock_is_stuck(broker, obstacle):
     broker.keeper.drive(driver := request())
-    channel, exact = broker.connect(sleep=5, pid=7, or_real=True, job="/f2"), broker.sleep(9)
+    channel, exact = broker.connect(sleep=5, pid=PID, or_real=True, job="/f2"), broker.sleep(9)
     broker.run(10)
     assert not channel.send.called
     broker.change(unsettled=True, killed_jobs=[1]) if obstacle == "kill" else broker.keeper.let_go(driver)
@@ -375,7 +375,7 @@ def test_a_sleep_ends_in_real_time_only_if_the_clock_is_stuck(broker, obstacle):
 )
 def test_an_overdue_sleep_waits_for_another_job_but_not_forever(broker, killed, seconds):
     broker.keeper.drive(request())
-    channel = broker.connect(sleep=1, pid=7, or_real=True, job="/f3")
+    channel = broker.connect(sleep=1, pid=PID, or_real=True, job="/f3")
     broker.change(unsettled=True, killed_jobs=killed)
     broker.run(1)
     broker.run(seconds - 0.5)
@@ -390,7 +390,7 @@ def test_an_overdue_sleep_waits_for_another_job_but_not_forever(broker, killed, 
 def test_a_nested_instance_ends_only_its_own_sleeps(broker, killed, changing, ended):
     broker.keeper.drive(request())
     broker.connect(join=True).on_message({"killed": killed, "changing": changing})
-    sleeps = {job: broker.connect(sleep=1, pid=7, or_real=True, job=job) for job in ("", "/f2", "/f2/f3", "/f4")}
+    sleeps = {job: broker.connect(sleep=1, pid=PID, or_real=True, job=job) for job in ("", "/f2", "/f2/f3", "/f4")}
     broker.run(1)
     assert [job for job, channel in sleeps.items() if channel.send.called] == ended
 
@@ -403,7 +403,7 @@ def test_only_new_work_sleeps_in_real_time_between_two_steps(broker, look, secon
     sleeps = [broker.sleep(5, or_real=True)]
     broker.run(4.95)
     broker.advance(1, look=look)
-    sleeps += [broker.connect(sleep=0.05, pid=7, or_real=True, job=job) for job in ("/f2", "/f3", "")]
+    sleeps += [broker.connect(sleep=0.05, pid=PID, or_real=True, job=job) for job in ("/f2", "/f3", "")]
     broker.run(seconds - 0.1)
     assert [each.send.called for each in sleeps] == [False, False, True, True]
     broker.run(0.2)
