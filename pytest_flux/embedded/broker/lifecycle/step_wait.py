@@ -5,8 +5,8 @@ to the step. flux-core's brokers take so long to shut down that the step dies of
 before that, so the step would blame a node failure, or be cancelled. Therefore:
 
 * A rank above 0 stays while a job runs on it or on one of its descendants.
-* On a virtual clock, rank 0 stays while a client in its process group is waiting, because that client has got the
-  signal too. On the real clock, its cleanup commands leave enough time.
+* On a virtual clock, rank 0 stays while a job runs and a client in its process group is waiting, because that client
+  has got the signal too. On the real clock, its cleanup commands leave enough time.
 
 The limits are in real time. They are well below the default kill timeout, and further signals do not extend them.
 """
@@ -60,6 +60,7 @@ class StepWait:
         elif self._reactor.clock.is_virtual and self._has_signalled_clients():
             self._reactor.call_later(_LIMIT_OF_RANK_0, self._end)
             self._halt_queues()
+            self._router.rpc("job-manager.idle", None, lambda _: self._end())
         else:
             self._end()
 

@@ -109,6 +109,15 @@ def test_a_pending_step_does_not_start_during_the_wait(flux_instance, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.flux(conf={**NODES, "exec": {"kill-timeout": "1s"}})
+def test_pending_steps_do_not_delay_the_end_until_the_kill_timeout(flux_instance, tmp_path):
+    script = "for step in 1 2 3; do flux run -N1 --mock=2h solver & done; wait"
+    job = submit(flux_instance, tmp_path, script, "-N1 -t1h")
+    flux_instance.wait_all()
+    assert (job.status, job.returncode) == ("TIMEOUT", 128 + signal.SIGALRM)
+
+
+@pytest.mark.slow
 def test_a_rank_stays_for_the_step_that_gets_it_next(flux_instance, tmp_path):
     script = "trap : USR1\nflux submit -N2 sleep 2h\nflux job attach -r $(flux submit -N2 true)\nflux queue idle"
     job = submit(flux_instance, tmp_path, script, f"-N2 {WARNED}")
