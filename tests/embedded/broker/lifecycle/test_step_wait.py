@@ -35,9 +35,10 @@ def test_a_mock_step_keeps_its_nodes(flux_instance, tmp_path, ending, expected):
 @pytest.mark.slow
 def test_a_rank_stays_for_the_steps_of_its_descendants(flux_instance, tmp_path):
     options = f"-N4 {WARNED} --broker-opts=-Stbon.topo=kary:1"
-    job = submit(flux_instance, tmp_path, "flux run --requires=rank:3 sleep 2h", options)
+    (tmp_path / "task.sh").write_text("""trap "trap '' USR1; /bin/sleep 0.2; exit 0" USR1; sleep 2h & wait""")
+    job = submit(flux_instance, tmp_path, "trap : USR1\nflux run --requires=rank:3 bash task.sh", options)
     flux_instance.wait_all()
-    assert outcome(job) == ("FAILED", 138, [])
+    assert outcome(job) == ("COMPLETED", 0, [])
 
 
 @pytest.mark.slow
