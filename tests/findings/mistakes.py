@@ -290,7 +290,8 @@ def test_retried(flux, wrong):
 @manual
 def test_step_starved(flux, wrong):
     flux.program("solver", takes="2h")
-    script = f"flux submit {'sleep inf' if wrong else 'solver'}; flux run true"
+    # A pending `flux run` would outlive its broker, and sometimes add the finding command-failed.
+    script = f"flux submit {'sleep inf' if wrong else 'solver'}; flux submit true; flux queue drain"
     flux.run(["flux", "batch", "-n1", "-t1h", "--wrap", script], check=True)
     give_up(flux.wait_all()[0])
 
