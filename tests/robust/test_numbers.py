@@ -86,7 +86,7 @@ def test_a_job_with_too_many_tasks_fails_with_bounded_memory(change: Callable[[d
 
 
 def test_a_huge_hostfile_is_not_expanded_in_full(flux: FluxInstance, tmp_path: Path) -> None:
-    """Each line stands for a million hosts, but only one host per task is needed."""
+    """Each line stands for a million hosts. The job must fail at the first unknown one, within the timeout."""
     (tmp_path / "hosts").write_text(f"{HOSTS}\n" * 1000)
     jobspec = from_command(["true"], environment={"PATH": os.defpath})
     shell(taskmap={"scheme": "hostfile", "value": str(tmp_path / "hosts")})(jobspec)

@@ -384,7 +384,7 @@ def test_one_instance_at_a_time(instance: FluxInstance) -> None:
 
 @pytest.mark.slow
 def test_each_wait_fails_after_the_end_of_the_instance() -> None:
-    """After rank 0 has died, every wait raises ConnectionError, so that retry loops cannot hang."""
+    """After rank 0 has died, waits in ``follow()`` raise ConnectionError, so that retry loops cannot hang."""
     with start(broker="embedded", clock="manual") as flux, flux.clock.follow():
         flux.brokers[0].kill()
         flux.brokers[0].wait()

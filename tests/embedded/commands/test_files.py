@@ -186,7 +186,7 @@ def test_a_sacct_trace_in_latin_1_can_be_read(tmp_path: Path) -> None:
 
 
 def test_load_json_rejects_a_byte_order_mark(tmp_path: Path) -> None:
-    """Brokers use this function, and nobody would see a warning from them. flux-core rejects the mark too."""
+    """flux-core rejects it too. Brokers use this function, so accepting the mark with a warning would go unseen."""
     path = tmp_path / "R"
     path.write_text(json.dumps(R), encoding="utf-8")
     assert load_json(str(path)) == R
