@@ -115,7 +115,7 @@ class Broker:
         modules = modules or Modules(boot.rank)
         self.subsystems = Subsystems(reactor, self.router, attributes, config, log, self.groups, modules)
         self._lazy = LazyServices(reactor, self.router, attributes, log, self.subsystems)
-        self._step_wait = StepWait(reactor, self.router, self._waiting_pids, self.subsystems.halt_queues)
+        self._step_wait = StepWait(reactor, self.router, self._waiting_pids, self.subsystems.existing_manager)
         self._add_services()
         self.overlay.on_change.append(self._child_changed)
         log.add_follower(self._logged)
@@ -332,7 +332,7 @@ class Broker:
             self._role,
             self._make_node_socket(uri.removeprefix("local://")),
         )
-        self._local.on_disconnect = self._step_wait.check_clients
+        self._local.on_disconnect = self._step_wait.check
         self._connector.configure(self.config)
         endpoints = []
         # In recovery mode with configured hosts, brokers of the old instance may still be running. Do not let them
@@ -448,6 +448,7 @@ class Broker:
             if self._timekeeper is not None:
                 self._timekeeper.read_time()
             self.reactor.clock.run_due(self.reactor.call)
+            self._step_wait.note_signal()
             self.state_machine.before_cleanup = self._step_wait.begin
         self.log.write(LOG_INFO, f"signal {signum}")
 

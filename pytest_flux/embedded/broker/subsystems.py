@@ -289,6 +289,10 @@ class Subsystems:
                 spool_jobs(self._manager, self.kvs, self._attributes)
         return self._manager
 
+    def existing_manager(self) -> JobManager | None:
+        """The job manager if it has been created, and otherwise None."""
+        return self._manager
+
     @property
     def executor(self) -> JobExec:
         """The subsystem that runs the job manager's jobs."""
@@ -564,11 +568,6 @@ class Subsystems:
         """The running commands of the site: cron tasks, prologs, epilogs and housekeeping."""
         scripts = () if self._manager is None else (self._manager.alloc.housekeeping, self._manager.perilog)
         return {helper for part in (*scripts, self.cron) if part is not None for helper in part.running}
-
-    def halt_queues(self) -> None:
-        """Start no more jobs, because the instance is about to end."""
-        if self._manager is not None:
-            self._manager.queues.halt()
 
     def settle(self, done: Callable[[], None]) -> None:
         """End the running jobs, because the instance is about to end. Then call ``done``."""

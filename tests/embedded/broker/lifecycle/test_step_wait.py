@@ -119,6 +119,15 @@ def test_pending_steps_do_not_delay_the_end_until_the_kill_timeout(flux_instance
 
 
 @pytest.mark.slow
+def test_a_step_that_starts_after_the_signal_gets_no_extra_time(flux_instance, tmp_path):
+    (tmp_path / "save.sh").write_text("echo >started; /bin/sleep 0.7; touch saved")
+    script = "trap 'flux run sh save.sh & read line <started; exit 0' USR1\nmkfifo started\nsleep 2h &\nwait"
+    job = submit(flux_instance, tmp_path, script, f"-N1 {WARNED}")
+    flux_instance.wait_all()
+    assert (job.jobs[0].status, (tmp_path / "saved").exists()) == ("CANCELED", False)
+
+
+@pytest.mark.slow
 def test_a_rank_stays_for_the_step_that_gets_it_next(flux_instance, tmp_path):
     script = "trap : USR1\nflux submit -N2 sleep 2h\nflux job attach -r $(flux submit -N2 true)\nflux queue idle"
     job = submit(flux_instance, tmp_path, script, f"-N2 {WARNED}")
