@@ -47,7 +47,7 @@ IN_REAL_TIME = {
     "embedded.broker.services.rexec": "the clean-up at the end",
     "embedded.broker.services.shell_rexec": "the clean-up at the end of a job",
     "embedded.broker.lifecycle.state_machine": "warnings about a missing quorum, and the clean-up at the end",
-    "embedded.broker.lifecycle.step_wait": "steps that react to the signal of their batch job",
+    "embedded.broker.jobs.step_wait": "steps that react to the signal of their batch job",
     "embedded.broker.lifecycle.slurm": "polls of Slurm, which has its own time",
     "embedded.broker.clock.inspection": "ranks that may never become idle",
     "embedded.broker.clock.leader": "processes that may never become idle, and a clock that is not moved",

@@ -18,10 +18,10 @@ from pytest_flux.embedded.broker.core.router import Router
 from pytest_flux.embedded.broker.core.service import Request, Service
 from pytest_flux.embedded.broker.core.shortages import Shortages
 from pytest_flux.embedded.broker.core.topology import Topology
+from pytest_flux.embedded.broker.jobs.step_wait import StepWait
 from pytest_flux.embedded.broker.lazy_services import LazyServices
 from pytest_flux.embedded.broker.lifecycle.runat import Runat, owner_uri, program_environ
 from pytest_flux.embedded.broker.lifecycle.state_machine import StateMachine
-from pytest_flux.embedded.broker.lifecycle.step_wait import StepWait
 from pytest_flux.embedded.broker.modules.process import ModuleProcesses
 from pytest_flux.embedded.broker.modules.table import Modules
 from pytest_flux.embedded.broker.overlay.overlay import Overlay, TorpidWatch
