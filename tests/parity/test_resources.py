@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 import pytest_flux
-from tests.parity.instances import Engine
+from tests.parity.instances import Engine, eventually
 
 CONF = {"fake-resources": {"nnodes": 1, "cores-per-node": 2}}
 LOG = ("flux", "resource", "eventlog", "--format=json")
@@ -115,6 +115,8 @@ def test_a_rank_lost_before_the_first_job_is_offline_and_not_eligible(engine: En
         with pytest_flux.start(broker=engine.name, scheduler="simple", size=3) as three:
             three.brokers[2].kill()
             three.wait_status("degraded")
+            # flux-core's resource module learns of the loss a moment after the overlay.
+            eventually(lambda: '"offline"' in three.run(LOG).stdout, "rank 2 is offline")
             job = three.submit(["true"], nodes=3, num_tasks=3, exclusive=True)
             note = job.wait_event("exception")["context"]["note"]
             log = [json.loads(line) for line in three.run(LOG).stdout.splitlines()]
