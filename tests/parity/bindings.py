@@ -76,7 +76,9 @@ def waiting():
     attempt("wait again", lambda: flux.job.wait(handle, job))
     show("events", [event.name for event in flux.job.event_watch(handle, job)])
     execution = flux.job.event_watch(handle, job, eventlog="guest.exec.eventlog")
-    show("execution", [event.name for event in execution])
+    names = [event.name for event in execution]
+    # In flux-core, job-exec writes "starting" a moment late, so the shell's events can overtake it.
+    show("execution", (names.count("starting"), [name for name in names if name != "starting"]))
     show("event", flux.job.event_wait(handle, job, "finish").context)
     attempt("no such event", lambda: flux.job.event_wait(handle, job, "nosuch"))
     attempt("no such job", lambda: flux.job.event_wait(handle, 12345, "start"))
