@@ -399,6 +399,8 @@ def test_the_advice_after_a_loss_covers_the_resources(engine):
         flux.rpc("resource.monitor-waitup", {"up": 2})
         flux.brokers[1].kill()
         flux.brokers[1].wait()
+        # After a round trip, rank 0 has seen the link close, which the next request could otherwise overtake.
+        flux.rpc("attr.get", {"name": "rank"})
         flux.rpc("resource.status")
         flux.rpc("resource.monitor-waitup", {"up": 1})
         assert flux.rpc("resource.status")["online"] == "0"
