@@ -1,8 +1,8 @@
 """The table ``[pytest-flux]``: facts about a site that Flux's own configuration does not record.
 
-Users write the ``SETTINGS``. ``cluster=`` adds ``dropped``, the tables of the scripts that cannot run here,
-``dropped-plugins``, the names of such plugins, and for a guest ``changes``, from which the site's configuration is
-restored. Real brokers ignore the table.
+Users write the ``SETTINGS``. ``cluster=`` adds ``dropped``, the tables of the site's scripts,
+``dropped-plugins``, the names of the plugins that cannot run here, and for a guest ``changes``, from which the site's
+configuration is restored. Real brokers ignore the table.
 """
 
 from __future__ import annotations

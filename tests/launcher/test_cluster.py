@@ -114,7 +114,7 @@ def test_site_only_settings_are_left_out() -> None:
     assert config == {
         "exec": {"kill-timeout": "9s"},
         "ingest": {"validator": {"plugins": ["jobspec"], "args": []}},
-        "job-manager": {"plugins": [{"load": "perilog.so"}], "epilog": {"command": ["sh", "-c", "true"]}},
+        "job-manager": {"plugins": [{"load": "perilog.so"}]},
     }
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux.launcher.cluster import cluster_config, commands, nodes, with_cluster
+from pytest_flux.launcher.cluster import cluster_config, nodes, with_cluster
 from pytest_flux.launcher.cluster.excluded import without_excluded_nodes
 from pytest_flux.launcher.cluster.site_only import without_site_only
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
@@ -211,14 +211,6 @@ def test_a_validator_is_dropped_unless_its_file_exists():
     Path("here.py").touch()
     for plugins, kept in (["here.py", "gone.py"], {"plugins": ["here.py"]}), (["gone.py"], {}):
         assert without_site_only({"ingest": {"validator": {"plugins": plugins}}}) == {"ingest": {"validator": kept}}
-
-
-@pytest.mark.parametrize("wrapper", [["env"], ["sh", "-c"]])
-def test_the_search_for_a_script_ends_after_some_levels(wrapper, monkeypatch):
-    inner = ["env", "/missing"] if wrapper == ["env"] else ["/usr/bin/env /missing"]
-    for levels, expected in (2, False), (1, True), (0, True):
-        monkeypatch.setattr(commands, "_MAX_LEVELS", levels)
-        assert commands.is_installed([*wrapper, *inner]) == expected
 
 
 @pytest.mark.parametrize(

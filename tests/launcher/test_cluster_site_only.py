@@ -1,7 +1,6 @@
 """The parts of a site that cannot work here as they are: its scripts, and its excluded nodes on real brokers."""
 
 import json
-import shlex
 
 import pytest
 
@@ -9,8 +8,8 @@ import pytest_flux
 from pytest_flux.embedded.broker.resource.config import decode_config
 from pytest_flux.launcher.cluster import cluster_config, with_cluster
 from pytest_flux.launcher.cluster.excluded import without_excluded_nodes
-from pytest_flux.launcher.cluster.site_only import without_site_only
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.protocol.site_model import SCRIPTS
 
 NODES = """
 [[resource.config]]
@@ -22,86 +21,41 @@ hosts = "login2,n[3-4]"
 gpus = "0"
 properties = ["gpu"]
 """
-PROGRAMS = ("bash", "flux-imp", "perl", "python3.9", "run-parts", "sh", "env", "nice", "sudo", "timeout", "touch")
 
 
-@pytest.fixture
-def is_kept(tmp_path, monkeypatch):
-    for name in (*PROGRAMS, "flock", "here"):
-        (tmp_path / name).touch(0o755)
-    monkeypatch.setenv("PATH", str(tmp_path))
-
-    def is_kept(line, script="absent"):
-        command = shlex.split(line.replace("SCRIPT", str(tmp_path / script)))
-        return "prolog" in without_site_only({"job-manager": {"prolog": {"command": command}}}).get("job-manager", {})
-
-    return is_kept
+def site_with_script(tmp_path, name):
+    """A site whose script is installed on this machine, and creates the file ``ran``."""
+    (tmp_path / "site.toml").write_text(f"""
+        resource.config = [{{hosts = "n1", cores = "0"}}]
+        job-manager.plugins = [{{load = "perilog.so"}}]
+        job-manager.{name}.command = ["touch", "{tmp_path}/ran"]
+    """)
+    return tmp_path / "site.toml"
 
 
-@pytest.mark.parametrize(
-    "line",
-    [
-        "SCRIPT",
-        "sh SCRIPT argument",
-        "bash -euo pipefail -- SCRIPT",
-        "bash -e SCRIPT -c",
-        "sh -c 'SCRIPT $FLUX_JOB_ID >/dev/null'",
-        "bash -lc 'A=1 exec SCRIPT'",
-        "sh -c '. SCRIPT; main'",
-        "sh -c 'python3.9 SCRIPT'",
-        "sh -c 'cd /tmp && SCRIPT'",
-        "sh -c 'set -e; A=1\n# comment\nexport PATH=$PATH:/opt; echo starting; SCRIPT'",
-        "python3.9 -u -W error SCRIPT",
-        "perl -I lib -Iextra SCRIPT",
-        "flux python SCRIPT",
-        "run-parts SCRIPT",
-        "flock -x -w 5 lock SCRIPT",
-        "flock lock -c 'SCRIPT argument'",
-        "env -u B A=1 sh SCRIPT",
-        "sudo -u root timeout -k 1 30 nice -n 5 SCRIPT",
-    ],
-)
-def test_script_must_be_installed(is_kept, line):
-    assert is_kept(line, "here")
-    assert not is_kept(line, "absent")
+def run_two_jobs(flux):
+    """The second job gets the node only after the epilog and housekeeping of the first."""
+    for _ in range(2):
+        flux.submit_mock(0.001, nodes=1, exclusive=True).check()
+
+
+@pytest.mark.since("0.86", "fake nodes")
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_an_installed_script_of_the_site_does_not_run(engine, tmp_path, name):
+    with pytest_flux.start(broker=engine, cluster=site_with_script(tmp_path, name)) as flux:
+        run_two_jobs(flux)
+    assert not (tmp_path / "ran").exists()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "line",
-    [
-        "touch SCRIPT",
-        "sh",
-        "env",
-        "flock 9",
-        "flock lock -c 'echo done'",
-        "sh here",
-        "sh -c 'echo done >SCRIPT'",
-        "sh -c 'test -x SCRIPT && SCRIPT'",
-        "sh -c '$HOME/prolog'",
-        "sh -c 'cd $HOME && ./prolog'",
-        "sh -c 'cd /bin && ./sh'",
-        "sh -c 'cd /etc; sh passwd'",
-        "sh -c 'cd /tmp || SCRIPT'",
-        """sh -c 'echo "a; SCRIPT"'""",
-        "sh -c ''",
-        'sh -c "\'"',
-        "python3.9 -c pass",
-        "python3.9 -m site",
-        "perl -e 1",
-        "flux resource list",
-        "flux",
-        "env " * 2000 + "sh",
-    ],
-    ids=lambda line: line[:40],
-)
-def test_command_without_a_missing_script_is_kept(is_kept, line):
-    assert is_kept(line)
-
-
-@pytest.mark.parametrize("line", ["flux perilog-run prolog", "flux-imp run prolog", "sudo flux-imp run", "lua here"])
-def test_command_that_needs_the_site_is_dropped(is_kept, line):
-    assert not is_kept(line)
+@pytest.mark.since("0.86", "fake nodes")
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_a_script_in_conf_runs(engine, tmp_path, name):
+    conf = {"job-manager": {name: {"command": ["touch", str(tmp_path / "requested")]}}}
+    with pytest_flux.start(broker=engine, cluster=site_with_script(tmp_path, name), conf=conf) as flux:
+        run_two_jobs(flux)
+    assert (tmp_path / "requested").exists()
+    assert not (tmp_path / "ran").exists()
 
 
 def site_with(tmp_path, exclude):

@@ -67,20 +67,14 @@ def _table_or_empty(parent: dict[str, Any], name: str) -> dict[str, Any]:
 
 
 def _drop_scripts(manager: dict[str, Any]) -> None:
-    """Drop the scripts that the IMP runs, which have no command, and those that are not installed here."""
+    """Drop the prolog, epilog and housekeeping. On a login node they are installed, and would act on real nodes."""
     for name in SCRIPTS:
         if isinstance(manager.get(name), dict):
             command = manager[name].get("command")
             is_valid = isinstance(command, list) and command and all(isinstance(word, str) for word in command)
-            if command is None or (is_valid and not _is_installed(command)):
+            # The IMP runs a script that has no command.
+            if command is None or is_valid:
                 del manager[name]
-
-
-def _is_installed(command: list[str]) -> bool:
-    # Most sites have no such command, and this module imports shutil.
-    from pytest_flux.launcher.cluster.commands import is_installed
-
-    return is_installed(command)
 
 
 def _drop_plugins(manager: dict[str, Any]) -> None:
