@@ -149,10 +149,12 @@ def _retry_count() -> int:
 
 def _is_here(uri: str) -> bool:
     """Whether to connect without ssh: the host is a fake node, or it is this one and ``FLUX_SSH`` is not set."""
+    from pytest_flux.environment import ssh_guard
     from pytest_flux.environment.site_environ import names_fake_node
 
+    has_own_ssh = os.environ.get(SSH_VARIABLE) not in (None, ssh_guard.COMMAND)
     # Even if the socket is gone, as after a batch job: ssh would not find it either, and may ask for a password.
-    return names_fake_node(uri) or (SSH_VARIABLE not in os.environ and uri.startswith(f"{_SSH}{gethostname()}/"))
+    return names_fake_node(uri) or (not has_own_ssh and uri.startswith(f"{_SSH}{gethostname()}/"))
 
 
 def _connect_by_ssh(uri: str) -> socket:

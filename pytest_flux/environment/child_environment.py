@@ -5,8 +5,8 @@ each nested instance. Features therefore arrive in any order. Each calls :func:`
 a directory from its kind alone, so that every route gives the same result:
 
 PATH
-    stand-ins (the newest first), the commands of fake nodes, the instance's `flux`, the user's entries. The commands
-    of the clock come just before the system's ``sleep``.
+    stand-ins (the newest first), our ``ssh``, the commands of fake nodes, the instance's `flux`, the user's entries.
+    The commands of the clock come just before the system's ``sleep``.
 
 PYTHONPATH
     our ``sitecustomize``, the bindings, the user's entries.
@@ -28,13 +28,16 @@ _PACKAGE = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 NODE_COMMANDS = f"{_PACKAGE}/embedded/libexec/fake-node"
 """The directory with the ``hostname`` command of fake nodes."""
 
+SSH_COMMANDS = f"{_PACKAGE}/embedded/libexec/ssh"
+"""The directory with the commands of ``ssh_guard.py``."""
+
 CLOCK_COMMANDS = f"{_PACKAGE}/embedded/libexec/clock"
 """The directory with our ``sleep``, ``timeout`` and ``date`` commands."""
 
 STARTUP = f"{_PACKAGE}/simtime/startup"
 """The directory with our ``sitecustomize``."""
 
-ORDER = {"PATH": ("stand-in", "fake node", "flux", "clock"), "PYTHONPATH": ("startup", "bindings")}
+ORDER = {"PATH": ("stand-in", "ssh", "fake node", "flux", "clock"), "PYTHONPATH": ("startup", "bindings")}
 """The kinds of directories on each search path."""
 
 _PATH_OF = {kind: name for name, kinds in ORDER.items() for kind in kinds}
@@ -107,6 +110,7 @@ def _position(kind: str, places: list[str], environ: Mapping[str, str]) -> int |
     order = ORDER[_PATH_OF[kind]]
     earlier = order[: order.index(kind)]
     kinds = dict.fromkeys(entries(environ, SHELL_RC_PATH), "stand-in") | {
+        SSH_COMMANDS: "ssh",
         NODE_COMMANDS: "fake node",
         STARTUP: "startup",
     }

@@ -22,6 +22,9 @@ ASCII_ONLY_MARK = ".pytest-flux-ascii-only"
 HOSTS_FILE = "PYTEST_FLUX_HOSTS_FILE"
 """A file with the names of all fake nodes. It turns on ``pedantic/host_names.py``."""
 
+_MODELLED_HOSTS = "PYTEST_FLUX_MODELLED_HOSTS"
+"""``ssh_guard.VARIABLE``. Most instances do not need that module."""
+
 RUNDIR_PREFIX = "flux-fake-"
 """Marks the socket of an instance whose URI names a fake node, so that no client logs in to the host of that name."""
 
@@ -54,3 +57,7 @@ def inherit(environ: MutableMapping[str, str], broker: Mapping[str, str]) -> Non
             environ[name] = broker[name]
     if HOSTS_FILE in environ:
         child_environment.contribute(environ, "startup", child_environment.STARTUP, moves=False)
+    if _MODELLED_HOSTS in broker:
+        from pytest_flux.environment import ssh_guard
+
+        ssh_guard.inherit(environ, broker)

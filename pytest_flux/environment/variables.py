@@ -55,6 +55,7 @@ INTERNAL = {
         "PYTEST_FLUX_SITE_ASCII": "Set if the site's Flux writes job ids in ASCII.",
         "PYTEST_FLUX_SITE_VERSION": "The version of flux-core that the site declares.",
         "PYTEST_FLUX_HOSTS_FILE": "A file with the names of all fake nodes, which Python then resolves.",
+        "PYTEST_FLUX_MODELLED_HOSTS": "The host names that ``ssh``, ``scp`` and ``sftp`` refuse.",
         "PYTEST_FLUX_FAKE_HOST": "The host name of this fake node.",
         "PYTEST_FLUX_FAKE_RANK": "The rank of this fake node.",
         "PYTEST_FLUX_FAKE_HOSTS": "The nodes of a nested instance that runs as a single broker.",

@@ -80,6 +80,10 @@ def with_conf_file(spec: LaunchSpec, engine: Engine, rundir: str | None) -> Laun
     Also write a ``[bootstrap]`` table if brokers may start late. Raises LaunchError if a file cannot express the same
     settings.
     """
+    if spec.hosts is not None or any("fake-resources" in word for word in (*spec.conf, *spec.broker_opts)):
+        from pytest_flux.launcher.modelled_hosts import with_modelled_hosts
+
+        spec = with_modelled_hosts(spec)
     if spec.start_mode == "leader" and spec.rundir is None and rundir is not None:
         from pytest_flux.launcher.bootstrap_config import with_generated_table
 
@@ -157,6 +161,10 @@ def broker_environ(
     if spec.recovery or any(setting.startswith("fake-resources") for setting in spec.conf):
         # These resources are not the Slurm job's, so flux-core must not give them its time limit.
         environ.pop("SLURM_JOB_ID", None)
+    if spec.modelled_hosts:
+        from pytest_flux.environment import ssh_guard
+
+        ssh_guard.protect(environ, spec.modelled_hosts, is_flux_core=engine.kind != "embedded")
     if spec.caliper_profile is not None:
         # Embedded brokers load the library themselves, which keeps the loader's errors out of the stderr of jobs.
         if engine.kind != "embedded":

@@ -49,6 +49,7 @@ class LaunchSpec(NamedTuple):
 
     ``wants_named_nodes`` asks that discovered resources get the names in ``hosts``. If that is possible,
     ``named_hosts.py`` sets ``has_named_nodes``, and also ``named_resources`` if the brokers need an R with the names.
+    ``modelled_hosts`` has the names that ssh must not reach, and is set by ``modelled_hosts.py``.
 
     ``test_options`` names the given options that need a ``size``, in Flux's order. Without a ``size``, these
     options are rejected, even if they repeat a default.
@@ -92,6 +93,7 @@ class LaunchSpec(NamedTuple):
     wants_named_nodes: bool = False
     has_named_nodes: bool = False
     named_resources: str | None = None
+    modelled_hosts: str = ""
     count_notes: tuple[str, ...] = ()
     may_generate_table: bool = False
 

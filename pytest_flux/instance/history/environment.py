@@ -11,7 +11,13 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 
 from pytest_flux.environment import python_path, topology
-from pytest_flux.environment.child_environment import CLOCK_COMMANDS, NODE_COMMANDS, STARTUP, is_in_any_installation
+from pytest_flux.environment.child_environment import (
+    CLOCK_COMMANDS,
+    NODE_COMMANDS,
+    SSH_COMMANDS,
+    STARTUP,
+    is_in_any_installation,
+)
 from pytest_flux.environment.launcher_variables import without_inherited
 from pytest_flux.environment.login_shell import keep_directories
 from pytest_flux.feature_support.stand_in_list import SHELL_RC
@@ -28,7 +34,7 @@ _AUTOMATIC = re.compile(
 _SET_BY_JOB_SHELL = re.compile(r"TMPDIR|CUDA_DEVICE_ORDER|(CUDA|ROCR)_VISIBLE_DEVICES|(SLURM|I_MPI_PMI)_.*")
 _LIBRARIES_OF_FLUX = re.compile(r"/lib(64)?/flux(/|$)")
 _PACKAGE = os.path.dirname(os.path.dirname(os.path.dirname(__file__)))
-_ON_SEARCH_PATHS = (CLOCK_COMMANDS, NODE_COMMANDS, SHELL_RC, STARTUP, python_path.STAND_IN)
+_ON_SEARCH_PATHS = (CLOCK_COMMANDS, NODE_COMMANDS, SHELL_RC, SSH_COMMANDS, STARTUP, python_path.STAND_IN)
 
 
 def changes(
