@@ -165,6 +165,8 @@ So that an upgrade cannot fail your suite, ``error`` without a code covers a fix
 notice an error, name it, as in ``error:table-replaced``.
 
 {covered}
+Filters may also name these codes of earlier releases, which no longer occur: {retired}.
+
 Notices
 -------
 
@@ -354,7 +356,7 @@ def _findings() -> str:
         meaning = textwrap.fill(code.meaning, 114, break_on_hyphens=False)
         entries[code.kind] += f"``{name}``\n{textwrap.indent(meaning, '    ')}\n"
     covered = textwrap.fill(f"The set is: {_names(codes.COVERED_BY_BARE_ERROR)}.", 118, break_on_hyphens=False)
-    return FINDINGS.format(covered=f"{covered}\n", **entries)
+    return FINDINGS.format(covered=f"{covered}\n", retired=_names(codes.RETIRED), **entries)
 
 
 def _environment() -> str:

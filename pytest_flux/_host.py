@@ -30,6 +30,11 @@ class Host:
 
     def adjust_settings(self, settings: Any) -> Any:
         """Return the Settings with which ``pytest_flux.start()`` starts an instance."""
+        import dataclasses
+
+        # Real brokers run no programs on fake nodes.
+        if settings.broker == "auto" and settings.has_fake_nodes:
+            return dataclasses.replace(settings, broker="embedded")
         return settings
 
     def admits_guests(self) -> bool:

@@ -32,7 +32,6 @@ MOVED = {
     "pytest_flux.system.cli_plugins": "pytest_flux.feature_support.cli_plugins",
     "pytest_flux.system.clock_socket": "pytest_flux.feature_support.clock_socket",
     "pytest_flux.system.conditions": "pytest_flux.feature_support.conditions",
-    "pytest_flux.system.embedded_need": "pytest_flux.feature_support.embedded_need",
     "pytest_flux.system.environ_changes": "pytest_flux.environment.environ_changes",
     "pytest_flux.system.fake_node": "pytest_flux.environment.fake_node",
     "pytest_flux.system.following": "pytest_flux.environment.following",

@@ -24,7 +24,7 @@ from packaging.version import Version
 
 import pytest_flux
 from pytest_flux import bindings, faults
-from pytest_flux.findings.codes import CODES
+from pytest_flux.findings.codes import CODES, RETIRED
 
 CONSTRUCTED = ("AsyncFlux", "AsyncFluxInstance", "Dump", "Flux", "FluxInstance", "Kvs", "Settings")
 """Classes that users make objects of. Those of the others come from methods."""
@@ -74,7 +74,7 @@ def classes() -> Iterator[type]:
 def surface() -> Iterator[str]:
     """Functions, classes, their attributes, keywords, options, ini settings, fixtures, hooks and finding codes."""
     yield from of_package()
-    yield from (f"finding {code}" for code in CODES)
+    yield from (f"finding {code}" for code in [*CODES, *RETIRED])
     yield from of_classes(classes())
     from pytest_flux.instance.settings import MarkerKeywords
     from pytest_flux.instance.submission import SubmitKeywords

@@ -12,6 +12,9 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
     from typing import ClassVar
 
+EMBEDDED_MARKER = 'To run a test on the embedded broker, add @pytest.mark.flux(broker="embedded")'
+"""The end of the error message of a call that real brokers cannot serve."""
+
 
 def nearest(name: str, known: Collection[str], others: Mapping[str, str] | None = None) -> str:
     """Suggest a known name for a wrong one.

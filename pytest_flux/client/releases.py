@@ -69,12 +69,12 @@ def is_real_broker(flux: Connection, timeout: float | None = None) -> bool:
 
 def require_journal(flux: Connection) -> None:
     """Raise FluxError if the job manager's journal has the old format, which never says where its backlog ends."""
-    from pytest_flux.feature_support.embedded_need import needs_embedded
+    from pytest_flux.client.hints import EMBEDDED_MARKER
     from pytest_flux.protocol.release_features import JOURNAL
 
     if version := version_without(flux, JOURNAL):
         text = f"tracking jobs needs flux-core {JOURNAL.since} or the embedded broker, and this is {version}"
-        raise needs_embedded(f"tracking jobs on flux-core {version}", FluxError(errno.ENOTSUP, text))
+        raise FluxError(errno.ENOTSUP, f"{text}. {EMBEDDED_MARKER}")
 
 
 def answers_of_job_list(rpc: Rpc) -> Iterator[dict[str, Any]]:

@@ -9,8 +9,8 @@ from dataclasses import dataclass, fields, replace
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from pytest_flux.client.control_connection import SPARE
+from pytest_flux.client.hints import EMBEDDED_MARKER
 from pytest_flux.fault_injection.target import Condition, Instance, Settings
-from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import RUN
 from pytest_flux.simtime.clock import Delay, seconds_of
@@ -195,7 +195,7 @@ class Fault:
             if error.errnum != errno.ENOSYS:
                 raise
             text = f'{self!r} needs embedded brokers: start the instance with broker="embedded"'
-            raise needs_embedded(f"the fault {self!r}", FluxError(errno.ENOSYS, text)) from None
+            raise FluxError(errno.ENOSYS, f"{text}. {EMBEDDED_MARKER}") from None
 
     def end(self, flux: Instance, others: Sequence[Self]) -> None:
         """Repair the damage of this fault, but not that of ``others``, and keep what the test itself has changed."""

@@ -24,10 +24,13 @@ _NOT_PORTABLE = "may not pass on a real Flux"
 PEDANTIC_OPTION = "--flux-pedantic"
 GUEST_OPTION = "--flux-role=guest"
 
+RETIRED = frozenset({"needs-embedded"})
+"""The codes that no longer occur. Filters that name them stay valid, and have no effect."""
+
 COVERED_BY_BARE_ERROR = frozenset(
     """
     not-portable site-setting needs-owner stand-in-bypassed leaked-state missed-fault clock-jumped output-omitted
-    program-ended program-killed stale-worker stderr-unchecked unsupported-flux recovery-runs-scripts needs-embedded
+    program-ended program-killed stale-worker stderr-unchecked unsupported-flux recovery-runs-scripts
     unused-instance ran-in-tmp write-refused internal-error
     """.split()
 )
@@ -283,12 +286,6 @@ CODES = {
         "the installed Flux is too old",
         "The ``rundir`` contains the ``content.sqlite`` of an earlier instance. flux-core before 0.78 keeps its "
         "database there, so the test may have seen old jobs and keys.",
-    ),
-    "needs-embedded": Code(
-        NOTICE,
-        "tests that ran again on the embedded broker",
-        'A test with ``broker="auto"`` started on the installed Flux, and then used a feature that only the embedded '
-        "broker has.",
     ),
     "job-never-ran": Code(
         NOTICE,

@@ -5,11 +5,10 @@ from __future__ import annotations
 import errno
 from typing import TYPE_CHECKING, Any, Protocol, SupportsIndex, overload
 
-from pytest_flux.client.hints import Hinting
+from pytest_flux.client.hints import EMBEDDED_MARKER, Hinting
 from pytest_flux.client.jobs import signal_number
 from pytest_flux.client.timeouts import ROUND_TRIP, allows_no_time
 from pytest_flux.feature_support import waiting
-from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.log import LogText, by_writer
 from pytest_flux.protocol.errors import FluxError
@@ -179,8 +178,7 @@ class BrokerHandle(Hinting):
             self._await_exit()
         if not self._can_rejoin() and not self.is_running:
             text = 'a real broker that was bootstrapped over PMI cannot rejoin its instance: use personality="system"'
-            refusal = FluxError(errno.ENOTSUP, f"cannot restart broker {self.rank}: {text}")
-            raise needs_embedded("restarting a broker", refusal)
+            raise FluxError(errno.ENOTSUP, f"cannot restart broker {self.rank}: {text}. {EMBEDDED_MARKER}")
         try:
             self._ask("start.run", {"rank": self.rank})
         except FluxError as error:

@@ -11,14 +11,13 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, get_args, ov
 from pytest_flux import _host, bindings, findings
 from pytest_flux._moved import MOVED_TO_LIFECYCLE
 from pytest_flux.client.control_connection import connect, find_spared_uri
-from pytest_flux.client.hints import Hinting, nearest
+from pytest_flux.client.hints import EMBEDDED_MARKER, Hinting, nearest
 from pytest_flux.client.kvs import PRIMARY
 from pytest_flux.client.timeouts import optional_seconds, time_for_response
 from pytest_flux.environment import environ_changes
 from pytest_flux.environment.launcher_variables import without_copied, without_inherited
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.feature_support.acting_for import acting_for
-from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.instance import admin, overlay_status
 from pytest_flux.instance.brokers import BrokerHandle
@@ -731,11 +730,10 @@ class FluxInstance(Hinting):
         if rejections is None:
             remedy = "assert on the stderr of the submitting command"
             if self.settings.broker != "embedded" and self.lifecycle.engine() != "embedded":
-                remedy = f"set broker='embedded', or {remedy}"
-            error = RuntimeError(
+                remedy = f"set broker='embedded', or {remedy}. {EMBEDDED_MARKER}"
+            raise RuntimeError(
                 f"rejections are recorded only by a running embedded instance that was started for tests; {remedy}"
             )
-            raise needs_embedded("flux_instance.rejections", error)
         return rejections
 
     def wait_all(self, timeout: Timeout | None = None) -> JobList:

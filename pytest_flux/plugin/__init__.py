@@ -249,7 +249,7 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
     state.item, state.next_item, state.is_teardown = item, nextitem, False
     try:
         result = yield
-        item.config.hook.pytest_flux_after_protocol(item=item, nextitem=nextitem)
+        item.config.hook.pytest_flux_after_protocol(item=item)
         return result
     finally:
         state.item, state.is_teardown = None, False

@@ -48,7 +48,7 @@ WITH_INSTANCES = (
     "features.environ.dead_values",
     "features.environ.not_isolated",
     "features.environ.open_blocks",
-    "features.fallback.hooks",
+    "features.fake_nodes",
     "features.own_requests",
     "features.saved_jobs",
     "features.stale_handles",

@@ -74,11 +74,6 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
     """The test function is about to run."""
 
 
-@pytest.hookspec(firstresult=True)
-def pytest_flux_stuck(item: pytest.Item) -> str | None:
-    """The test seems stuck. To interrupt it, return a sentence that says why. This is called in another thread."""
-
-
 def pytest_flux_after_call(item: pytest.Item) -> None:
     """The test function has returned without an exception."""
 
@@ -87,7 +82,7 @@ def pytest_flux_after_teardown(item: pytest.Item, failed: bool) -> None:
     """The fixtures have been torn down. If that has ``failed``, do not replace its error."""
 
 
-def pytest_flux_after_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> None:
+def pytest_flux_after_protocol(item: pytest.Item) -> None:
     """pytest has finished with a test."""
 
 
@@ -202,7 +197,7 @@ def pytest_flux_replacement_remedy(config: pytest.Config) -> str | None:
     """Return how the user gets that replacement."""
 
 
-# -- the verdict on a setup, call or teardown; the first four take no wrappers (``verdict/isolation.py``)
+# -- the verdict on a setup, call or teardown; the first three take no wrappers (``verdict/isolation.py``)
 
 
 def pytest_flux_phase_ended(phase: Phase) -> None:
@@ -213,12 +208,8 @@ def pytest_flux_add_facts(phase: Phase) -> None:
     """Add to ``phase`` what may affect its outcome."""
 
 
-def pytest_flux_before_failure(phase: Phase) -> None:
-    """The facts are about to fail a phase that pytest has not failed. The run may still be abandoned."""
-
-
 def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
-    """The outcome is final. Add what the user should see. This is not called for a run that another one replaces."""
+    """The outcome is final. Add what the user should see. This is not called for the hidden runs of bad days."""
 
 
 def pytest_flux_logreport(config: pytest.Config, report: pytest.TestReport) -> None:

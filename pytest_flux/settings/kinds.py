@@ -381,11 +381,11 @@ class Filters(Repeatable):
 
     def _parse_filter(self, text: str) -> str:
         from pytest_flux.client.hints import nearest
-        from pytest_flux.findings.codes import CODES
+        from pytest_flux.findings.codes import CODES, RETIRED
 
         action, colon, code = (part.strip() for part in text.partition(":"))
         if action not in self._ACTIONS:
             raise ValueError(f"expected ACTION or ACTION:CODE; valid actions: {', '.join(self._ACTIONS)}")
-        if colon and code not in CODES:
+        if colon and code not in CODES and code not in RETIRED:
             raise ValueError(f"unknown code {code!r}; {nearest(code, CODES)}")
         return action + colon + code

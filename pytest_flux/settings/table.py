@@ -329,9 +329,9 @@ OF_RUN = (
     Setting(
         "embed_sites",
         Flag(),
-        False,
+        True,
         "brokers",
-        "let broker=auto choose the embedded broker for all instances with fake nodes (recommended)",
+        "let broker=auto choose the embedded broker for all instances with fake nodes",
     ),
     Setting(
         "require",

@@ -24,8 +24,7 @@ def measure(name, bugs, is_verbose):
             f"{name}: {bug.name}: {running.outcome_of(session, bug)}",
             *running.notices_of(session, running.id_of(bug)),
         )
-    twice = sum("needs-embedded" in codes for codes in session.findings.values())
-    print(f"{name}: {len(session.verdicts)} tests in {seconds:.0f} s; {twice} needed the embedded broker", flush=True)
+    print(f"{name}: {len(session.verdicts)} tests in {seconds:.0f} s", flush=True)
     return [f"{name}: {problem}" for problem in running.find_problems(name, bugs, session)]
 
 

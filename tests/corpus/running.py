@@ -21,8 +21,8 @@ OPTIONS = [
     # A watch that a racy tool leaves behind raises in __del__, and formatting that error can crash Python 3.11.
     *("-p", "no:unraisableexception"),
 ]
-# These depend on the machine, and say nothing about a bug.
-UNRELATED_NOTICES = {"clock-jumped", "needs-embedded"}
+# This depends on the machine, and says nothing about a bug.
+UNRELATED_NOTICES = {"clock-jumped"}
 
 
 def replace_once(path, old, new):

@@ -42,12 +42,6 @@ PLACES = {
 }
 """Each bug must fail its test here, unless it is in `EXCEPTIONS`."""
 
-REAL_SITES = {
-    f"{name}-real-sites": PLACES[name]._replace(arguments="-o flux_embed_sites=false")
-    for name in ("beside", "inside")
-}
-"""Without `flux_embed_sites`, a notice is enough."""
-
 COLUMNS = {
     "default": Setup(BASIC),
     "pedantic": Setup(BASIC, "--flux-pedantic"),
@@ -57,7 +51,7 @@ COLUMNS = {
 }
 """Each bug must have the outcome in the `Row` of its kind."""
 
-SETUPS = PLACES | REAL_SITES | COLUMNS
+SETUPS = PLACES | COLUMNS
 
 
 class Escape(NamedTuple):
@@ -101,8 +95,6 @@ def allowed_outcomes(bug, name):
     outcome = expected_outcome(bug, name)
     if outcome == CHANCE:
         return {CAUGHT, MISSED}
-    if outcome == CAUGHT and name in REAL_SITES:
-        return {CAUGHT, NOTICE}
     if bug.name == "step_as_long_as_job":
         # If the batch job starts slowly, some virtual time passes, and every mode rejects the step.
         return {outcome, CAUGHT}

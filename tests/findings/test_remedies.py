@@ -145,8 +145,8 @@ def test_job_never_ran(run):
 @pytest.mark.flux(conf={"fake-resources": {"nnodes": 8}})
 def test_it(flux_instance): flux_instance.submit(["true"], nodes=2).wait()
 """
-    before, after = (run(source, "--flux-broker=auto", f"-oflux_embed_sites={each}") for each in ("false", "true"))
-    assert_helps("job-never-ran", "set flux_embed_sites = true", before, after)
+    before, after = (run(source, f"--flux-broker={each}") for each in ("system", "embedded"))
+    assert_helps("job-never-ran", 'set broker="embedded"', before, after)
 
 
 @produces("stand-in-missed")

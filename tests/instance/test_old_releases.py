@@ -12,7 +12,6 @@ import pytest
 
 import pytest_flux
 from pytest_flux.client.connection import Connection
-from pytest_flux.feature_support.embedded_need import find_need
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, find_engine
@@ -70,9 +69,8 @@ def test_support_depends_on_the_version_of_a_real_broker(monkeypatch, version, i
         if has_journal:
             assert flux.jobs == []
         else:
-            with pytest.raises(pytest_flux.FluxError, match=r"needs flux-core 0\.61") as error:
+            with pytest.raises(pytest_flux.FluxError, match=r"needs flux-core 0\.61.*mark\.flux"):
                 len(flux.jobs)
-            assert find_need(error.value) == "tracking jobs on flux-core 0.60.0"
 
 
 @pytest.mark.slow

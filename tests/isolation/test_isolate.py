@@ -206,8 +206,7 @@ def test_the_starter_on_a_login_node(cluster, pytester):
 @pytest.mark.system_flux
 @pytest.mark.since("0.86", "--flux-verify needs fake nodes")
 @pytest.mark.parametrize(("engine", "users_broker"), [("system", "system")], indirect=["engine"])
-@pytest.mark.parametrize("option", ["--flux-verify={uri}", "--flux-broker=auto"])
-def test_verification_and_the_second_run(engine, cluster, option):
+def test_verification(engine, cluster):
     source = """
         def test_it(flux_instance):
             probe("test")
@@ -215,9 +214,9 @@ def test_verification_and_the_second_run(engine, cluster, option):
             flux_instance.submit(["./solver"]).check()
     """
     cluster.add_jobs("test")
-    result = cluster.pytest(source, "--flux-isolate", option.format(uri=cluster.instance.uri))
+    result = cluster.pytest(source, "--flux-isolate", f"--flux-verify={cluster.instance.uri}")
     result.assert_outcomes(passed=1)
-    result.stdout.fnmatch_lines(["*[[]needs-embedded[]]*" if "auto" in option else "*flux: verif*"])
+    result.stdout.fnmatch_lines(["*flux: verif*"])
     assert cluster.reached() == set()
 
 

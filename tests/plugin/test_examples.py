@@ -134,5 +134,5 @@ def test_snippets(pytester, run_pytest, page, engine, monkeypatch):
         if "anyio" in page.read_text(encoding="utf-8"):
             monkeypatch.setenv("PYTEST_ADDOPTS", WITHOUT_RETRIES)
         # Any other notice would be a false one. Whether the clock jumps over work depends on the machine's load.
-        filters = _fail_on_notices(allowed=["clock-jumped", "needs-embedded", *NOTICES.get(page.stem, ())])
+        filters = _fail_on_notices(allowed=["clock-jumped", *NOTICES.get(page.stem, ())])
         assert run_pytest(f"--flux-broker={engine}", filters).ret == 0

@@ -8,11 +8,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.control_connection import connect
-from pytest_flux.client.hints import nearest
+from pytest_flux.client.hints import EMBEDDED_MARKER, nearest
 from pytest_flux.client.jobspec import set_mock
 from pytest_flux.client.resources import Resources
 from pytest_flux.feature_support import waiting
-from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.other_users.load import LoadPlanner, PlannedJob, read_policy, time_limit_for
 from pytest_flux.instance.submission import Submission
@@ -161,8 +160,8 @@ def _check_mocks_allowed(flux: Flux) -> None:
     """Without this setting, flux-core would accept the jobs and then fail each of them."""
     if not flux.rpc("config.get", {}, nodeid=0).get().get("exec", {}).get("testexec", {}).get("allow-guests"):
         setting = 'conf={"exec": {"testexec": {"allow-guests": True}}}'
-        error = RuntimeError(f"other_users: real brokers run the mock jobs of other users only with {setting}")
-        raise needs_embedded("flux_instance.other_users", error)
+        problem = f"real brokers run the mock jobs of other users only with {setting}"
+        raise RuntimeError(f"other_users: {problem}. {EMBEDDED_MARKER}")
 
 
 def _check_count(method: str, name: str, value: object, lowest: int, highest: int) -> None:

@@ -16,10 +16,9 @@ from collections.abc import Callable, Mapping, MutableMapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Protocol
 
-from pytest_flux.client.hints import Hinting
+from pytest_flux.client.hints import EMBEDDED_MARKER, Hinting
 from pytest_flux.environment.stand_in_path import add_to_path, remove_from_path
 from pytest_flux.feature_support import clock_socket, stand_in, stand_in_list
-from pytest_flux.feature_support.embedded_need import needs_embedded
 from pytest_flux.instance.programs.call import Call
 from pytest_flux.instance.programs.executable import check_name, file_name, replace_function, write_executable
 from pytest_flux.instance.programs.launches import Launch, Launches
@@ -129,10 +128,9 @@ class Program(Hinting):
         if "/" in self.name and lifecycle.run.engine() != "embedded":
             remedy = f"use program({os.path.basename(self.name)!r}) and pass its .path to the code that needs a path"
             if lifecycle.settings.broker != "embedded":
-                remedy = f"set broker='embedded', or {remedy}"
+                remedy = f"set broker='embedded', or {remedy}. {EMBEDDED_MARKER}"
             problem = "only embedded brokers that were started for tests can intercept a path"
-            error = ValueError(f"program({self.name!r}): {problem}; {remedy}")
-            raise needs_embedded(f"program({self.name!r})", error)
+            raise ValueError(f"program({self.name!r}): {problem}; {remedy}")
         self._process = os.getpid()
         self._lock = _thread.allocate_lock()
         self._reinstalling = _thread.RLock()

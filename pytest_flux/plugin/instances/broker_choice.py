@@ -1,8 +1,11 @@
 """Choose the broker of an instance, and skip the test if no broker can serve it.
 
 A path, ``system`` and ``embedded`` are obeyed, and the hook ``pytest_flux_engine`` translates other names. ``auto``
-means the installed Flux, unless ``flux_embed_sites``, a marker or a feature asks for the embedded broker, or that
-Flux cannot provide the settings. ``flux-start`` shares the last rule, which is in ``launcher/requirements.py``.
+means the installed Flux, unless the instance has fake nodes, a marker or a feature asks for the embedded broker, or
+that Flux cannot provide the settings. ``flux-start`` shares the last rule, which is in ``launcher/requirements.py``.
+
+The choice is final. Running a test again on another broker would let the second run see the memory and files of the
+first, and pass for that reason.
 """
 
 from __future__ import annotations
@@ -21,7 +24,6 @@ from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.requirements import unmet_requirement
 from pytest_flux.launcher.role import BESIDE_SYSTEM
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
-from pytest_flux.plugin.session.current import is_in_wide_fixture
 from pytest_flux.plugin.session.skips import USE_EMBEDDED, skip
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
@@ -30,13 +32,11 @@ from pytest_flux.system.unpatched import os, shutil
 
 __tracebackhide__ = is_plain
 _NAMED_ENGINES = ("auto", "system", "embedded")
-_PREFERENCES = pytest.StashKey[tuple[bool, ...]]()
-"""The argument ``is_for_one_test`` of each open block of :func:`preferring_embedded`."""
+_IS_PREFERRED = pytest.StashKey[bool]()
+"""Whether a block of :func:`preferring_embedded` is open."""
 
 
-def settle(
-    settings: Settings, nodeid: str, config: pytest.Config, *, can_rerun: bool = True, item: pytest.Item | None = None
-) -> Settings:
+def settle(settings: Settings, nodeid: str, config: pytest.Config, *, item: pytest.Item | None = None) -> Settings:
     """Let hooks change the settings, and choose the engine for ``item`` or the current test. Raises UsageError."""
     changed = config.hook.pytest_flux_settings(config=config, settings=settings, nodeid=nodeid)
     if changed is not None and not isinstance(changed, Settings):
@@ -44,8 +44,7 @@ def settle(
             f"flux: the hook pytest_flux_settings returned {changed!r}; expected Settings or None"
         )
     settings = with_preference(with_engine(changed or settings, config), config, item)
-    # Real brokers run no tasks on fake nodes, which only shows while a test runs.
-    return _embedded_if_auto(settings) if settings.cluster and not can_rerun else with_capable_broker(settings)
+    return with_capable_broker(settings)
 
 
 def _embedded_if_auto(settings: Settings) -> Settings:
@@ -54,19 +53,21 @@ def _embedded_if_auto(settings: Settings) -> Settings:
 
 def with_preference(settings: Settings, config: pytest.Config, item: pytest.Item | None = None) -> Settings:
     """Apply the reasons to prefer the embedded broker to a fixture of ``item``, or of the current test."""
-    is_preferred = config.stash.get(_PREFERENCES, ()) or _is_embedded_site(settings, config)
-    return _embedded_if_auto(settings) if is_preferred or _is_marked(settings, config, item) else settings
+    if _is_preferred(settings, config) or _is_marked(settings, config, item):
+        return _embedded_if_auto(settings)
+    return settings
 
 
 def for_start(settings: Settings, config: pytest.Config) -> Settings:
     """Apply :func:`preferring_embedded` and ``flux_embed_sites`` to the settings of ``pytest_flux.start()``."""
-    # We cannot replace an instance of start() later, so other tests would inherit the choice from a wide fixture.
-    is_preferred = any(not (for_one and is_in_wide_fixture(config)) for for_one in config.stash.get(_PREFERENCES, ()))
-    return _embedded_if_auto(settings) if is_preferred or _is_embedded_site(settings, config) else settings
+    return _embedded_if_auto(settings) if _is_preferred(settings, config) else settings
 
 
-def _is_embedded_site(settings: Settings, config: pytest.Config) -> bool:
-    # A conftest may call start() before pytest has parsed all options.
+def _is_preferred(settings: Settings, config: pytest.Config) -> bool:
+    """Whether the options of the run ask for the embedded broker."""
+    if config.stash.get(_IS_PREFERRED, False):
+        return True
+    # Real brokers run no programs on fake nodes. A conftest may call start() before pytest has parsed all options.
     return settings.has_fake_nodes and bool(options.early_value(config, "embed_sites"))
 
 
@@ -88,14 +89,14 @@ def _is_marked(settings: Settings, config: pytest.Config, item: pytest.Item | No
 
 
 @contextlib.contextmanager
-def preferring_embedded(config: pytest.Config, *, is_for_one_test: bool) -> Iterator[None]:
+def preferring_embedded(config: pytest.Config) -> Iterator[None]:
     """Let ``broker="auto"`` mean the embedded broker, for fixtures and for ``pytest_flux.start()``."""
-    before = config.stash.get(_PREFERENCES, ())
-    config.stash[_PREFERENCES] = (*before, is_for_one_test)
+    before = config.stash.get(_IS_PREFERRED, False)
+    config.stash[_IS_PREFERRED] = True
     try:
         yield
     finally:
-        config.stash[_PREFERENCES] = before
+        config.stash[_IS_PREFERRED] = before
 
 
 def is_engine_of_hook(broker: str) -> bool:

@@ -263,16 +263,6 @@ def failed_subtests(config: pytest.Config) -> dict[Any, int]:
     return {}
 
 
-def is_condition_true(item: pytest.Item, marker: pytest.Mark, condition: str) -> bool:
-    """Evaluate a marker's condition that is a string. Fallback: False."""
-    # pytest reports an invalid condition itself.
-    with suppress(Exception, pytest.fail.Exception):
-        from _pytest.skipping import evaluate_condition
-
-        return bool(evaluate_condition(item, marker, condition)[0])
-    return False
-
-
 def run_state(item: pytest.Item) -> list[Any]:
     """A test's stash and captured output, which a rerun must reset. Fallback: they carry over to the next run."""
     return [getattr(item.stash, "_storage", {}), getattr(item, "_report_sections", [])]

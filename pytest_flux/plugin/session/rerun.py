@@ -36,10 +36,6 @@ class Recording:
         calls = [report for report in self.reports if report.when == "call"]
         return bool(calls) and calls[-1].passed and not self.has_failed
 
-    def drop(self, reports: list[pytest.TestReport]) -> None:
-        """Leave these reports out of the replay."""
-        self.steps = [step for step in self.steps if step.keywords.get("report") not in reports]
-
     def replay(self) -> None:
         """Log the run."""
         for step in self.steps:
@@ -76,19 +72,16 @@ class _RecordedHook:
 
 
 class Rerunner:
-    """Create it before the item's first run. ``plugin`` is the caller, whose own protocol hooks are skipped.
+    """Create it before the item's first run. ``plugin`` is the caller, whose own protocol hooks are skipped."""
 
-    If the first run ``has_started``, the item's attributes are not saved, because plugins have patched them for it.
-    """
-
-    def __init__(self, item: pytest.Item, plugin: object = None, *, has_started: bool = False) -> None:
+    def __init__(self, item: pytest.Item, plugin: object) -> None:
         self._item = item
         manager = item.config.pluginmanager
         # A forked run could not tell us about its instance.
         skipped = [each for each in (plugin, manager.get_plugin("pytest_forked")) if each is not None]
         self._protocol = manager.subset_hook_caller("pytest_runtest_protocol", skipped)
         self._containers: list[Any] = [
-            {} if has_started else vars(item),
+            vars(item),
             *pytest_private.run_state(item),
             item.own_markers,
             item.user_properties,
@@ -101,7 +94,7 @@ class Rerunner:
     def run(self, nextitem: pytest.Item | pytest.Collector | None, *, is_hidden: bool) -> Recording:
         """Run the test with new fixtures. Those of wider scope are kept if ``nextitem`` needs them."""
         if self._has_run:
-            self.reset()
+            self._reset()
         self._has_run = True
         recording = Recording()
         record = partial(_RecordingHooks, recording=recording, is_hidden=is_hidden)
@@ -112,7 +105,7 @@ class Rerunner:
         recording.steps.insert(0, partial(_refill, failed, failed.copy()))
         return recording
 
-    def reset(self) -> None:
+    def _reset(self) -> None:
         """Undo the changes that a run has made to the item."""
         for container, content in zip(self._containers, self._contents, strict=True):
             _refill(container, content)

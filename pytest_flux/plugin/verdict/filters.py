@@ -8,7 +8,7 @@ from itertools import zip_longest
 
 import pytest
 
-from pytest_flux.findings.codes import CAUSE, CODES, COVERED_BY_BARE_ERROR, ERROR, NOTICE, OF_CALLS
+from pytest_flux.findings.codes import CAUSE, CODES, COVERED_BY_BARE_ERROR, ERROR, NOTICE, OF_CALLS, RETIRED
 from pytest_flux.plugin.settings import markers, options
 from pytest_flux.settings.table import OPTIONS
 
@@ -49,6 +49,8 @@ def _filters(config: pytest.Config, item: pytest.Item | None) -> tuple[str, ...]
 def _covered_by(text: str) -> Iterable[str]:
     """The codes to which a filter applies."""
     action, _, code = text.partition(":")
+    if code in RETIRED:
+        return []
     if code:
         return [code]
     notices = CODES.keys() & COVERED_BY_BARE_ERROR if action == ERROR else CODES

@@ -20,7 +20,6 @@ from pytest_flux.plugin.verdict.isolation import call_each
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.protocol.escaping import escape
 
-_RUNS_AGAIN = "the test runs again"
 _SKIPPED = "Skipped: "
 _CRASH = "flux: internal error"
 
@@ -41,11 +40,8 @@ def make_report(
 
     crashes |= call_each(hook.pytest_flux_add_facts, phase=phase)
     errors = register.describe_errors(phase)
-    if (errors or phase.failures) and not phase.failed:
-        crashes |= call_each(hook.pytest_flux_before_failure, phase=phase)
     _decide(phase, errors, report, evidence)
-    if not phase.is_abandoned:
-        _fail_without_facts(register.first_seen(crashes), report, evidence)
+    _fail_without_facts(register.first_seen(crashes), report, evidence)
     if report.outcome != phase.outcome:
         _match_error(report, call)
     phase.outcome = report.outcome
@@ -68,9 +64,7 @@ def _replace_error(phase: Phase, call: pytest.CallInfo[None]) -> None:
     """Apply the facts that count as exceptions of the test, so that its ``xfail`` marker applies to them."""
     # If this module has not been imported, its error cannot have been raised.
     errors = sys.modules.get("pytest_flux.instance.errors")
-    if phase.is_abandoned:
-        end = partial(pytest.skip, _RUNS_AGAIN)
-    elif phase.interruption:
+    if phase.interruption:
         end = partial(pytest.fail, escape(phase.interruption), pytrace=False)
     elif errors is not None and isinstance(phase.error, errors.BindingsError):
         end = partial(skips.skip, str(phase.error), "install Flux's Python bindings, or 'pytest-flux[bindings]'")
@@ -91,11 +85,6 @@ def _await_report(call: pytest.CallInfo[None]) -> Generator[None, pytest.TestRep
 
 def _decide(phase: Phase, errors: str, report: pytest.TestReport, evidence: Evidence) -> None:
     """Apply the facts to pytest's outcome. ``errors`` describes the findings that fail the test."""
-    if phase.is_abandoned:
-        # Other plugins must not retry this run.
-        if not report.passed:
-            _skip(phase.item, report, _RUNS_AGAIN)
-        return
     if phase.obstacle:
         _skip(phase.item, report, phase.obstacle)
     if errors and not report.failed:

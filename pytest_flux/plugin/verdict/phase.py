@@ -37,8 +37,6 @@ class Phase:
     """The title and text of each further reason to fail."""
     obstacle: str = ""
     """Why pytest's outcome says nothing about the tested code, so that the test should be skipped."""
-    is_abandoned: bool = False
-    """Whether another run of the test will replace this one."""
 
     @property
     def failed(self) -> bool:

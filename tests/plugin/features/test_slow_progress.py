@@ -108,13 +108,14 @@ def test_the_lease_of_a_program_with_its_own_driver_is_seen(flux_instance):
 
 POLLING = """
 import dataclasses, time, pytest
+from pytest_flux.plugin.features.stuck.watch import _IS_EXPLAINED
 
 @pytest.mark.flux(clock="manual", stall_timeout=3)
 def test(flux_instance, request):
     flux_instance.submit_mock("9000d")
     with flux_instance.clock.follow():
         flux_instance.settings = dataclasses.replace(flux_instance.settings, timeout=4)
-        while not hasattr(request.node, "is_explained"):
+        while _IS_EXPLAINED not in request.node.stash:
             time.sleep(1)
 """
 
@@ -123,15 +124,6 @@ def test(flux_instance, request):
 @pytest.mark.heavy
 def test_a_slow_test_is_explained_and_passes(pytester):
     # The explanation competes with the loop for the GIL, so there is no telling how long it takes.
-    pytester.makeconftest(
-        """
-        import pytest
-
-        @pytest.hookimpl(optionalhook=True)
-        def pytest_flux_stuck(item):
-            item.is_explained = True
-        """
-    )
     pytester.makepyfile(POLLING)
     result = pytester.runpytest_subprocess("--flux-broker=embedded", timeout=120)
     result.assert_outcomes(passed=1)

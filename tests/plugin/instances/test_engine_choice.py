@@ -154,11 +154,45 @@ SITES = """
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("options", "engine"), [([], "system"), (["--flux-embed-sites"], "embedded")])
-def test_sites_are_embedded_on_request(run, pytester, monkeypatch, options, engine):
+@pytest.mark.parametrize(
+    ("options", "engine"),
+    [([], "embedded"), (["--flux-embed-sites"], "embedded"), (["-oflux_embed_sites=false"], "system")],
+)
+def test_sites_are_embedded_by_default(run, pytester, monkeypatch, options, engine):
     monkeypatch.setenv("OF_SITES", engine)
     pytester.makefile(".toml", site='[[resource.config]]\nhosts = "node[1-8]"\ncores = "0-3"')
     run(SITES, "--flux-broker=auto", *options).assert_outcomes(passed=2)
+
+
+@pytest.mark.slow
+def test_a_site_is_embedded_without_pytest_too():
+    program = """if True:
+        import pytest_flux
+        for settings in ({}, {"conf": {"fake-resources": {"nnodes": 4}}}):
+            with pytest_flux.start(**settings) as flux:
+                print(flux.lifecycle.engine())
+        """
+    assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == ["system", "embedded"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("call", ["rejections", "program('./app')"])
+def test_a_call_that_needs_the_embedded_broker_names_the_marker(run, pytester, call):
+    source = f"""
+        import pytest
+
+        def test_plain(flux_instance):
+            with open("runs", "a") as runs:
+                print("run", file=runs)
+            flux_instance.{call}
+
+        @pytest.mark.flux(broker="embedded")
+        def test_marked(flux_instance): flux_instance.{call}
+        """
+    result = run(source, "--flux-broker=auto", "--flux-findings=default:needs-embedded")
+    result.assert_outcomes(passed=1, failed=1)
+    result.stdout.fnmatch_lines(["*_ test_plain _*", 'E * add @pytest.mark.flux(broker="embedded")'])
+    assert (pytester.path / "runs").read_text() == "run\n"
 
 
 @pytest.mark.parametrize(
@@ -212,7 +246,6 @@ def test_a_planned_fault_chooses_the_broker(run, monkeypatch, request, is_instal
     lines = [f"runs on {default}", "runs on embedded", f"starts {default}", f"runs on {default}", "loses on embedded"]
     result.stdout.fnmatch_lines([f"*{line}" for line in lines])
     assert result.stdout.str().count("set up") == (3 if is_installed else 1)
-    assert "ran again" not in result.stdout.str()
 
 
 @pytest.mark.slow

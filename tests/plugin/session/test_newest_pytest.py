@@ -218,10 +218,6 @@ def test_failed_subtests(pytestconfig):
     assert private.failed_subtests(pytestconfig) is private.failed_subtests(pytestconfig)
 
 
-def test_is_condition_true(request):
-    assert private.is_condition_true(request.node, pytest.mark.xfail("1 < 2").mark, "1 < 2")
-
-
 @pytest.mark.slow
 def test_run_state(item):
     item.stash[key := pytest.StashKey()] = "value"

@@ -87,10 +87,9 @@ def test_the_fallbacks_for_missing_attributes():
 
 def test_the_fallbacks_for_missing_modules(pytestconfig, monkeypatch):
     with monkeypatch.context() as patch:
-        for name in ("_code.code", "junitxml", "skipping", "subtests"):
+        for name in ("_code.code", "junitxml", "subtests"):
             patch.setitem(sys.modules, f"_pytest.{name}", None)
         assert pytest_private.failure_text("test_it.py", 1, "text") == "text"
         with pytest_private.adding_junit_output(pytestconfig, None, "text"):
             pass
         assert pytest_private.failed_subtests(pytestconfig) == {}
-        assert not pytest_private.is_condition_true(None, None, "True")

@@ -43,8 +43,3 @@ def test_a_failed_test_keeps_its_own_error(decide):
 def test_an_obstacle_skips_the_test_but_hides_no_error(decide):
     assert decide("failed", obstacle="no bindings").longrepr[2] == "Skipped: no bindings"
     assert decide("passed", "a finding", obstacle="no bindings").failed
-
-
-def test_an_abandoned_run_never_fails(decide):
-    assert decide("failed", is_abandoned=True).skipped
-    assert decide("passed", "a finding", failures=FAILURES, is_abandoned=True).passed

@@ -122,7 +122,7 @@ class EnvironOfSession:
             if options.value_of(config, name):
                 other = f"--flux-{name.replace('_', '-')}"
                 raise pytest.UsageError(f"{_OPTION}, {other}: {reason}; use --flux-environ=test")
-        settings = settle(resolve_settings.of_run(config), _NAME, config, can_rerun=False)
+        settings = settle(resolve_settings.of_run(config), _NAME, config)
         if settings.sandbox:
             raise pytest.UsageError(
                 f"{_OPTION}, --flux-sandbox: each test needs a new sandbox; use --flux-environ=test"

@@ -225,7 +225,7 @@ class Watch:
             if not self._is_closed:
                 self._item.stash[_IS_EXPLAINED] = True
                 goes_on = _GOES_ON if self._stall_timeout == math.inf else fails_later
-                self._print(f"{text}\n  {self._item.config.hook.pytest_flux_stuck(item=self._item) or goes_on}")
+                self._print(f"{text}\n  {goes_on}")
 
     def _explain_retries(self, instances: dict[FluxInstance, str]) -> None:
         if self._are_retries_explained or not any(keeps_failing(instance, _RETRIES) for instance in instances):

@@ -47,7 +47,7 @@ def pytest_flux_before_conftests(config: pytest.Config, args: list[str]) -> Gene
     """Apply the option to an instance that starts before the conftests."""
     _keep_paths(config, args)
     # Only embedded brokers record their submissions.
-    with preferring_embedded(config, is_for_one_test=False):
+    with preferring_embedded(config):
         return (yield)
 
 
@@ -78,7 +78,7 @@ def pytest_flux_sessionstart(config: pytest.Config) -> None:
         config.option.flux_broker = "embedded"
     uri = None if config.option.flux_verify == _INSTALLED else config.option.flux_verify
     preference = ExitStack()
-    preference.enter_context(preferring_embedded(config, is_for_one_test=False))
+    preference.enter_context(preferring_embedded(config))
     config.add_cleanup(preference.close)
     service = Service(config, partial(_make_verifier, uri, dict(os.environ), max(settings.timeout, _LEAST_TIMEOUT)))
     for plugin in (service, Collection(service, wants_models=uri is not None)):
