@@ -96,7 +96,7 @@ OPTIONS = (
         argument="DIR",
         exact=True,
         group=3,
-        usage="Use DIR as the run directory (test mode); if missing, it is created and later removed",
+        usage="Use DIR as the run directory (test mode); if missing, it is created, and removed if left empty",
     ),
     Option(
         "test-cores",
@@ -229,8 +229,8 @@ def main(argv: Sequence[str] | None = None) -> int:
 def run(argv: Sequence[str], *, is_lenient: bool = False) -> int:
     """As ``main(argv)``, but raise KeyboardInterrupt after Ctrl-C.
 
-    ``is_lenient`` allows ``~`` in the options of `flux start`, and a generated ``[bootstrap]`` table. Our
-    `flux start` has neither, or a script would pass its test and then fail with flux-core's.
+    ``is_lenient`` allows ``~`` in the options of `flux start`, and a generated ``[bootstrap]`` table, and keeps a
+    new statedir. Our `flux start` does not, or a script would pass its test and then fail with flux-core's.
     """
     try:
         # Check the working directory first, to report one clear error: otherwise each program below would fail in its
@@ -253,6 +253,10 @@ def run(argv: Sequence[str], *, is_lenient: bool = False) -> int:
 
             spec = with_cluster(spec, [_expand_home(path) for path in options.all("cluster")])
         validate(spec)
+        if is_lenient and (spec.setattrs or spec.broker_opts):
+            from pytest_flux.launcher.named_directories import with_kept_directories
+
+            spec = with_kept_directories(spec)
         if spec.has_counts:
             from pytest_flux.launcher.counts import check_counts
 

@@ -102,7 +102,7 @@ class BrokerQuery:
                 if response.errnum:
                     self._end([])
                     return
-                self._payloads[response.matchtag] = response.json()
+                self._payloads[response.matchtag] = response.json() if response.payload else {}
         except ProtocolError:
             self._end([])
             return

@@ -42,6 +42,7 @@ class Rundir(NamedTuple):
     which identifies the files of this session in it (see ``leftovers.py``).
 
     If ``path`` is our link instead, ``link_parent`` is the location and identity of the directory that contains it.
+    ``is_new`` says that we have created the user's directory. It is removed only if the user has left nothing in it.
     """
 
     path: str
@@ -50,6 +51,7 @@ class Rundir(NamedTuple):
     identity: tuple[int, int]
     token: str = ""
     link_parent: tuple[str, tuple[int, int]] | None = None
+    is_new: bool = False
 
     def trees(self) -> list[tuple[str, tuple[int, int]]]:
         """The location and identity of each directory that we must remove."""
@@ -62,7 +64,7 @@ class Rundir(NamedTuple):
         return [Rundir(path, True, path, identity) for path, identity in found]
 
     def remove(self) -> None:
-        """Remove the session's files and the :meth:`trees`. LaunchError if something cannot be removed."""
+        """Remove the session's files and directories. LaunchError if something cannot be removed."""
         try:
             if self.token:
                 leftovers.remove_scratch(self.location, self.token)
@@ -70,6 +72,17 @@ class Rundir(NamedTuple):
             raise LaunchError(f"cannot remove {error.filename}: {error.strerror}") from None
         finally:
             self._remove_trees()
+        if self.is_new:
+            self._remove_if_empty()
+
+    def _remove_if_empty(self) -> None:
+        try:
+            status = os.lstat(self.location)
+            if (status.st_dev, status.st_ino) == self.identity:
+                os.rmdir(self.location)
+        except OSError:
+            # It has files of the user, or another process of the session has removed it.
+            return
 
     def _remove_trees(self) -> None:
         for location, identity in self.trees():
@@ -138,10 +151,10 @@ def prepare_rundir(spec: LaunchSpec) -> Rundir:
     """Create the run directory of a spec, or check an existing one. Raises LaunchError."""
     if spec.rundir is None:
         path = _make_temporary()
-        created = True
+        is_new = False
     else:
         path = spec.rundir
-        created = _make_missing(path) if spec.rundir_create else False
+        is_new = spec.rundir_create and _make_missing(path)
     try:
         link, status = os.lstat(path), os.stat(path)
     except OSError as error:
@@ -150,9 +163,13 @@ def prepare_rundir(spec: LaunchSpec) -> Rundir:
         # Reject the link: it could lead to another directory of ours, which we would then use and perhaps remove.
         raise LaunchError(f"{path}: symlink owned by another user (uid {link.st_uid})")
     _check(path, status)
-    cleanup = created or spec.rundir_cleanup
+    if spec.rundir_cleanup and not spec.rundir_is_ours:
+        from pytest_flux.launcher.named_directories import check_removable
+
+        check_removable(path, "--test-rundir-cleanup")
+    cleanup = spec.rundir is None or spec.rundir_cleanup
     token = "" if spec.rundir is None or spec.rundir_is_ours else os.urandom(8).hex()
-    return Rundir(path, cleanup, os.path.realpath(path), (status.st_dev, status.st_ino), token)
+    return Rundir(path, cleanup, os.path.realpath(path), (status.st_dev, status.st_ino), token, is_new=is_new)
 
 
 def with_short_path(rundir: Rundir) -> Rundir:
@@ -233,7 +250,7 @@ def remove_leftovers(directories: Iterable[Rundir]) -> None:
     for directory in directories:
         try:
             directory.remove()
-            if not directory.cleanup and not directory.token:
+            if not directory.cleanup and not directory.token and not directory.is_new:
                 # The directory was made to be kept.
                 leftovers.remove_files_of_brokers(directory.location)
         except LaunchError as error:

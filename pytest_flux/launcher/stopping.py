@@ -56,11 +56,15 @@ _EXIT_GRACE = 2.0
 _LOSS_GRACE = 5.0
 # The interval, in seconds, between requests that keep real brokers from waiting for a dead neighbour.
 _PROBE_INTERVAL = 0.1
+# The time, in seconds, that rank 0 gets to confirm that it has killed the initial program.
+_ANSWER_LIMIT = 1.0
 _PUBLISH = "event.publish"
 
 
 class Stopping:
     """Stops ``brokers``. Kills them if no broker exits for ``timeout`` seconds (20 if that is infinite).
+
+    If the initial program is still running then, only that is killed, and the brokers get the same time again.
 
     If jobs delay the end of embedded brokers, the processes of these jobs are killed. ``rundir`` identifies them. An
     installed Flux (``is_real``) itself decides when to kill its jobs, unless it has lost a rank.
@@ -77,6 +81,7 @@ class Stopping:
         self._timer: Timer | None = None
         self._job_timer: Timer | None = None
         self._shell_timer: Timer | None = None
+        self._program_query: BrokerQuery | None = None
         self._has_lost_rank = False
         self.is_patient = False
         self._departed: set[int] = set()
@@ -151,6 +156,8 @@ class Stopping:
                 timer.cancel()
         for query in self._queries.values():
             query.cancel()
+        if self._program_query is not None:
+            self._program_query.cancel()
         self._leader.cancel()
 
     def _deliver(self, has_signal: bool) -> None:
@@ -226,6 +233,33 @@ class Stopping:
             self._timer = self._reactor.call_later(delay + self._timeout, self._time_out)
 
     def _time_out(self) -> None:
+        if self._program_query is None and self._brokers.pid(0) >= 0:
+            self._kill_initial_program()
+        else:
+            self._kill_all()
+
+    def _kill_initial_program(self) -> None:
+        """Rank 0 shuts down, and writes the dump, only after this program has ended. It may have survived SIGHUP."""
+        from pytest_flux.environment.login_node import owner_uri
+        from pytest_flux.launcher.query import BrokerQuery
+
+        path = f"{self._rundir}/local-0"
+        if os.path.exists(owner_uri(path)):
+            path = owner_uri(path)
+        requests = (("rexec.kill", {"pid": -1, "label": "rc2", "signum": int(signal.SIGKILL)}),)
+        self._program_query = BrokerQuery(self._reactor, path, requests, self._take_kill_answer, interval=0)
+        self._timer = self._reactor.call_later(_ANSWER_LIMIT, self._kill_all)
+
+    def _take_kill_answer(self, answers: list[dict[str, Any]]) -> None:
+        if answers:
+            report(f"The command did not exit in time after {signal.Signals(self.signum).name}: killed it")
+            self._wait()
+        else:
+            self._kill_all()
+
+    def _kill_all(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
         name, ranks = signal.Signals(self.signum).name, _encode(self._brokers.running())
         report(f"No broker exited in time after {name}: killed rank {ranks}")
         self._brokers.kill()

@@ -99,6 +99,8 @@ class Sweeper:
             self._send_line(b"clear %s " % directory.token.encode() + os.fsencode(directory.location))
         for location, identity in directory.trees():
             self._send_line(b"remove %d %d " % identity + os.fsencode(location))
+        if directory.is_new:
+            self._send_line(b"rmdir %d %d " % directory.identity + os.fsencode(directory.location))
 
     def dismiss(self) -> None:
         """End the sweeper, because everything has been removed."""
@@ -156,7 +158,8 @@ def main(instructions: Sequence[str]) -> None:
             kill_marked(path)
     remove_leftovers(Rundir(path, False, path, (0, 0), token) for token, path in shared)
     for instruction in instructions:
-        if instruction.startswith("remove "):
-            _, device, inode, path = instruction.split(" ", 3)
+        if instruction.startswith(("remove ", "rmdir ")):
+            verb, device, inode, path = instruction.split(" ", 3)
             if path not in taken:
-                remove_leftovers([Rundir(path, True, path, (int(device), int(inode)))])
+                identity = (int(device), int(inode))
+                remove_leftovers([Rundir(path, verb == "remove", path, identity, is_new=verb == "rmdir")])

@@ -106,14 +106,6 @@ def test_given_directories_go_if_asked(given: str, here: Path, monkeypatch: pyte
     assert not (here / "r").exists()
 
 
-def test_the_current_directory_goes_if_asked(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (here / "r").mkdir()
-    monkeypatch.chdir(here / "r")
-    prepare_rundir(LaunchSpec(size=1, rundir=".", rundir_cleanup=True)).remove()
-    assert not (here / "r").exists()
-    monkeypatch.chdir("/")
-
-
 def test_created_directories_go_and_existing_ones_stay(here: Path) -> None:
     spec = LaunchSpec(size=1, rundir=str(here / "r"), rundir_create=True)
     created = prepare_rundir(spec)

@@ -1,0 +1,72 @@
+"""Keep a launch from removing the user's files with a directory that the user has named.
+
+A broker removes a ``rundir`` or ``statedir`` that it had to create, with everything that jobs have put there.
+"""
+
+from __future__ import annotations
+
+from pytest_flux.launcher.broker_options import all_attributes
+from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.system.unpatched import os
+
+
+def with_kept_directories(spec: LaunchSpec) -> LaunchSpec:
+    """Tell the brokers to keep the missing directories that attributes name, unless the user has decided otherwise.
+
+    Raises LaunchError if the user has asked them to remove the home or working directory.
+    """
+    attributes = all_attributes(spec)
+    paths = {"statedir": attributes.get("statedir"), "rundir": attributes.get("rundir")}
+    if spec.size is not None:
+        # In test mode, the launcher's run directory overrides the attribute.
+        paths["rundir"] = spec.rundir
+    for name, path in paths.items():
+        if not path:
+            continue
+        cleanup = attributes.get(f"{name}-cleanup")
+        is_made_by_broker = name == "statedir" or spec.size is None
+        if cleanup is None and is_made_by_broker and not os.path.exists(path):
+            spec = spec._replace(setattrs=(*spec.setattrs, f"{name}-cleanup=0"))
+        elif cleanup not in (None, "0") and not _is_sticky(path):
+            check_removable(path, f"{name}-cleanup={cleanup}")
+    return spec
+
+
+def _is_sticky(path: str) -> bool:
+    """Whether a broker creates its own directory inside ``path``, as in /tmp."""
+    import stat
+
+    return os.path.isdir(path) and bool(os.stat(path).st_mode & stat.S_ISVTX)
+
+
+def check_removable(path: str, option: str) -> None:
+    """Raise LaunchError if the removal that ``option`` asks for would include the home or working directory."""
+    places = (("home", os.path.expanduser("~")), ("home", _home_of_account()), ("working", os.curdir))
+    for kind, place in places:
+        if _contains(path, place):
+            raise LaunchError(
+                f"{option} would remove your {kind} directory {os.path.realpath(place)} with {path}; "
+                "name a directory that is only for the instance, or leave out the option"
+            )
+
+
+def _home_of_account() -> str:
+    """The home directory in the user database, which may differ from HOME; '' if the user has no entry."""
+    import pwd
+
+    try:
+        return pwd.getpwuid(os.getuid()).pw_dir
+    except KeyError:
+        return ""
+
+
+def _contains(directory: str, place: str) -> bool:
+    """Whether ``place`` is ``directory`` or lies below it. Compare inodes, because a mount gives it a second path."""
+    if not os.path.isdir(directory) or not os.path.isdir(place):
+        return False
+    place = os.path.realpath(place)
+    while not os.path.samefile(directory, place):
+        if place == "/":
+            return False
+        place = os.path.dirname(place)
+    return True
