@@ -386,6 +386,10 @@ CODES = {
     "output-protected": _cause(
         "A job's output file lies in a directory that the sandbox protects, such as the project."
     ),
+    "flux-pitfall": _cause(
+        "A command or broker has behaved as flux-core does, in a way that often surprises. For example, ``--`` before "
+        "the script of ``flux batch`` shifts the script's arguments, and a repeated dependency fails its job."
+    ),
     "race-lost": _cause(
         "`Pedantic mode <pedantic.rst>`_ has failed a request that came too early, or given it an outdated answer."
     ),
