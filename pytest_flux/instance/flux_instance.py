@@ -39,6 +39,7 @@ from pytest_flux.instance.log import InstanceLog, LogText, tail
 from pytest_flux.instance.run_keywords import check_keywords
 from pytest_flux.instance.settings import NAMES, Settings, describe, wrap_words
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.hidden_values import Environment
 from pytest_flux.protocol.literals import OverlayStatus
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime.errors import MovingClock
@@ -358,7 +359,8 @@ class FluxInstance(Hinting):
         self.lifecycle.findings.failed_calls.note_client()
         # `wrap` may contain `env NAME=VALUE`. Then NAME has that value in the brokers, so programs get it as well.
         wrapped = [word.partition("=")[0] for word in wrap_words(self.settings) if "=" in word]
-        return self.lifecycle.job_environ(enter(environ, self._endpoint, self.lifecycle.run.variables(), wrapped))
+        entered = enter(environ, self._endpoint, self.lifecycle.run.variables(), wrapped)
+        return Environment(self.lifecycle.job_environ(entered))
 
     @contextlib.contextmanager
     def environ(self) -> Iterator[None]:
@@ -507,6 +509,8 @@ class FluxInstance(Hinting):
         with contextlib.ExitStack() as stack:
             if options["timeout"] is not None:
                 options["env"] = stack.enter_context(ending_descendants(options["env"]))
+            # A traceback shows the arguments of subprocess.
+            options["env"] = Environment(options["env"])
             if self._stall_watch() is None:
                 return pipes.run(argv, **options)
             return run_unless_stalled(argv, options, self.uri, self.settings.timeout)
@@ -521,7 +525,7 @@ class FluxInstance(Hinting):
         return None if self.clock._driver() else StallWatch(self.uri, self.settings.timeout)
 
     def dump(self, path: str | os.PathLike[str]) -> None:
-        """Write the KVS to an archive, like `flux dump`. Raises CalledProcessError on failure."""
+        """Write the KVS to an archive, like `flux dump`; a new file gets mode 0600. Raises CalledProcessError."""
         target = os.fsdecode(path)
         if target.startswith("-"):
             # The command would take it for an option, or for stdout.
@@ -531,7 +535,7 @@ class FluxInstance(Hinting):
         options = {"stdin": subprocess.DEVNULL, "capture_output": True, "errors": "replace", "timeout": None}
         with own_requests():
             environ = self.owner.env
-        done = self._run_program(argv, {**options, "env": environ})
+        done = self._run_program(argv, {**options, "env": environ, "umask": 0o077})
         if done.returncode:
             raise ProgramFailed(done.returncode, argv, done.stdout, done.stderr)
 

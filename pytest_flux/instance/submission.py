@@ -18,6 +18,7 @@ from pytest_flux.environment.launcher_variables import without_copied
 from pytest_flux.feature_support.copying import copy_containers
 from pytest_flux.instance.settings import Path
 from pytest_flux.protocol.duration import parse_duration
+from pytest_flux.protocol.hidden_values import Environment
 from pytest_flux.protocol.job_state import (
     SUBMISSION_FLAGS,
     URGENCIES,
@@ -198,6 +199,8 @@ def _jobspec(argv: list[str], how: Mapping[str, Any], environ: Mapping[str, str]
     # tasks.
     values.setdefault("tasks", max(values.get("nodes", 1), 1))
     jobspec = from_command(argv, **values)
+    # A traceback may show the jobspec.
+    jobspec["attributes"]["system"]["environment"] = Environment(values["environment"])
     for path, value in _mapping("attributes", how).items():
         _add_attribute(jobspec, path, value)
     for path, value in _mapping("shell_options", how).items():
@@ -286,7 +289,7 @@ def _timestamp(moment: datetime.datetime | float) -> float:
 
 def _environment(name: str, values: Any) -> Mapping[str, str]:  # noqa: ANN401 - of any type
     if not isinstance(values, Mapping):
-        raise TypeError(f"submit(): {name}={values!r}: expected a mapping")
+        raise TypeError(f"submit(): {name}=: expected a mapping, got {type(values).__name__}")
     for key, value in values.items():
         if not isinstance(key, str) or not isinstance(value, str):
             raise TypeError(f"submit(): {name}={{{key!r}: {value!r}}}: expected strings")

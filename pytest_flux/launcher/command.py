@@ -158,6 +158,10 @@ def broker_environ(
     if engine.kind != "embedded" and any("start-queues" in setting for setting in spec.conf):
         scripts = os.path.join(os.path.dirname(EMBEDDED_BROKER), "cluster")
         environ["FLUX_RC_EXTRA"] = ":".join(filter(None, (environ.get("FLUX_RC_EXTRA"), scripts)))
+    if engine.kind != "embedded" and not rank and (spec.setattrs or spec.broker_opts):
+        from pytest_flux.launcher.private_files import protect_files
+
+        protect_files(spec, environ)
     if spec.recovery or any(setting.startswith("fake-resources") for setting in spec.conf):
         # These resources are not the Slurm job's, so flux-core must not give them its time limit.
         environ.pop("SLURM_JOB_ID", None)

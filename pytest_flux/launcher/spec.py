@@ -32,8 +32,9 @@ class LaunchSpec(NamedTuple):
     ``recovery`` without a ``recovery_target`` (statedir or dump file) uses the state of the system instance.
 
     If ``rundir`` is None, a temporary directory is used. Otherwise the directory must exist, and is kept. With
-    ``rundir_create``, a missing directory is created and later removed. With ``rundir_cleanup``, the directory is
-    always removed. ``rundir_is_ours`` says that it was made for this launch, so that it has no files of the user.
+    ``rundir_create``, a missing directory is created, and later removed if it is empty. With ``rundir_cleanup``, the
+    directory is removed with all files. ``rundir_is_ours`` says that it was made for this launch, so that it has no
+    files of the user.
     ``rundir_setting`` names the setting that has chosen ``rundir``, for error messages.
 
     ``clock`` selects a clock that stops and jumps (see CLOCK_MODES); None means the system's time.

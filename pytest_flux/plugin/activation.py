@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 WHEN_ACTIVE = (
     "instances.run",
     "reports.engines",
+    "reports.environment_diff",
     "reports.summary",
     "reports.summary_diff",
     "reports.wrong_forms",

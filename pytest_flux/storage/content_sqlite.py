@@ -397,7 +397,13 @@ class SqliteBacking:
 
 
 def connect(path: str) -> sqlite3.Connection:
-    """Open a database. If its file system has no locks, the caller must know that nobody else uses the file."""
+    """Open a database. If its file system has no locks, the caller must know that nobody else uses the file.
+
+    A new database gets mode 0600, because it will contain the environments of jobs. SQLite's logs inherit the mode.
+    """
+    # Never open an existing file: closing it would release our locks on it. SQLite reports any other error itself.
+    with suppress(OSError):
+        os.close(os.open(os.path.realpath(path), os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
     if has_locks(os.path.dirname(path) or ".", of_records=True):
         return sqlite3.connect(path, timeout=_LOCK_TIMEOUT, isolation_level=None)
     # Unlike nolock=1, this can still open a database that has a write-ahead log.

@@ -495,7 +495,8 @@ def create(path: str, stdout: IO[bytes] | None = None) -> Iterator[IO[bytes]]:
         yield stdout
         stdout.flush()
         return
-    with replacing(path) as file, _compressor(path, file) as archive:
+    # Only the owner may read a new archive, because it contains the environments of jobs.
+    with replacing(path, 0o600) as file, _compressor(path, file) as archive:
         yield archive
 
 

@@ -1,4 +1,4 @@
-"""Replace a file atomically, and keep its permissions: dumps and reports contain the environments of jobs."""
+"""Replace a file atomically, and keep its permissions: dumps contain the environments of jobs."""
 
 from __future__ import annotations
 
@@ -13,8 +13,10 @@ if TYPE_CHECKING:
 
 
 @contextmanager
-def replacing(path: str) -> Iterator[IO[bytes]]:
+def replacing(path: str, new_mode: int = 0o666) -> Iterator[IO[bytes]]:
     """Yield a new file, which replaces ``path`` if the block succeeds. Raises OSError.
+
+    If ``path`` does not exist, the file gets ``new_mode``, less the umask.
 
     A link is followed. A pipe or a device, such as /dev/null, is written to directly. So is one of our
     descriptors, such as /dev/stdout, which may have been redirected to a log.
@@ -31,7 +33,7 @@ def replacing(path: str) -> Iterator[IO[bytes]]:
     path = os.path.realpath(path)
     temporary = os.path.join(os.path.dirname(path), f".flux-{os.urandom(8).hex()}")
     try:
-        with create_like(temporary, path) as file:
+        with create_like(temporary, path, new_mode) as file:
             yield file
             file.flush()
             os.fsync(file.fileno())
@@ -49,10 +51,10 @@ def _named_descriptor(path: str) -> int | None:
     return {"/dev/stdout": 1, "/dev/stderr": 2}.get(path)
 
 
-def create_like(path: str, model: str) -> IO[bytes]:
-    """Create a file for writing, with the permissions of ``model`` if that exists. Raises OSError."""
+def create_like(path: str, model: str, new_mode: int = 0o666) -> IO[bytes]:
+    """Create a file for writing, with the permissions of an existing ``model``, else ``new_mode``. Raises OSError."""
     # Start private: whoever opens the file before its mode is set could read it later.
-    mode = 0o600 if os.path.exists(model) else 0o666
+    mode = 0o600 if os.path.exists(model) else new_mode
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     copy_permissions(model, descriptor)
     return open(descriptor, "wb")

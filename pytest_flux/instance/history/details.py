@@ -16,6 +16,7 @@ from pytest_flux.protocol import job_request
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import parse_fluid
+from pytest_flux.protocol.hidden_values import Environment
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, set_path, system_attributes
 from pytest_flux.protocol.record import NamedTuple
 
@@ -235,7 +236,7 @@ class JobDetails(Hinting):
     @property
     def env(self) -> dict[str, str]:
         """The environment with which the job was submitted. Flux adds further variables when it starts tasks."""
-        return environment_of(self._lookup("J")["J"])
+        return Environment(environment_of(self._lookup("J")["J"]))
 
     @property
     def dependencies(self) -> list[Dependency[Self]]:

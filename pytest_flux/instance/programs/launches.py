@@ -13,6 +13,7 @@ from pytest_flux.instance.programs.call import Call
 from pytest_flux.instance.programs.origin import Origin
 from pytest_flux.instance.programs.outcome import Outcome, Plan
 from pytest_flux.instance.programs.stdin import Input
+from pytest_flux.protocol.hidden_values import Environment
 from pytest_flux.system.unpatched import _thread, os
 
 if TYPE_CHECKING:
@@ -97,12 +98,12 @@ class Launches:
             key = command, self._runs[command, rank]
         launch = self._launches.get(key)
         if launch is None:
-            call = Call(argv, cwd, env, self._innermost_job(origin.jobs))
+            call = Call(argv, cwd, Environment(env), self._innermost_job(origin.jobs))
             size = 1 if origin.rank is None else _count_tasks(call, rank)
             launch = self._launches[key] = Launch(call, self._next_number, rank, size)
             self._calls.append(call)
         elif rank < launch.lowest_rank:
-            launch.lowest_rank, launch.call.env = rank, env
+            launch.lowest_rank, launch.call.env = rank, Environment(env)
         return launch
 
     def _innermost_job(self, ids: tuple[int, ...]) -> Job | None:

@@ -217,6 +217,19 @@ def remove_traceback_note(report: Any) -> None:  # noqa: ANN401
         traceback.extraline = None
 
 
+def remove_variables(report: Any, *, locals_in: Callable[[str], bool], arguments_in: Callable[[str], bool]) -> None:  # noqa: ANN401
+    """Remove the values of variables from a traceback, in the frames of the chosen files. Fallback: they stay."""
+    for traceback, _, _ in getattr(report.longrepr, "chain", ()):
+        for entry in traceback.reprentries:
+            # Some styles of tracebacks have no locations, and no values either.
+            with suppress(AttributeError):
+                path = entry.reprfileloc.path
+                if locals_in(path):
+                    entry.reprlocals = None
+                if arguments_in(path):
+                    entry.reprfuncargs = None
+
+
 def forget_xfail(report: pytest.TestReport) -> None:
     """Make a failed report count, although the test was expected to fail. No fallback: no API does this."""
     vars(report).pop("wasxfail", None)

@@ -9,6 +9,9 @@ from traceback import walk_tb
 import pytest
 
 from pytest_flux.plugin.session import pytest_private
+from pytest_flux.system.unpatched import os
+
+_PACKAGE = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 
 
 def is_plain(info: pytest.ExceptionInfo[BaseException]) -> bool:
@@ -55,11 +58,25 @@ def simplify(report: pytest.TestReport, info: pytest.ExceptionInfo[BaseException
     If the environment variable CI is set, pytest's list of failures shows complete texts. Our texts contain logs, so
     only their first line, which says what failed, is used there, and as the message in JUnit files. If all frames are
     hidden, pytest adds a line that advises users to show them. We remove that line.
+
+    Our frames hold copies of environments in many forms, and so do the locals of ``subprocess``. Their values are
+    removed from the report of any error, because they may be secrets.
     """
+    pytest_private.remove_variables(report, locals_in=_copies_environments, arguments_in=_is_our_file)
     if type(info.value).__module__.partition(".")[0] == "pytest_flux":
         pytest_private.shorten_summary(report)
     if is_plain(info):
         pytest_private.remove_traceback_note(report)
+
+
+def _is_our_file(path: str) -> bool:
+    """Whether a path of a traceback lies in this package. pytest may have made it relative to any directory."""
+    _, separator, rest = f"/{path}".rpartition("/pytest_flux/")
+    return bool(separator) and os.path.isfile(f"{_PACKAGE}/{rest}")
+
+
+def _copies_environments(path: str) -> bool:
+    return _is_our_file(path) or os.path.basename(path) in ("subprocess.py", "base_subprocess.py")
 
 
 def lacks_bindings(error: BaseException) -> bool:

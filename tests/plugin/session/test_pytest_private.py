@@ -14,6 +14,7 @@ UNDOCUMENTED = {
     *("Failed", "exitstatus", "gethookproxy", "shouldfail", "shouldstop", "testsfailed"),  # the session
     *("file_or_dir", "inicfg", "known_args_namespace"),  # the configuration
     *("extraline", "report_handler", "reprcrash", "reprtraceback", "verbosity", "wasxfail"),  # reports
+    *("reprentries", "reprfileloc", "reprfuncargs", "reprlocals"),  # tracebacks
     *("dsession", "gateway", "item_index", "loadgroup", "nodemanager", "triggershutdown", "workeroutput"),  # xdist
 }
 ALLOWED = {
