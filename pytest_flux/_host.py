@@ -37,6 +37,10 @@ class Host:
             return dataclasses.replace(settings, broker="embedded")
         return settings
 
+    def inherited_sandbox(self) -> dict[str, Any]:
+        """The values of ``sandbox`` and ``sandbox_copy`` that ``pytest_flux.start()`` inherits from a test."""
+        return {}
+
     def admits_guests(self) -> bool:
         """Whether new brokers must tell the tested code from ``flux_instance.owner``, whatever their settings."""
         return False

@@ -33,6 +33,7 @@ ANSWER, WAIT, RESUME = b"a", b"w", b"r"
 """The first byte of a message from the test. For the last two, see ``instance/programs/waits.py``."""
 
 _CLOCK_VARIABLE = ("PYTEST_FLUX_CLOCK", b"PYTEST_FLUX_CLOCK")
+_SANDBOX_MARKER = "/.pytest-flux-sandbox"
 _MAX_DESCRIPTORS = 16
 _LONGEST_REAL_SLEEP = 86400.0
 _ORPHAN_RECHECK = 0.2
@@ -100,7 +101,7 @@ def _ask(address: str, argv: list[str], environ: _Environ) -> _Answer:
         _announce_call(clock, environ)
         connection.connect(address)
         connection.sendmsg([b"\0"], stdin)
-        connection.sendall(marshal.dumps((argv, posix.getcwd(), environ, posix.getpid())))
+        connection.sendall(marshal.dumps((argv, posix.getcwd(), environ, posix.getpid(), _own_sandbox())))
         connection.shutdown(_socket.SHUT_WR)
         while (message := connection.recvmsg(1, _socket.CMSG_LEN(4 * _MAX_DESCRIPTORS)))[0] in (WAIT, RESUME):
             if message[0] == WAIT:
@@ -111,6 +112,14 @@ def _ask(address: str, argv: list[str], environ: _Environ) -> _Answer:
     finally:
         connection.close()
         clock.close()
+
+
+def _own_sandbox() -> str:
+    """As ``own_directory()`` in ``sandbox/__init__.py``."""
+    try:
+        return posix.readlink(_SANDBOX_MARKER)
+    except OSError:
+        return ""
 
 
 def _announce_call(clock: _socket.socket, environ: _Environ) -> None:

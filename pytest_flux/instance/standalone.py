@@ -78,9 +78,13 @@ def start(size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> Flux
     """Start an instance outside pytest, as in ``with pytest_flux.start(size=4) as flux:``.
 
     The instance runs until you call ``stop()``, the ``with`` block exits, or Python exits. See :class:`Settings` for
-    the keywords. Raises SettingsError for an invalid setting, and InstanceError if the instance fails.
+    the keywords. Inside a test, the instance inherits the test's ``sandbox`` and ``sandbox_copy``, unless you pass
+    ``sandbox=``. Raises SettingsError for an invalid setting, and InstanceError if the instance fails.
     """
-    settings = update(Settings(), with_size(size, given), "pytest_flux.start()")
+    keywords = dict(with_size(size, given))
+    if "sandbox" not in keywords:
+        keywords = _host.current().inherited_sandbox() | keywords
+    settings = update(Settings(), keywords, "pytest_flux.start()")
     settings = _host.current().adjust_settings(settings)
     instance = FluxInstance(lifecycle=StandaloneLifecycle(with_capable_broker(settings)))
     instance.start()

@@ -3,7 +3,8 @@
 ``policy.py`` decides what the view contains, ``mounts.py`` turns that into a table of mounts, and ``bubblewrap.py``
 into a command. ``view.py`` stores the result in the rundir, and translates paths for the processes outside.
 ``copies.py`` fills the directories of ``sandbox_copy=``. ``access.py`` is the test's way in, and ``link_guard.py``
-keeps it from leaving through a job's link.
+keeps it from leaving through a job's link. ``originals.py`` and ``scripts.py`` concern the stand-ins and scripts that
+run outside the sandbox.
 """
 
 from pytest_flux.system.unpatched import os
@@ -21,6 +22,11 @@ MIRROR = "/.pytest-flux-original"
 def is_inside() -> bool:
     """Whether this process runs in a sandbox."""
     return os.path.islink(MARKER)
+
+
+def own_directory() -> str:
+    """The directory of the sandbox in which this process runs; empty if there is none."""
+    return os.readlink(MARKER) if is_inside() else ""
 
 
 class SandboxError(ValueError):

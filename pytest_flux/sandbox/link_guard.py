@@ -6,7 +6,8 @@ an audit hook (PEP 578) follows the path of each change as the kernel will. It r
 a place that jobs cannot change. That concerns the links in the sandbox's own directory, and in those that ``path()``
 has returned. Elsewhere, as in the rest of ``tmp_path``, the test uses real names and links of its own.
 
-The hook also tells ``read_only.py`` when the test is about to change a directory.
+The hook also tells ``read_only.py`` when the test is about to change a directory, and lets ``originals.py`` refuse
+the changes that the function of a stand-in makes.
 
 A hook cannot be removed. It returns immediately once all sandboxes are gone, and their tests have ended.
 """
@@ -22,6 +23,7 @@ from typing import Any
 
 from pytest_flux import _host
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.sandbox import originals
 from pytest_flux.sandbox.link_calls import acts_on_link, wrap_functions
 from pytest_flux.sandbox.mounts import MAX_LINKS
 from pytest_flux.sandbox.policy import is_within
@@ -66,7 +68,7 @@ _CHANGES = {
 }
 _CHANGES_OF_DIRECTORIES = ("os.remove", "os.rename", "os.rmdir")
 _REMOVALS = ("os.remove", "os.rmdir", "shutil.rmtree")
-_EVENTS = frozenset({*_CHANGES, "open", "os.chdir"})
+_EVENTS = frozenset({*_CHANGES, "open", "os.chdir", "subprocess.Popen"})
 
 
 class _Route(NamedTuple):
@@ -139,6 +141,9 @@ class _Guard:
     def _audit(self, event: str, arguments: tuple[Any, ...], caller: FrameType | None) -> None:
         if event == "open" and _is_irrelevant_open(*arguments):
             return
+        if event == "subprocess.Popen":
+            originals.check_program(cwd=arguments[2])
+            return
         self._forget_removed()
         # The test may have mocked a function while it called path().
         wrap_functions()
@@ -154,6 +159,8 @@ class _Guard:
                     f"the link {link} leads out of the sandbox, to the real {route.place}; pass the file's full name "
                     "to flux_instance.path(), which follows links as jobs do",
                 )
+            if _can_happen(event, route.place):
+                originals.check_change(route.place)
             if event == "os.symlink":
                 self._note_link(route.place)
             if event == "os.chmod":

@@ -13,7 +13,7 @@ A stand-in for a path is started by the job shell instead (``embedded/broker/exe
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, MutableMapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.client.hints import EMBEDDED_MARKER, Hinting
@@ -31,7 +31,10 @@ from pytest_flux.instance.programs.server import Request, Server
 from pytest_flux.instance.programs.stdin import Input
 from pytest_flux.instance.programs.waits import sharing_waits
 from pytest_flux.protocol.job_request import counted
+from pytest_flux.sandbox import own_directory
 from pytest_flux.sandbox.access import install_stand_in
+from pytest_flux.sandbox.link_guard import guard_links
+from pytest_flux.sandbox.originals import Originals
 from pytest_flux.simtime.inspection.job_pipes import is_shell
 from pytest_flux.simtime.thresholds import LONGEST_KILL
 from pytest_flux.system.directories import discard_tree
@@ -142,6 +145,7 @@ class Program(Hinting):
         self._server: Server | None = None
         self._link: str | None = None
         self._is_offered = False
+        self._originals: Originals | None = None
         self._listing = lifecycle.use.listing
         # If others use the instance too, the jobs and daemons of earlier tests may still be running.
         self._owners = lifecycle.present_owners()
@@ -196,8 +200,13 @@ class Program(Hinting):
         """Make the present run, and the subprocesses of the test, find the program."""
         run = self._lifecycle.run
         self._link = link_into(run, self._place)
-        if "/" in self.name and (sandbox := run.sandbox) is not None:
-            install_stand_in(sandbox, self.name, self.path)
+        if (sandbox := run.sandbox) is not None:
+            settings = self._lifecycle.settings
+            self._originals = Originals(sandbox, settings.sandbox, settings.sandbox_copy)
+            # Its audit hook also reports the changes that our functions make.
+            guard_links(sandbox, sandbox.directory)
+            if "/" in self.name:
+                install_stand_in(sandbox, self.name, self.path)
         self._is_offered = True
         self._list()
         self.add_to(os.environ)
@@ -312,7 +321,7 @@ class Program(Hinting):
                     self._report_missing_path(launch.call)
                     with sharing_waits(request, socket):
                         launch.plan = self._make_plan(launch)
-                outcome = launch.outcome_of(rank)
+                outcome = self._check_writes(request, launch.outcome_of(rank))
                 # The clock stands still while a job is killed, so a program that its handler starts needs real time.
                 or_real = bool(socket) and 0 < outcome.takes <= LONGEST_KILL and launch.is_being_killed()
         finally:
@@ -343,13 +352,27 @@ class Program(Hinting):
 
     def _make_plan(self, launch: Launch) -> Plan:
         try:
-            return self._behaviour.decide(launch.call, launch.number, launch.size)
+            with self._originals.guarding() if self._originals else nullcontext():
+                return self._behaviour.decide(launch.call, launch.number, launch.size)
         except BaseException as error:  # noqa: BLE001 - also pytest.fail(); check() raises it again
-            import traceback
+            return Plan(self._fail(error), {})
 
-            self._errors.append(_safe_for_teardown(self.name, error))
-            text = "".join(traceback.format_exception(error))
-            return Plan(Outcome(status=stand_in.CANNOT_RUN, stderr=text.encode(errors="backslashreplace")), {})
+    def _check_writes(self, request: Request, outcome: Outcome) -> Outcome:
+        """Fail a process that would write to real files, because it runs outside the sandbox like the test."""
+        if self._originals is not None and request.sandbox == own_directory():
+            try:
+                self._originals.check_writes(self.name, request.cwd, outcome.writes)
+            except PermissionError as error:
+                return self._fail(error)
+        return outcome
+
+    def _fail(self, error: BaseException) -> Outcome:
+        """Keep an error for :meth:`check`, and return the outcome of a process that reports it."""
+        import traceback
+
+        self._errors.append(_safe_for_teardown(self.name, error))
+        text = "".join(traceback.format_exception(error))
+        return Outcome(status=stand_in.CANNOT_RUN, stderr=text.encode(errors="backslashreplace"))
 
 
 def _safe_for_teardown(name: str, error: BaseException) -> BaseException:

@@ -30,6 +30,8 @@ class Request(NamedTuple):
     pid: int
     stdin: int | None
     connection: socket
+    sandbox: str
+    """The directory of the sandbox in which the process runs; empty if there is none."""
 
 
 class Server:
@@ -113,7 +115,7 @@ class Server:
 def _receive_request(connection: socket) -> Request:
     _, descriptors = receive_descriptors(connection, 1, 1)
     try:
-        argv, cwd, environ, pid = marshal.loads(b"".join(iter(lambda: connection.recv(1 << 16), b"")))
+        argv, cwd, environ, pid, sandbox = marshal.loads(b"".join(iter(lambda: connection.recv(1 << 16), b"")))
     except BaseException:
         for descriptor in descriptors:
             os.close(descriptor)
@@ -121,4 +123,4 @@ def _receive_request(connection: socket) -> Request:
     for descriptor in descriptors:
         os.set_inheritable(descriptor, False)
     env = {os.fsdecode(name): os.fsdecode(value) for name, value in environ.items()}
-    return Request(argv, cwd, env, pid, next(iter(descriptors), None), connection)
+    return Request(argv, cwd, env, pid, next(iter(descriptors), None), connection, sandbox)
