@@ -277,30 +277,47 @@ def streams_contain(stdout: str | bytes, stderr: str | bytes, item: object) -> b
 
 
 class _Streams(Hinting):
-    """The operators of JobOutput and JobText."""
+    """The streams and operators of JobOutput and JobText.
 
-    __slots__ = ("log", "redirects", "stderr", "stdout")
+    A test may need only one stream. So the error of a stream that could not be read (``_errors``), and the notice
+    about one that is empty although the job may have written to it (``_notices``), wait until that stream is used.
+    """
+
+    __slots__ = ("_data", "_errors", "_notices", "log", "redirects")
     _others = _OTHER_OUTPUT
 
-    if TYPE_CHECKING:
-        stdout: Any
-        stderr: Any
-        redirects: list[dict[str, Any]]
+    def __init__(self, data: dict[str, Any]) -> None:
+        self._data = data
+        self._errors: dict[str, OSError] = {}
+        self._notices: dict[str, Callable[[], object]] = {}
+        self.redirects: list[dict[str, Any]] = []
+        self.log: list[dict[str, Any]] = []
+
+    def _read(self, stream: str) -> Any:  # noqa: ANN401 - str or bytes
+        if stream in self._errors:
+            raise self._errors[stream].with_traceback(None)
+        return self._data[stream]
+
+    def _use(self, stream: str) -> Any:  # noqa: ANN401
+        if stream in self._notices:
+            self._notices.pop(stream)()
+        return self._read(stream)
 
     def __repr__(self) -> str:
-        files = "".join(f", {each.get('stream')} is in {each.get('path')}" for each in self.redirects)
-        return f"<{type(self).__name__} stdout={self.stdout!r}, stderr={self.stderr!r}{files}>"
+        parts = [f"{stream}={data!r}" for stream, data in self._data.items() if stream not in self._errors]
+        parts += [f"{each.get('stream')} is in {each.get('path')}" for each in self.redirects]
+        return f"<{type(self).__name__} {', '.join(parts)}>"
 
     def __contains__(self, item: object) -> bool:
-        return streams_contain(self.stdout, self.stderr, item)
+        return streams_contain(self._read("stdout"), self._read("stderr"), item)
 
     def __eq__(self, other: object) -> bool:
         if isinstance(other, _Streams):
-            other = (other.stdout, other.stderr)
-        return (self.stdout, self.stderr) == other if isinstance(other, tuple) else NotImplemented
+            other = (other._read("stdout"), other._read("stderr"))
+        return (self._read("stdout"), self._read("stderr")) == other if isinstance(other, tuple) else NotImplemented
 
     def __hash__(self) -> int:
-        return hash((self.stdout, self.stderr))
+        return hash((self._read("stdout"), self._read("stderr")))
 
 
 class JobOutput(_Streams):
@@ -314,10 +331,19 @@ class JobOutput(_Streams):
     __slots__ = ()
 
     def __init__(self) -> None:
-        self.stdout: bytes = b""
-        self.stderr: bytes = b""
-        self.redirects: list[dict[str, Any]] = []
-        self.log: list[dict[str, Any]] = []
+        super().__init__({"stdout": b"", "stderr": b""})
+
+    @property
+    def stdout(self) -> bytes:
+        """The standard output. Raises OSError if it went to a file that could not be read."""
+        data: bytes = self._use("stdout")
+        return data
+
+    @property
+    def stderr(self) -> bytes:
+        """The standard error, unless it went to the file of ``stdout``. Raises OSError as ``stdout`` does."""
+        data: bytes = self._use("stderr")
+        return data
 
     def __iter__(self) -> Iterator[bytes]:
         """Unpack like the result of ``Popen.communicate()``: ``stdout, stderr = job.output()``."""
@@ -333,10 +359,23 @@ class JobText(_Streams):
     __slots__ = ()
 
     def __init__(self, output: JobOutput) -> None:
-        self.stdout: str = output.stdout.decode(errors="replace")
-        self.stderr: str = output.stderr.decode(errors="replace")
+        super().__init__({stream: data.decode(errors="replace") for stream, data in output._data.items()})
+        self._errors = output._errors
+        self._notices = output._notices
         self.redirects = output.redirects
         self.log = output.log
+
+    @property
+    def stdout(self) -> str:
+        """The standard output. Raises OSError if it went to a file that could not be read."""
+        data: str = self._use("stdout")
+        return data
+
+    @property
+    def stderr(self) -> str:
+        """The standard error, unless it went to the file of ``stdout``. Raises OSError as ``stdout`` does."""
+        data: str = self._use("stderr")
+        return data
 
     def __iter__(self) -> Iterator[str]:
         """Unpack like the result of ``Popen.communicate()``: ``stdout, stderr = job.output()``."""
@@ -367,7 +406,8 @@ class OutputLog:
 
     def finish(self) -> None:
         """Complete ``output`` after the last event."""
-        self.output.stdout, self.output.stderr = (b"".join(self._pieces[name]) for name in ("stdout", "stderr"))
+        for stream in ("stdout", "stderr"):
+            self.output._data[stream] = b"".join(self._pieces[stream])
 
 
 MAIN, EXEC, OUTPUT, INPUT = "eventlog", "guest.exec.eventlog", "guest.output", "guest.input"

@@ -11,7 +11,7 @@ from __future__ import annotations
 import errno
 
 from pytest_flux.client.hints import Hinting
-from pytest_flux.client.timeouts import ROUND_TRIP, allows_no_time
+from pytest_flux.client.timeouts import ROUND_TRIP, allows_no_time, optional_seconds
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import DIGEST_SIZES, blobref_of, decode_blobref, encode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -178,20 +178,39 @@ class Kvs(Hinting):
         uniq: bool = False,
         timeout: Timeout | None = None,
     ) -> Iterator[bytes]:
-        """Yield the value, and yield it again whenever it is written. Ends with ENOENT when the key is removed.
+        """Subscribe to a key now, and return an iterator over its current value and each later one.
 
-        With ``wait``, the key need not exist yet. ``append`` yields only the added data. ``uniq`` yields only values
-        that differ from the previous one. ``full`` also notices when a new link or parent directory changes the
-        value. ``timeout`` applies to each wait (TimeoutError). Leaving the iteration ends the
-        request.
+        The key must exist by the first ``next()``; with ``wait``, that call waits for it instead. The iteration ends
+        with ENOENT when the key is removed. ``append`` yields only the added data. ``uniq`` yields only values that
+        differ from the previous one. ``full`` also notices when a new link or parent directory changes the value.
+        ``timeout`` applies to each wait (TimeoutError). Leaving the iteration ends the request.
         """
         flags = WATCH
         for is_wanted, flag in (wait, WAITCREATE), (append, WATCH_APPEND), (full, WATCH_FULL), (uniq, WATCH_UNIQ):
             if is_wanted:
                 flags |= flag
-        rpc = self.lookup(key, flags)
+        values = self._watch(key, flags, optional_seconds(timeout))
+        # Only a generator that has started ends its request when it is closed or dropped.
+        next(values)
+        return values
+
+    def _watch(self, key: str, flags: int, timeout: float | None) -> Iterator[bytes]:
+        """Yield a placeholder when the subscription is in effect, and then the values."""
+        # The key may be created between now and the first use.
+        rpc = self.lookup(key, flags | WAITCREATE)
         try:
-            answer = self._first_answer(rpc, key, timeout)
+            self._await_subscriptions(timeout)
+            yield b""
+            if not flags & WAITCREATE:
+                self._require_key(key, rpc)
+            try:
+                answer = self._first_answer(rpc, key, timeout)
+            except FluxError as error:
+                if error.errnum != errno.ENOENT:
+                    raise
+                # With WATCH_FULL, Flux stops waiting for the key at the first commit that does not create it.
+                rpc = self.lookup(key, flags)
+                answer = self._first_answer(rpc, key, timeout)
             while True:
                 if answer:
                     yield value_of(answer).value()
@@ -199,6 +218,29 @@ class Kvs(Hinting):
         finally:
             rpc.cancel()
             rpc.abandon()
+
+    def _await_subscriptions(self, timeout: float | None) -> None:
+        """Wait until kvs-watch has read the keys of our earlier requests, so that no later commit can overtake them.
+
+        Flux does not confirm a watch of a missing key, but it serves the requests of a namespace in order.
+        """
+        if timeout is not None:
+            timeout = max(timeout, ROUND_TRIP)
+        try:
+            # The namespace may not exist yet, and kvs-watch would then hold back its response.
+            self.flux.rpc("kvs.getroot", {"namespace": self.namespace, "flags": 0}).get(timeout)
+            self.lookup(".", TREEOBJ | WAITCREATE).get(timeout)
+        except FluxError:
+            # The watch has the same error, and raises it when it is read.
+            return
+
+    def _require_key(self, key: str, watch: Rpc) -> None:
+        """Raise FluxError if a key does not exist, unless its ``watch`` has a response from when it did."""
+        try:
+            self.lookup(key, TREEOBJ).get()
+        except FluxError:
+            if not watch.is_ready():
+                raise
 
     def wait_create(self, key: str, timeout: Timeout | None = None) -> bytes:
         """Wait until a key exists, and return its value."""

@@ -170,8 +170,10 @@ class NamingKvs(Kvs):
             raise TimeoutError(f"KVS key {key!r} was not created within {limit:g} s") from None
 
     def watch(self, key: str, **how: Any) -> Iterator[bytes]:  # noqa: ANN401 - as Kvs has it
-        """Yield the value, and yield it again whenever it is written."""
-        values = super().watch(key, **how)
+        """Subscribe to a key now, and return an iterator over its current value and each later one."""
+        return self._named_values(key, self._named(key, lambda: super(NamingKvs, self).watch(key, **how)))
+
+    def _named_values(self, key: str, values: Iterator[bytes]) -> Iterator[bytes]:
         while True:
             try:
                 value = self._named(key, lambda: next(values))

@@ -277,21 +277,21 @@ class Job(JobDetails):
     ) -> JobOutput | JobText:
         """Wait for the job to finish, and return its output: ``stdout`` and ``stderr``.
 
-        With ``text``, both are str, otherwise bytes. Output that went to files, as that of batch jobs does, is only
-        included with ``files=True``; if both streams went to one file, both have its content. If such output is
-        left out without ``files=False``, pytest's terminal summary names the test.
+        With ``text``, both are str, otherwise bytes. Output that went to files, as that of batch jobs does, is read
+        from them. If both streams went to one file, ``stdout`` has all of it, and ``stderr`` is empty.
+
+        Using a stream raises OSError if its file is missing, or if another job has written to that file too.
+        ``files=True`` accepts such a shared file as it is, and ``files=False`` leaves all files out.
         """
         output = self._wait("finished", timeout, lambda flux, seconds: flux.jobs.output(self.id, seconds))
         self._handle_output_files(output, files)
         return JobText(output) if text else output
 
     def _handle_output_files(self, output: JobOutput, files: bool | None) -> None:
-        from pytest_flux.instance.history.output_files import add_files, report_omission
+        if output.redirects and files is not False:
+            from pytest_flux.instance.history.file_streams import add_files
 
-        if files:
-            add_files(output, self)
-        elif files is None:
-            report_omission(output)
+            add_files(output, self, accepts_shared=bool(files))
 
     def wait_event(self, name: str, timeout: Timeout | None = None) -> Any:  # noqa: ANN401 - an RFC 18 event
         """Wait for an event in the job's main log: ``start``, ``finish``, ``clean``, ``exception``, ... (RFC 21)."""

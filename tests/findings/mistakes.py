@@ -446,7 +446,8 @@ def test_missed_fault(flux, wrong):
 
 
 def test_output_omitted(flux, wrong):
-    flux.submit(["echo"], output="out").output(files=None if wrong else True)
+    output = flux.submit("echo Error >&2", output="out", error=None if wrong else "err").output()
+    assert (b"Error" not in output.stderr) == wrong
 
 
 def test_internal_error(flux, monkeypatch, wrong):

@@ -1,4 +1,4 @@
-"""The output of jobs that wrote to files, as every batch job does.
+"""Find and read the files of jobs whose output went to files, as that of every batch job does.
 
 Flux's output log then only names the files, so a search for errors in it finds nothing.
 """
@@ -10,9 +10,8 @@ import glob
 import re
 import stat
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from pytest_flux import findings
 from pytest_flux.sandbox.output_files import locate_output
 from pytest_flux.system.unpatched import open, os
 
@@ -24,31 +23,19 @@ _TAG = re.compile(r"\{\{((?:task|node)[\w.]*)\}\}")
 """The tags that remain in a logged path, because each task or node has its own file."""
 
 
-def report_omission(output: JobOutput) -> None:
-    """Name the files in the terminal summary, because the test has asked for output and not received it."""
-    if output.redirects:
-        streams = " and ".join(dict.fromkeys(each["stream"] for each in output.redirects))
-        paths = " and ".join(dict.fromkeys(each["path"] for each in output.redirects))
-        how = "pass files=True to read it, or files=False to leave it out"
-        findings.report(findings.Finding("output-omitted", f"{streams} went to {paths}: {how}"))
+def find_files(output: JobOutput, stream: str, job: JobDetails) -> list[str]:
+    """Return the paths of the files that a stream went to, in the order of their tasks. Raises OSError."""
+    paths = []
+    for redirect in {each["path"]: each for each in output.redirects if each["stream"] == stream}.values():
+        path = locate_output(redirect, os.path.join(job.cwd or "", redirect["path"]))
+        expanded = expand(path, _tag_values(job)) if _TAG.search(path) else [path]
+        paths += [locate_output(redirect, each) for each in expanded]
+    return paths
 
 
-def add_files(output: JobOutput, job: JobDetails) -> None:
-    """Add the content of the job's output files to their streams. Raises OSError if a file cannot be read."""
-    for (stream, _), redirect in {(each["stream"], each["path"]): each for each in output.redirects}.items():
-        try:
-            content = b"".join(map(_read_regular_file, find_files(redirect, job)))
-            setattr(output, stream, getattr(output, stream) + content)
-        except OSError as error:
-            text = f"cannot read the {stream} of job {job}: {error.strerror}"
-            raise OSError(error.errno, text, error.filename) from None
-
-
-def find_files(redirect: Mapping[str, Any], job: JobDetails) -> list[str]:
-    """Return the paths of the files that a redirect event names, in the order of their tasks. Raises OSError."""
-    path = locate_output(redirect, os.path.join(job.cwd or "", redirect["path"]))
-    paths = expand(path, _tag_values(job)) if _TAG.search(path) else [path]
-    return [locate_output(redirect, each) for each in paths]
+def read_files(paths: Sequence[str]) -> bytes:
+    """Return the concatenated content of output files. Raises OSError."""
+    return b"".join(map(_read_regular_file, paths))
 
 
 def _tag_values(job: JobDetails) -> dict[str, Sequence[str]]:
@@ -82,9 +69,6 @@ def expand(template: str, values: Mapping[str, Sequence[str]]) -> list[str]:
 
 
 def _read_regular_file(path: str) -> bytes:
-    if path == os.devnull:
-        findings.report(findings.Finding("output-omitted", f"output was discarded in {path}"))
-        return b""
     # Reading a FIFO or a device could block, or take data from the intended reader.
     if not stat.S_ISREG(os.stat(path).st_mode):
         raise OSError(errno.EINVAL, "not a regular file", path)

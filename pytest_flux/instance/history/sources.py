@@ -13,7 +13,7 @@ import math
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.job_archive import (
@@ -85,6 +85,8 @@ class JobSource:
         # The names and paths whose stand-ins were created after a job was submitted.
         self.late_stand_ins: Callable[[int], list[str]] = lambda _jobid: []
         self._listed_by: Flux | None = None
+        # For each finished job that was examined: its output files and those of its steps, with their writers.
+        self.output_files: dict[int, list[tuple[str, Any]]] = {}
 
     def connect(self) -> Flux:
         """Return the calling thread's connection to the instance."""
@@ -186,6 +188,7 @@ class JobSource:
         if flux is not self._listed_by:
             # Rank 0 may have been restarted, and give the same ids to other jobs.
             self._listed_by, self._times = flux, (_NO_JOBS, {})
+            self.output_files = {}
         stats = flux.rpc("job-manager.stats-get", nodeid=0).get()
         # Tests read ``jobs`` in loops, so read only what has changed.
         totals = _Totals(stats["max_jobid"], stats["active_jobs"] + stats["inactive_jobs"])
@@ -209,6 +212,7 @@ class JobSource:
         self._purged.close()
         self._purged, self._gone = PurgedJobs(), {}
         self._listed_by, self._times = None, (_NO_JOBS, {})
+        self.output_files = {}
         while self._nested:
             self._nested.popitem()[1].close()
 

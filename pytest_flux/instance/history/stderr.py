@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from pytest_flux.client.job_archive import read_key
 from pytest_flux.client.job_follow import OUTPUT, JobOutput, OutputLog
 from pytest_flux.feature_support.stderr_copy import StderrCopy
-from pytest_flux.instance.history.output_files import add_files, find_files
+from pytest_flux.instance.history.output_files import find_files, read_files
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.record import NamedTuple
@@ -107,9 +107,11 @@ def _add_stderr_files(output: JobOutput, job: JobDetails) -> str:
     path = output.redirects[0]["path"]
     if path == os.devnull:
         return f"it went to {path}"
-    add_files(output, job)
+    paths = find_files(output, "stderr", job)
+    data = output.stderr + read_files(paths)
     # Skip what the file held before the job.
     if (copy := _copy_of(job)) is not None:
-        output.stderr = output.stderr[copy.read_offset(find_files(output.redirects[0], job)[0]) :]
+        data = data[copy.read_offset(paths[0]) :]
+    output._data["stderr"] = data
     # flux-core's shell keeps its position in a file that was emptied, which leaves a hole.
     return f"{path} was truncated" if output.stderr.startswith(b"\0") else ""

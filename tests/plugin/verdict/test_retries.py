@@ -20,7 +20,7 @@ SOURCE = """
         flux.program("solver")
 
     def omit_output(flux):
-        flux.submit(["true"], output="out").output()
+        assert not flux.submit(["echo"], output="out").output().stderr
 
     def get_disputed(flux):
         flux.submit(["true", "disputed"]).wait()
