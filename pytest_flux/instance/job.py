@@ -240,23 +240,25 @@ class Job(JobDetails):
         self,
         timeout: Timeout | None = None,
         *,
-        strict: bool = False,
+        strict: bool | None = None,
         ignore: str | re.Pattern[str] | Iterable[str | re.Pattern[str]] = (),
     ) -> None:
         """Wait for the job to finish, and raise JobFailed unless it and everything inside it have succeeded.
 
         A batch job is COMPLETED if the last line of its script succeeds. Unlike ``job.wait().check()``, this call
-        also fails if, at any depth, a step did not complete, a submission was rejected, or a shell could not run a
-        line. The message lists these problems, with the script's stderr and the stories of the steps.
+        also fails if, at any depth, a step did not complete, a submission was rejected, a shell could not run a
+        line, or a program such as ``cp`` failed in a bash script that does not expect that. The message lists these
+        problems, with the script's stderr and the stories of the steps.
 
-        With ``strict``, it also fails for a command of a bash script whose failure nothing has handled, and raises
-        RuntimeError if it could not watch a script, as with ``watch_scripts=False``. ``ignore`` has regular
-        expressions for expected problems, which are searched in each line of the list.
+        ``strict=False`` accepts failed programs. ``strict=True`` fails for every command at which ``set -e`` would
+        stop, and raises RuntimeError if it could not watch a script, as with ``watch_scripts=False``.
+
+        ``ignore`` has regular expressions for expected problems, which are searched in each line of the list.
         """
         from pytest_flux.instance.history.problems import check, compile_patterns
 
-        if not isinstance(strict, bool):
-            raise TypeError(f"check(): invalid strict={strict!r}: expected True or False")
+        if strict is not None and not isinstance(strict, bool):
+            raise TypeError(f"check(): invalid strict={strict!r}: expected True, False or None")
         patterns = compile_patterns(ignore)
         result = self.result(timeout)
         with own_requests():

@@ -140,7 +140,8 @@ KINDS = [
         Bug("write_in_read_only_directory", "job.sh", "seq 100", "seq 100 >reference/steps.txt\necho finished",
             "test_script_in_checkout", "Permission denied"),
     ]),
-    Kind("Script: failed command, with ``check(strict=True)``", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
+    Kind("Script: failed program", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
+        Bug("copy_fails_without_strict", "job.sh", "cp energy.txt", "cp energy.dat", "test_script", "cp energy.dat"),
         Bug("copy_fails", "job.sh", "cp energy.txt", "cp energy.dat", "test_script_strictly", "cp energy.dat"),
     ]),
     Kind("Script: failed command inside ``bash -c`` or ``bash <<EOF``",
@@ -148,11 +149,10 @@ KINDS = [
         Bug("copy_fails_in_inline_shell", "job.sh", "cp energy.txt saved.txt",
             "bash <<EOF\ncp energy.dat saved.txt\necho saved\nEOF", "test_script_strictly", ""),
     ]),
-    Kind("Script: failed command before a pipe, or without ``strict``",
+    Kind("Script: failed command before a pipe",
          Row(MISSED, MISSED, MISSED, MISSED, CANNOT_RUN), [
         Bug("copy_fails_before_pipe", "job.sh", "cp energy.txt saved.txt", "cat energy.dat | tee saved.txt",
             "test_script_strictly", ""),
-        Bug("copy_fails_without_strict", "job.sh", "cp energy.txt", "cp energy.dat", "test_script", ""),
     ]),
     Kind("Script: here-document that never ends", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
         Bug("indented_end_marker", "job.sh", "\nEOF\n", "\n  EOF\n", "test_script", "here-document"),

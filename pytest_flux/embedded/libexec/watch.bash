@@ -88,6 +88,7 @@ fi
 [[ $name == /* && (:$PATH: == *:"${name%/*}":* || $name == */libexec/* || $name == */etc/flux/*) ]] && exit 0
 
 . "${BASH_SOURCE%/*}/sources.bash"
+. "${BASH_SOURCE%/*}/trap_exits.bash"
 code=$newline reason= depth=shallow
 read_script "$name"
 script=$text
@@ -97,9 +98,9 @@ if [[ $traps || $code$functions =~ $sets_trap ]]; then
     reason="it may set its own ERR, DEBUG, RETURN or CHLD trap"
 elif [[ $options == *[vTr]* || $code$functions =~ $shows_traps || $code =~ $computes_option ]]; then
     reason="it may show our trap, as with \`trap -p\` or \`set -v\`"
-elif [[ $code =~ $trap$blank && $code =~ $omits_status ]]; then
+elif [[ $code =~ $trap$blank ]] && { [[ $code =~ $omits_status ]] || may_lack_status; }; then
     # In a trap, these commands use the status that bash saved when the latest trap began, which would be ours.
-    reason="it sets a trap, and may use \`exit\` or \`return\` without a status"
+    reason="it sets a trap, and may use \`exit\` or \`return\` without a status, or with a variable that may be empty"
 elif [[ $code =~ $limits_files || $(ulimit -f) != unlimited ]]; then
     reason="its \`ulimit\` may keep us from writing a record"
 elif [[ $code =~ $signals_subshell || ($code =~ $handles_signal|$sees_processes && $code =~ $has_subshell) ]]; then
@@ -124,7 +125,9 @@ printf '%s\0' script "$name" "$FLUX_JOB_ID_PATH" "$depth" "$reason" "$script" >>
 
 # The last value is not printed; it preserves $_.
 printf -v append '>>%q' "$file"
-record='builtin printf "%s\0%s\0%s\0%s\0%s\0%s\0%.200s\0%.0s" failure "${BASH_SOURCE-}" "$LINENO" "$?" "$-"'
+record='builtin printf "%s\0%s\0%s\0%s\0%s\0%s\0%s\0%.200s\0%.0s" failure "${BASH_SOURCE-}" "$LINENO" "$?" "$-"'
+# The commas separate the statuses even if IFS is empty.
+record+=' "${PIPESTATUS[*]/%/,}"'
 # Bash writes each line separately, so the records of concurrent subshells would mix if they had several.
 first_line="%%\$'\\n'*"
 if [[ $BASH_XTRACEFD || $code =~ BASH_XTRACEFD|$handles_signal ]]; then

@@ -26,7 +26,7 @@ from pytest_flux.instance.history.missing_programs import (
 )
 from pytest_flux.instance.history.scripts.job_scripts import JobScripts
 from pytest_flux.instance.history.scripts.languages import languages_of, translate
-from pytest_flux.instance.history.scripts.records import Records
+from pytest_flux.instance.history.scripts.records import Failure, Records
 from pytest_flux.instance.history.shared_files import SharedFiles
 from pytest_flux.instance.history.shell_errors import (
     ENDLESS_HERE_DOCUMENT,
@@ -54,6 +54,7 @@ _ROUNDING = timedelta(seconds=2)
 _READ_ONLY = "Read-only file system"
 _KEEP_FILE = "send it to a file that stays in place, with --error=PATH"
 _END_DOCUMENT = "any later commands did not run: put the end marker alone on a line, without spaces"
+_EXPECT_FAILURE = "if that is expected, end the command with `|| true`, or pass ignore= to check()"
 _USE_FILE = "to check its commands, put them in a script file"
 _USE_ERREXIT = "add `set -e` to the script, and then pass ignore='not fully watched' to check()"
 
@@ -110,14 +111,14 @@ def compile_patterns(ignore: object) -> list[re.Pattern[str]]:
     return patterns
 
 
-def check(job: JobDetails, result: JobResult, *, strict: bool, ignore: Sequence[re.Pattern[str]]) -> None:
+def check(job: JobDetails, result: JobResult, *, strict: bool | None, ignore: Sequence[re.Pattern[str]]) -> None:
     """Raise JobFailed if a finished job has problems. Otherwise report any reasons to doubt its success."""
     if strict and not job._source.watches_scripts():
         raise RuntimeError(
             "check(strict=True) cannot see failed commands with watch_scripts=False (--flux-watch-scripts=false): "
             "pass watch_scripts=True to the marker or fixture, or call check() without strict=True"
         )
-    search = _Search(job, is_strict=strict, ignore=ignore)
+    search = _Search(job, strict=strict, ignore=ignore)
     if problems := list(search.of(job)):
         error = JobFailed(result, _describe(job, problems))
         error.findings = [finding for _, finding in problems]
@@ -140,18 +141,20 @@ def check(job: JobDetails, result: JobResult, *, strict: bool, ignore: Sequence[
 class _Search:
     """One search of ``job``. ``doubts`` receives the findings that do not fail a check.
 
-    If the search ``is_strict``, ``gaps`` receives the reasons why it may have missed a failed command.
+    ``strict`` is the argument of ``Job.check()``. If it is true, ``gaps`` receives the reasons why the search may
+    have missed a failed command.
     """
 
     def __init__(
         self,
         job: JobDetails,
         *,
-        is_strict: bool = False,
+        strict: bool | None = False,
         ignore: Sequence[re.Pattern[str]] = (),
         records: Records | None = None,
     ) -> None:
-        self._is_strict = is_strict
+        self._is_strict = bool(strict)
+        self._finds_programs = strict is None
         self._ignore = ignore
         outermost = lineage(job)[0]
         self._source = outermost._source
@@ -321,9 +324,16 @@ class _Search:
             for script in dict.fromkeys(scripts.with_own_traps()):
                 fact = f"in job {job}, {script} was not fully watched, because it may set its own ERR trap"
                 self.doubts.append(Finding("shell-unwatched", fact, _USE_ERREXIT, job.id))
-            for failure, place in scripts.unhandled():
-                if (failure.path, failure.line) not in self._reported:
-                    yield Finding("shell-error", f"job {job} got exit code {failure.status} from {place}")
+            yield from self._describe_commands(job, scripts.unhandled(), "")
+        elif self._finds_programs:
+            yield from self._describe_commands(job, self._scripts_of(job).failed_programs(), _EXPECT_FAILURE)
+
+    def _describe_commands(
+        self, job: JobDetails, failures: Iterable[tuple[Failure, str]], remedy: str
+    ) -> Iterator[Finding]:
+        for failure, place in failures:
+            if (failure.path, failure.line) not in self._reported:
+                yield Finding("shell-error", f"job {job} got exit code {failure.status} from {place}", remedy)
 
     def _failure(self, job: JobDetails, result: JobResult) -> Finding:
         enclosing = job._enclosing

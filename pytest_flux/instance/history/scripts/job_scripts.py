@@ -11,6 +11,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from pytest_flux.environment.login_shell import keep_directories
+from pytest_flux.instance.history.scripts.failed_programs import FailedPrograms
 from pytest_flux.instance.history.scripts.outline import Command, Outline
 from pytest_flux.instance.history.scripts.records import InlineShell, Run
 from pytest_flux.instance.history.stderr import lineage
@@ -46,6 +47,7 @@ class JobScripts:
         self._job = job
         self._records = records
         self._parse = cache(Outline)
+        self._outline_of = cache(self._read_outline)
 
     @cached_property
     def _shells(self) -> list[Run | InlineShell]:
@@ -80,6 +82,10 @@ class JobScripts:
     @cached_property
     def _main_runs(self) -> list[Run]:
         return [run for run in self._runs if self._main is not None and run.text == self._main[1]]
+
+    def _read_outline(self, path: str) -> Outline:
+        """The outline of a script as a shell names it."""
+        return self._parse(self._text_of(path))
 
     def _text_of(self, path: str) -> str:
         """The text of a script as a shell names it; empty if we cannot find it."""
@@ -125,7 +131,7 @@ class JobScripts:
         if is_inline and self._main is not None and self._main[0].endswith(" -c"):
             outline = self._parse(self._main[1])
         else:
-            outline = self._parse(self._text_of(error.script))
+            outline = self._outline_of(error.script)
         # Before 5.1, bash numbers the first line of a command string 0.
         return outline, outline.at(max(error.number, 1))
 
@@ -139,14 +145,22 @@ class JobScripts:
             if is_unhandled(failure)
             and not (previous and is_unhandled(previous) and self._repeats(previous, failure))
         ]
+        return self._with_places(failures)
+
+    def failed_programs(self) -> Iterator[tuple[Failure, str]]:
+        """Like :meth:`unhandled`, but only for programs whose failure is certainly a problem."""
+        failures = FailedPrograms(self._job, self._runs, self._outline_of)
+        return self._with_places([each for each in failures if not self._is_inherited(each)])
+
+    def _with_places(self, failures: list[Failure]) -> Iterator[tuple[Failure, str]]:
         # Several commands of one line may have failed.
-        for failure in dict.fromkeys(each._replace(command="") for each in failures):
-            yield failure, _place(failure.path, self._parse(self._text_of(failure.path)), failure.line)
+        for failure in dict.fromkeys(each._replace(command="", statuses=()) for each in failures):
+            yield failure, _place(failure.path, self._outline_of(failure.path), failure.line)
 
     def _is_unhandled(self, failure: Failure) -> bool:
         if self._is_inherited(failure):
             return False
-        outline = self._parse(self._text_of(failure.path))
+        outline = self._outline_of(failure.path)
         commands = outline.at(failure.line)
         if failure.is_in_subshell and _is_in_substitution(outline, commands):
             return False
@@ -159,7 +173,7 @@ class JobScripts:
         """Whether a subshell or function has only passed on the status of its last command."""
         if (previous.path, previous.status) != (failure.path, failure.status):
             return False
-        outline = self._parse(self._text_of(failure.path))
+        outline = self._outline_of(failure.path)
         commands = outline.at(failure.line)
         for command in outline.at(previous.line)[-1:]:
             for each in command.lineage():
@@ -226,7 +240,7 @@ class JobScripts:
             if run.failures and (last := run.failures[-1]).status == status and not last.is_in_subshell:
                 is_at_end = last.path == run.path and any(each.first <= last.line for each in ends)
                 if last.has_errexit or (is_at_end and not any(each.first > last.line for each in exits)):
-                    return f"at {_place(last.path, self._parse(self._text_of(last.path)), last.line)}"
+                    return f"at {_place(last.path, self._outline_of(last.path), last.line)}"
         # No trap sees `exit`. But under `set -e`, any line that was not watched may have ended the script too.
         has_functions = any(each.function for each in outline.commands)
         is_watched = any(not run.gap and (run.is_deep or not has_functions) for run in self._main_runs)

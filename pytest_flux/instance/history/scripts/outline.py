@@ -66,6 +66,16 @@ class Command:
             yield command
             command = command.parent
 
+    def pipeline(self) -> tuple[Command, ...]:
+        """The commands that are joined to this one by pipes, including itself."""
+        first = self
+        while first.previous is not None and first.previous.operator in _PIPES:
+            first = first.previous
+        commands = [first]
+        while commands[-1].operator in _PIPES and commands[-1].following is not None:
+            commands.append(commands[-1].following)
+        return tuple(commands)
+
     def end_of_chain(self) -> Command:
         """The last command that is joined to this one by pipes and ``&&``."""
         command = self

@@ -6,6 +6,7 @@ or the socket of a batch script's instance. A record has a kind and fields, whic
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -24,13 +25,14 @@ if TYPE_CHECKING:
     from pytest_flux.instance.history.details import JobDetails
 
 _PREFIX = "bash-"
-_FIELDS = {"script": 5, "failure": 6, "unwatched": 4}
+_FIELDS = {"script": 5, "failure": 7, "unwatched": 4}
 
 
 class Failure(NamedTuple):
     """A command at which ``set -e`` stops, or would have stopped.
 
     ``command`` is the start of its text. After a function or a sourced file, it is the last command inside that.
+    ``statuses`` has the status of each command of its pipeline.
     """
 
     path: str
@@ -39,6 +41,7 @@ class Failure(NamedTuple):
     has_errexit: bool
     is_in_subshell: bool
     command: str
+    statuses: tuple[int, ...]
 
 
 @dataclass
@@ -114,9 +117,12 @@ def _read(path: str) -> Iterator[Run | InlineShell]:
             job_path, origin, text, functions = values
             yield InlineShell(job_path, text if origin == "-c" else None, functions.split())
         else:
-            script, line, status, options, level, command = values
+            script, line, status, options, pipeline, level, command = values
+            statuses = tuple(map(int, re.findall(r"\d+", pipeline)))
             if line.isdecimal():
-                failures.append(Failure(script, int(line), int(status), "e" in options, level != "0", command))
+                failures.append(
+                    Failure(script, int(line), int(status), "e" in options, level != "0", command, statuses)
+                )
 
 
 def _records(path: str) -> Iterator[list[str]]:

@@ -34,7 +34,9 @@ def problems_of(job, **keywords):
 def test_strict_and_ignore(site, tmp_path):
     (tmp_path / "task").write_text("popd || true\nfalse\ntrue\n")
     job = run_script(site, 'cp absent b\n[ "$n" -ge 1 ] || n=1\nflux run bash task')
-    job.check()
+    job.check(strict=False)
+    assert problems_of(job) == [f"job {job} got exit code 1 from line 2 of script (`cp absent b`)"]
+    job.check(ignore="cp absent")
     assert problems_of(job, strict=True) == [
         f"job {job} got exit code 1 from line 2 of script (`cp absent b`)",
         f"job {job.jobs[0]} got exit code 1 from line 2 of task (`false`)",
@@ -52,10 +54,25 @@ def test_strict_and_ignore(site, tmp_path):
     unwatched.check(strict=True, ignore="not watched")
 
 
+def test_a_failed_step_counts_once(site, tmp_path):
+    (tmp_path / "helper").write_text("flux run false\n")
+    lines = ["flux run false", "timeout 60 flux run false", "flux job attach $(flux submit false)", "bash helper"]
+    job = run_script(site, "\n".join([*lines, "cp absent b", "true"]))
+    assert [each.split()[0] for each in problems_of(job)] == ["job"] + ["step"] * len(lines)
+    job.check(ignore=[r"\(false\) failed", "cp absent"])
+
+
+def test_a_program_that_is_missing_or_ends_the_script_counts_once(site):
+    for text, problem in (("absent\ntrue", "command not found"), ("cp absent b", "failed with exit code 1")):
+        job = run_script(site, text)
+        assert len(problems_of(job)) == 1
+        job.check(ignore=problem)
+
+
 def test_watching_can_be_turned_off(engine, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     # A watched script exits with 1.
-    (tmp_path / "task").write_text("trap 'false; exit $status' EXIT\n")
+    (tmp_path / "task").write_text("list=trap; [[ ! $($list) ]]\n")
     with pytest_flux.start(broker=engine, watch_scripts=False) as site:
         site.submit(["bash", "task"]).check()
         job = run_script(site, "set -e; bash task; flux run bash task")

@@ -2,45 +2,14 @@
 
 import os
 import shutil
-import subprocess
-from types import SimpleNamespace
 
 import pytest
 
-from pytest_flux.environment.login_shell import keep_directories
-from pytest_flux.instance.history.scripts.job_scripts import JobScripts
 from pytest_flux.instance.history.scripts.languages import translate
-from pytest_flux.instance.history.scripts.records import Records
 from pytest_flux.instance.history.shell_errors import parse_shell_error, possible_errors, unlabeled_lines
 from tests.instance.history.broken_scripts import BROKEN, BROKEN_EVERYWHERE
 
 pytestmark = pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
-
-
-@pytest.fixture
-def run(tmp_path):
-    """Run a script as the task of a job, with a file `lib` beside it. Return its results and its JobScripts."""
-
-    def run(text, lib="", shell="bash", is_watched=True, **variables):
-        spools = tmp_path / "the spool's $name"
-        shutil.rmtree(spools, ignore_errors=True)
-        if is_watched:
-            spools.mkdir()
-        (tmp_path / "job").write_text(text + "\n")
-        (tmp_path / "lib").write_text(lib + "\n")
-        environ = {"PATH": os.environ["PATH"], "FLUX_JOB_ID": "ƒ2", "PYTEST_FLUX_SPOOL": str(spools), **variables}
-        keep_directories(environ, ["/absent"])
-        command = [*shell.split(), "./job"]
-        done = subprocess.run(command, env=environ, cwd=tmp_path, input=b"", capture_output=True, timeout=60)
-        job = SimpleNamespace(id=1, script=None, command=command, cwd=str(tmp_path), env=environ, _enclosing=None)
-        job._current, job._source = (
-            lambda: SimpleNamespace(is_instance=False),
-            SimpleNamespace(find_sandbox=lambda: None),
-        )
-        results = done.returncode, done.stdout.decode(), done.stderr.decode(errors="replace")
-        return results, JobScripts(job, Records(str(spools)))
-
-    return run
 
 
 FAILURES = "f() { false; echo $?; }; f; false | false; echo $? ${PIPESTATUS[*]} $LINENO\nfalse y; echo $_"
@@ -95,6 +64,67 @@ def test_a_script_cannot_tell_that_it_is_watched(run, observer):
     for first in (observer, f"{observer}\n(false; echo $?)", '. "$(dirname "$0")/lib"'):
         text = f"{first}\n{FAILURES}"
         assert run(text, observer)[0] == run(text, observer, is_watched=False)[0]
+
+
+CLEANUP = "cleanup() {\nrm absent 2>/dev/null\nexit $status\n}\ntrap cleanup EXIT\n"
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"{CLEANUP}[ -d / ] || status=1",
+        f"{CLEANUP}exit 7\nstatus=$?",
+        f"if false; then\nstatus=1\nfi\n{CLEANUP}",
+        f"if false; then status=1; else\n{CLEANUP}fi",
+        f"false &&\nstatus=1\n{CLEANUP}",
+        f"case a in\nb)\nstatus=1\n;;\na)\n{CLEANUP};;\nesac",
+        f"other() {{\nstatus=$?\n}}\n{CLEANUP}",
+        f"for each in $none; do status=1; done\n{CLEANUP}",
+        f"status=0\n{CLEANUP}status=$(true)",
+        f"status=0\n{CLEANUP}unset status",
+        f"status=0\n{CLEANUP}read status",
+        "status=0; end() { local status; false; exit $status; }; trap end EXIT",
+        "trap 'false; exit $status' EXIT; exit 7",
+        "trap '\nfalse\nexit ${status}\n' EXIT",
+        "trap 'false; exit ${status:-}' EXIT",
+        "trap 'false; exit $(cat lib)' EXIT",
+        "trap 'false; exit `true`' EXIT",
+        """end() { false; exit "${codes[@]}"; }; trap end EXIT""",
+        'trap "false; exit $status" EXIT',
+        "function end {\nfalse\n[ -d / ] && exit $status\n}\ntrap end EXIT",
+        "f() { false; return $status; }; trap 'f || exit 3' USR1; kill -USR1 $$",
+        ". ./lib",
+    ],
+)
+def test_an_empty_status_in_a_trap_keeps_the_exit_code(run, text):
+    lib = CLEANUP if text == ". ./lib" else ""
+    expected = run(text, lib, is_watched=False)[0]
+    results, scripts = run(text, lib)
+    assert results == expected
+    assert ["may be empty" in gap for gap in scripts.gaps()] == [True]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"status=0\n{CLEANUP}true || status=$?",
+        CLEANUP.replace("trap", "status=0\ntrap"),
+        CLEANUP.replace("rm", "local status=$?\nif true; then\n:\nfi\nrm"),
+        CLEANUP.replace("rm", "local status\nstatus=$?\nrm"),
+        CLEANUP.replace("$status", "${status:-0}"),
+        "end() { rc=$?; false; exit $rc; }; trap end EXIT",
+        "trap 'rc=$?; false; exit $rc' EXIT",
+        "trap 'false; exit $?' EXIT",
+        "trap 'false' EXIT; true || rc=$?; exit $rc",
+        "f() { false; rc=$?; if [ $rc != 0 ]; then return $rc; fi; }; trap 'echo bye' EXIT; f",
+    ],
+)
+def test_a_status_that_is_certainly_set_does_not_prevent_watching(run, text):
+    text = f"false\n{text}"
+    expected = run(text, is_watched=False)[0]
+    results, scripts = run(text)
+    assert results == expected
+    assert scripts.has_failed_at("./job", 1)
 
 
 @pytest.mark.parametrize(

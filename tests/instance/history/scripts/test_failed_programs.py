@@ -1,0 +1,123 @@
+"""The failures that plain ``check()`` reports, and the idioms that it spares."""
+
+import shutil
+
+import pytest
+
+pytestmark = pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
+
+CP = "cp absent b"
+
+REPORTED = [
+    CP,
+    f"{CP} >log 2>&1",
+    f"{CP} 2>&1 >/dev/null",
+    f"{CP} >/dev/null",
+    "cp absent \\\n  b",
+    "cat absent - <<END\ntext\nEND",
+    f"A=1 /bin/{CP}",
+    f"time {CP}",
+    f"command {CP}",
+    f"timeout 60 {CP}",
+    f"cd . && {CP}",
+    f"false || {CP}",
+    f"cp job copy; {CP}; echo $?",
+    f"for each in a b; do\n{CP}\ndone",
+    f"if true; then {CP}; fi",
+    f"f() {{\n{CP}\n}}\nf",
+    f"f() {{ {CP}; true; }}; f | cat",
+    f"set -e\n{{\n{CP}\n}} | cat",
+    f"end() {{\n{CP}\n}}\ntrap end EXIT",
+    f"exec 3>&2 2>/dev/null; exec 2>&3\n{CP}",
+    f"set -o pipefail\n{CP} | tee log",
+    f"set -o pipefail; IFS=\necho a |\n{CP} |\ncat",
+    f"trap : USR1\nset -o pipefail\n{CP} | cat",
+    f"echo a | {CP}",
+    f"set -u +x\n{CP}\nset +e",
+    "COPY='cp -p'\n$COPY absent b",
+    'COPY=${COPY:-cp}\n"${COPY}" absent b',
+    "$OUTSIDE absent b",
+    'bin=/bin; "$bin/cp" absent b',
+    "grep a absent",
+    "absent >log 2>&1",
+    "sh -c 'exit 3'",
+    "sh -c 'kill -KILL $$'",
+    f"echo '{CP}' >helper; bash helper",
+    f"printf '{CP}\\ntrue' >helper; bash helper",
+    "bash lib",
+    ". ./lib",
+    # The job is no instance, so this would not be its step.
+    "./flux run solver",
+]
+
+SPARED = [
+    "false",
+    "read line </dev/null",
+    "((0)); let 0; [[ -e absent ]]; [ -e absent ]",
+    "command -v absent",
+    f"x=$({CP})",
+    f"f() {{ :; }}\nx=$({CP})",
+    f"( {CP} )",
+    "f() { return 1; }\nf",
+    "f() { return 1; }\necho | f",
+    f"f() {{ {CP} && echo copied; }}; f",
+    f"f() {{\n{CP} && echo copied\n}}\nf",
+    "module load absent",
+    "end() {\nmodule purge\n}\ntrap end EXIT",
+    f"{CP} || true",
+    f"{CP} || true; grep absent /dev/null",
+    f"{CP}\nif [ $? != 0 ]; then :; fi",
+    f"{CP} | cat\nstatus=${{PIPESTATUS[0]}}",
+    f"{CP} & wait $!",
+    f"set +e\n{CP}",
+    f"set +o errexit\n{CP}",
+    f"f() {{\n{CP}\ntrue\n}}\nset +eu\nf",
+    f"{CP} 2>/dev/null",
+    f"{CP} 2> '/dev/null'",
+    f"{CP} &>/dev/null",
+    f"{CP} >& /dev/null",
+    f"{CP}>/dev/null 2>&1",
+    f"{CP} 2>&-",
+    f"{{\n{CP}\n}} 2>/dev/null",
+    f"exec 2>/dev/null\n{CP}",
+    f"f() {{\n{CP}\ntrue\n}}\nf 2>/dev/null",
+    "bash lib 2>/dev/null",
+    "bash lib || true",
+    "set +e; . ./lib",
+    f"echo '{CP}' >helper; bash helper || true",
+    f"printf 'set -e\\n{CP}\\ntrue' >helper; if bash helper; then :; fi",
+    "set -o pipefail\nyes | head -1",
+    "set -o pipefail; trap '' PIPE\nyes | head -1",
+    "set -o pipefail\ngrep absent /dev/null | wc -l",
+    "cat job | grep -c '[z]zz'",
+    "timeout 0.01 sleep 60",
+    "sh -c 'kill -TERM $$'",
+    "mkdir .; rm absent; rmdir absent; /bin/ls absent",
+    "echo absent | xargs rm",
+    "grep absent /dev/null; diff job lib; cmp job lib; expr 0; which absent",
+    "LC_ALL=C env grep absent /dev/null",
+    "cp job copy; grep absent /dev/null",
+    "GREP=grep; $GREP absent /dev/null",
+    'for tool in grep; do "$tool" absent /dev/null; done',
+]
+
+
+def failed_lines(run, text):
+    variables = {"OUTSIDE": "cp", "BASH_FUNC_module%%": f"() {{ {CP}; }}"}
+    scripts = run(text, f"{CP}\ntrue", **variables)[1]
+    return [place for _, place in scripts.failed_programs()]
+
+
+@pytest.mark.parametrize("text", REPORTED)
+def test_a_failed_program_is_reported_once(run, text):
+    assert len(failed_lines(run, f"{text}\ntrue")) == 1
+
+
+@pytest.mark.parametrize("text", SPARED)
+def test_an_idiom_is_spared(run, text):
+    assert failed_lines(run, f"{text}\ntrue") == []
+
+
+@pytest.mark.parametrize("text", [CP, f"set -e\n{CP}\ntrue", f"if true; then\n{CP}\nfi", f"{CP}\nexit"])
+def test_a_failure_that_ends_the_script_counts_only_as_its_exit_code(run, text):
+    assert failed_lines(run, text) == []
