@@ -27,7 +27,7 @@ _BOOTS = re.compile(rf"{_PREFIX}\.info\[[^]]*\]: boot: rank=\d+ size=\d+$")
 _ROUTINE = re.compile(rf"{_PREFIX}\.(?:info|debug)\[\d+\]: ")
 # The line that rank 0 logs when it receives SIGTERM, the signal that stops an instance.
 _SIGNALLED = re.compile(rf"{_PREFIX}\.info\[0\]: signal 15$", re.MULTILINE)
-_EXPLAINS_NOTHING = re.compile(r"^<[67]>|\bexited with rc=|^\s*$")
+_EXPLAINS_NOTHING = re.compile(r"^<[67]>|\bexited with rc=|^\s*$|^flux-start: recovering a copy of ")
 
 
 def _open(path: str, flags: int) -> int:

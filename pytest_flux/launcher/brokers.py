@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from functools import partial
 
-from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, with_conf_file
+from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, copy_notice, with_conf_file
 from pytest_flux.launcher.descendants import signal_descendants
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.late_ranks import LateRanks
@@ -67,6 +67,10 @@ class Brokers:
         watches_group: bool = False,
     ) -> None:
         spec = with_conf_file(spec, engine, rundir)
+        if spec.recovery:
+            from pytest_flux.launcher.recovery_copy import with_copied_statedir
+
+            spec = with_copied_statedir(spec, engine, found)
         if spec.has_counts:
             from pytest_flux.launcher.counts import write_topology
 
@@ -102,6 +106,7 @@ class Brokers:
             argv = broker_argv(spec, engine, rank, rundir)
             self._brokers.append(_Broker(rank, argv))
             write_error(announcement(spec, argv, rank))
+        write_error(copy_notice(spec, engine))
         leader = f"{rundir}/local-0"
         self._statedir = StatedirWatch(reactor, leader, found)
         self._stopping = Stopping(reactor, self, spec.exit_timeout, rundir, is_real=engine.kind == "system")

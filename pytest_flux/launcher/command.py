@@ -88,6 +88,10 @@ def with_conf_file(spec: LaunchSpec, engine: Engine, rundir: str | None) -> Laun
         from pytest_flux.launcher.bootstrap_config import with_generated_table
 
         spec = with_generated_table(spec, engine, rundir)
+    if spec.wants_saved_nodes or spec.wants_named_nodes:
+        from pytest_flux.launcher.saved_nodes import with_saved_nodes
+
+        spec = with_saved_nodes(spec, engine)
     if spec.wants_named_nodes:
         from pytest_flux.launcher.named_hosts import with_named_resources
 
@@ -155,6 +159,10 @@ def broker_environ(
         from pytest_flux.launcher.scheduler import choose_scheduler
 
         choose_scheduler(spec.scheduler, engine, environ)
+    if engine.kind != "embedded":
+        from pytest_flux.launcher.scheduler import protect_saved_jobs
+
+        protect_saved_jobs(spec, engine, environ)
     if engine.kind != "embedded" and any("start-queues" in setting for setting in spec.conf):
         scripts = os.path.join(os.path.dirname(EMBEDDED_BROKER), "cluster")
         environ["FLUX_RC_EXTRA"] = ":".join(filter(None, (environ.get("FLUX_RC_EXTRA"), scripts)))
@@ -216,6 +224,18 @@ def announcement(spec: LaunchSpec, argv: list[str], rank: int | None) -> str:
     return lines
 
 
+def copy_notice(spec: LaunchSpec, engine: Engine) -> str:
+    """The line that says that a recovery works on a copy; '' for any other launch."""
+    if not spec.recovery:
+        return ""
+    from pytest_flux.launcher.recovery_copy import protected_statedir
+
+    statedir = protected_statedir(spec, engine)
+    if statedir is None:
+        return ""
+    return f"flux-start: recovering a copy of {statedir}; changes are discarded without --recovery-in-place\n"
+
+
 def _config_path(spec: LaunchSpec, engine: Engine) -> str | None:
     if spec.config_path is not None:
         return spec.config_path
@@ -231,6 +251,8 @@ def _recovers_system(spec: LaunchSpec) -> bool:
 
 
 def _recovery_options(spec: LaunchSpec, engine: Engine) -> list[str]:
+    from pytest_flux.launcher.recovery_copy import check_dump_directory, options_for_copy, protected_statedir
+
     options = [
         "-Sbroker.recovery-mode=1",
         "-Sbroker.quorum=1",
@@ -249,13 +271,18 @@ def _recovery_options(spec: LaunchSpec, engine: Engine) -> list[str]:
         raise LaunchError(f"{target}: {error.strerror}") from None
     if not stat.S_ISDIR(status.st_mode):
         return [*options, f"-Scontent.restore={target}"]
-    if engine.kind != "embedded" or not _can_be_copied(target):
+    is_protected = protected_statedir(spec, engine) is not None
+    if not _can_be_copied(target) or (engine.kind != "embedded" and not is_protected):
         _check_statedir(target, status)
+    if is_protected:
+        check_dump_directory(spec, target)
+    if spec.recovery_copy is not None:
+        return [*options, *options_for_copy(spec, target)]
     return [*options, f"-Sstatedir={target}"]
 
 
 def _can_be_copied(path: str) -> bool:
-    """Whether the statedir has a readable database. That is enough for embedded brokers, which work on a copy."""
+    """Whether the statedir has a readable database. That is enough for a recovery on a copy."""
     database = f"{path}/content.sqlite"
     try:
         # Reject pipes, which would block us.

@@ -77,9 +77,8 @@ def find_other_source(spec: LaunchSpec, environ: Mapping[str, str]) -> Source | 
     sources = read_sources(spec, environ)
     if sources is None:
         return None
-    for key in _RESOURCE_KEYS:
-        if value_at(sources.config, *key.split(".")) is not None:
-            return Source(f"the cluster or the configuration ({key})")
+    if key := configured_resources(sources):
+        return Source(f"the cluster or the configuration ({key})")
     # The engine has not been chosen yet.
     wanted = {(_cores_of(spec, is_embedded=each), spec.gpus or 0) for each in (True, False)}
     for node in saved_resources(sources).nodes.values():
@@ -89,6 +88,11 @@ def find_other_source(spec: LaunchSpec, environ: Mapping[str, str]) -> Source | 
                 f"{sources.attribute}={sources.state}, which was saved with cores={cores}, gpus={gpus}", cores, gpus
             )
     return None
+
+
+def configured_resources(sources: Sources) -> str | None:
+    """The key of the configuration that defines the resources, if there is one."""
+    return next((key for key in _RESOURCE_KEYS if value_at(sources.config, *key.split(".")) is not None), None)
 
 
 def read_sources(spec: LaunchSpec, environ: Mapping[str, str]) -> Sources | None:

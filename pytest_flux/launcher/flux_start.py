@@ -18,7 +18,7 @@ if __name__ == "__main__" or os.path.basename(sys.argv[0]) == "flux-start":
     # Imports create many objects and no garbage. Supervisor and brokers enable the collector before their loops run.
     gc.disable()
 
-from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, with_conf_file
+from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, copy_notice, with_conf_file
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, Engine, find_engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, validate
 from pytest_flux.launcher.stderr import report, write_error
@@ -30,6 +30,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
     from typing import NoReturn
+
+    from pytest_flux.launcher.rundir import Rundir
 
 _INTRODUCTION = (
     "Start a Flux instance, run the command (or a shell) in it, and shut the instance down when the command exits.",
@@ -116,7 +118,7 @@ OPTIONS = (
         "recovery-in-place",
         exact=True,
         group=3,
-        usage="Keep the changes made under --recovery=STATEDIR; by default, embedded brokers work on a copy",
+        usage="Keep the changes made under --recovery=STATEDIR; by default, a recovery works on a copy",
     ),
     Option(
         "recovery-rollback",
@@ -229,8 +231,9 @@ def main(argv: Sequence[str] | None = None) -> int:
 def run(argv: Sequence[str], *, is_lenient: bool = False) -> int:
     """As ``main(argv)``, but raise KeyboardInterrupt after Ctrl-C.
 
-    ``is_lenient`` allows ``~`` in the options of `flux start`, and a generated ``[bootstrap]`` table, and keeps a
-    new statedir. Our `flux start` does not, or a script would pass its test and then fail with flux-core's.
+    ``is_lenient`` allows ``~`` in the options of `flux start` and a generated ``[bootstrap]`` table, keeps a new
+    statedir, and restarts with saved nodes that the machine lacks. Our `flux start` does not, or a script would pass
+    its test and then fail with flux-core's.
     """
     try:
         # Check the working directory first, to report one clear error: otherwise each program below would fail in its
@@ -261,6 +264,10 @@ def run(argv: Sequence[str], *, is_lenient: bool = False) -> int:
             from pytest_flux.launcher.counts import check_counts
 
             check_counts(spec, os.environ)
+        if is_lenient and spec.size is not None and spec.setattrs + spec.broker_opts:
+            from pytest_flux.launcher.saved_state import is_restart
+
+            spec = spec._replace(wants_saved_nodes=is_restart(spec))
         engine = _choose_engine(spec)
         if options.has("cluster") and engine.kind != "embedded":
             report("real brokers run only mock jobs on fake nodes; real tasks need --broker=embedded")
@@ -469,9 +476,9 @@ def _recover_in_place(spec: LaunchSpec, engine: Engine) -> LaunchSpec:
         raise LaunchError(
             "--recovery-in-place requires --recovery=STATEDIR; to save a changed archive, use flux dump"
         )
-    return (
-        spec._replace(setattrs=(*spec.setattrs, "broker.recovery-in-place=1")) if engine.kind == "embedded" else spec
-    )
+    if engine.kind == "embedded":
+        spec = spec._replace(setattrs=(*spec.setattrs, "broker.recovery-in-place=1"))
+    return spec._replace(recovery_in_place=True)
 
 
 def _allow_rollback(spec: LaunchSpec) -> LaunchSpec:
@@ -491,6 +498,10 @@ def _become_broker(spec: LaunchSpec, engine: Engine) -> int:
     from pytest_flux.system.execute import execute
 
     spec = with_conf_file(spec, engine, None)
+    if spec.recovery and not spec.noexec:
+        from pytest_flux.launcher.recovery_copy import with_copied_statedir
+
+        spec = with_copied_statedir(spec, engine, _remove_after_broker)
     argv = broker_argv(spec, engine, None, "")
     write_error(announcement(spec, argv, None))
     if "PMIX_RANK" in os.environ:
@@ -500,6 +511,7 @@ def _become_broker(spec: LaunchSpec, engine: Engine) -> int:
             report(warning)
     if spec.noexec:
         return 0
+    write_error(copy_notice(spec, engine))
     environ = broker_environ(spec, engine, None, "", os.environ)
     if engine.kind == "embedded" and not spec.wrap:
         argv = [sys.executable, *argv]
@@ -507,6 +519,15 @@ def _become_broker(spec: LaunchSpec, engine: Engine) -> int:
         execute(argv[0], argv, environ)
     except OSError as error:
         raise LaunchError(f"error execing broker: {error.strerror}") from None
+
+
+def _remove_after_broker(directory: Rundir) -> None:
+    """Have a directory removed even if the broker is killed, fails early, or turns out not to be rank 0."""
+    from pytest_flux.launcher.sweeper import Sweeper
+
+    sweeper = Sweeper()
+    sweeper.remove(directory)
+    sweeper.follow_exec()
 
 
 def _attach(options: Options) -> NoReturn:

@@ -11,12 +11,11 @@ import json
 
 from pytest_flux.embedded.broker.resource import discovery
 from pytest_flux.environment import scratch, topology
-from pytest_flux.launcher.counts import find_other_source, read_sources, saved_resources
-from pytest_flux.launcher.engine import EMBEDDED_BROKER
+from pytest_flux.launcher.counts import find_other_source, read_sources
+from pytest_flux.launcher.scheduler import add_startup_scripts
 from pytest_flux.launcher.spec import LaunchError, hostnames
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.resource_set import Node, ResourceSet
-from pytest_flux.system.sockets import gethostname
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -24,8 +23,6 @@ if TYPE_CHECKING:
     from pytest_flux.launcher.engine import Engine
     from pytest_flux.launcher.spec import LaunchSpec
 
-_SCRIPTS = os.path.join(os.path.dirname(EMBEDDED_BROKER), "named-nodes")
-_SCRIPT_PATH = "FLUX_MODPROBE_PATH_APPEND"
 _DISCOVERED = "discovered-topology.xml"
 
 
@@ -34,10 +31,6 @@ def with_named_resources(spec: LaunchSpec, engine: Engine) -> LaunchSpec:
     sources = read_sources(spec, os.environ)
     if sources is None or spec.recovery:
         return spec
-    if saved := saved_resources(sources).nodes:
-        # They keep their names, which may be those of an earlier ``hosts=``.
-        is_named = {node.hostname.partition(".")[0] for node in saved.values()} != {gethostname().partition(".")[0]}
-        return spec._replace(has_named_nodes=True) if is_named else spec
     # A wrapper such as taskset may change what the brokers discover.
     if spec.hosts is None or find_other_source(spec, os.environ) or (spec.wrap and not spec.has_counts):
         return spec
@@ -54,7 +47,7 @@ def export_node_names(environ: dict[str, str], spec: LaunchSpec, engine: Engine,
     path = topology.path_for_rank(f"{scratch.directory_of(rundir)}/{name}", rank)
     environ["PYTEST_FLUX_NAMED_NODES"] = json.dumps({"rundir": rundir, "R": spec.named_resources, "topology": path})
     if engine.kind != "embedded":
-        environ[_SCRIPT_PATH] = ":".join(filter(None, (environ.get(_SCRIPT_PATH), _SCRIPTS)))
+        add_startup_scripts("named-nodes", environ)
 
 
 def _discover(spec: LaunchSpec, engine: Engine, *, norestrict: bool) -> Node:

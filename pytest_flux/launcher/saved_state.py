@@ -3,13 +3,24 @@
 from __future__ import annotations
 
 from pytest_flux.findings import Finding
-from pytest_flux.launcher.broker_options import parse_attributes
+from pytest_flux.launcher.broker_options import all_attributes, parse_attributes
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.launcher.spec import LaunchSpec
+
+
+def is_restart(spec: LaunchSpec) -> bool:
+    """Whether the instance continues from a statedir or a dump. Call this before the launch."""
+    if spec.recovery:
+        return False
+    attributes = all_attributes(spec)
+    statedir, archive = attributes.get("statedir"), attributes.get("content.restore")
+    if archive == "auto":
+        archive = f"{statedir or '.'}/dump/RESTORE"
+    return bool((archive and os.path.exists(archive)) or (statedir and os.path.exists(f"{statedir}/content.sqlite")))
 
 
 def find_damage(spec: LaunchSpec, *, is_thorough: bool) -> Finding | None:

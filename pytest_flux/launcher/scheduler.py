@@ -6,6 +6,8 @@ Fluxion, so choosing sched-simple there means disabling Fluxion's modules.
 
 from __future__ import annotations
 
+from pytest_flux.launcher.engine import EMBEDDED_BROKER
+from pytest_flux.launcher.saved_state import is_restart
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER, VARIABLE
 from pytest_flux.system.unpatched import os
 
@@ -14,10 +16,15 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from pytest_flux.launcher.engine import Engine
+    from pytest_flux.launcher.spec import LaunchSpec
 
+_SCRIPT_PATH = "FLUX_MODPROBE_PATH_APPEND"
 _DISABLED = "FLUX_MODPROBE_DISABLE"
 # Before `flux modprobe` (flux-core 0.77), Fluxion was loaded by an rc1 script that reads these.
 _SWITCHES = ("FLUXION_RESOURCE_RC_NOOP", "FLUXION_QMANAGER_RC_NOOP")
+
+HOLD_REASON = "waiting for the nodes after a restart"
+"""The reason that a queue shows while a restart holds it."""
 
 SCHEDULER_VARIABLES = (VARIABLE, _DISABLED, *_SWITCHES)
 """The variables that a job needs in order to start an instance with the same scheduler."""
@@ -32,6 +39,25 @@ def has_fluxion(engine: Engine, environ: Mapping[str, str]) -> bool:
         libraries = ("lib", "lib64", f"lib/{os.uname().machine}-linux-gnu", "lib/powerpc64le-linux-gnu")
         path += (f"{prefix}/{library}/flux/modules" for library in libraries)
     return any(os.path.exists(f"{directory}/{QMANAGER}.so") for directory in path if directory)
+
+
+def add_startup_scripts(name: str, environ: dict[str, str]) -> None:
+    """Let a real broker's `flux modprobe` read the directory of this name in ``embedded/libexec``."""
+    scripts = os.path.join(os.path.dirname(EMBEDDED_BROKER), name)
+    environ[_SCRIPT_PATH] = ":".join(filter(None, (environ.get(_SCRIPT_PATH), scripts)))
+
+
+def protect_saved_jobs(spec: LaunchSpec, engine: Engine, environ: dict[str, str]) -> None:
+    """Keep an installed Fluxion from failing saved jobs, which it does while their nodes are down.
+
+    In a recovery, the nodes stay down, so the default is sched-simple. A restart holds the queues until they are up.
+    """
+    if engine.kind == "embedded" or not has_fluxion(engine, environ):
+        return
+    if spec.recovery and spec.scheduler is None:
+        choose_scheduler("simple", engine, environ)
+    elif is_restart(spec):
+        add_startup_scripts("restart", environ)
 
 
 def choose_scheduler(name: str, engine: Engine, environ: dict[str, str]) -> None:

@@ -30,6 +30,7 @@ class LaunchSpec(NamedTuple):
     ``size`` is the number of brokers to start. None means normal mode, in which this process becomes one broker of an
     instance that another launcher starts. ``hosts`` is a hostlist (RFC 29), ``exit_timeout`` is in seconds.
     ``recovery`` without a ``recovery_target`` (statedir or dump file) uses the state of the system instance.
+    Unless ``recovery_in_place`` is set, a statedir is copied; for real brokers, ``recovery_copy`` is then the copy.
 
     If ``rundir`` is None, a temporary directory is used. Otherwise the directory must exist, and is kept. With
     ``rundir_create``, a missing directory is created, and later removed if it is empty. With ``rundir_cleanup``, the
@@ -48,6 +49,7 @@ class LaunchSpec(NamedTuple):
     ``resources`` is an R (RFC 20) in JSON, which the brokers use instead of discovering theirs.
     ``may_generate_table`` allows a generated ``[bootstrap]`` table for late brokers (see ``bootstrap_config.py``).
 
+    ``wants_saved_nodes`` asks that a restart offer the saved nodes, whatever the machine has (``saved_nodes.py``).
     ``wants_named_nodes`` asks that discovered resources get the names in ``hosts``. If that is possible,
     ``named_hosts.py`` sets ``has_named_nodes``, and also ``named_resources`` if the brokers need an R with the names.
     ``modelled_hosts`` has the names that ssh must not reach, and is set by ``modelled_hosts.py``.
@@ -64,6 +66,8 @@ class LaunchSpec(NamedTuple):
     conf: tuple[str, ...] = ()
     recovery: bool = False
     recovery_target: str | None = None
+    recovery_in_place: bool = False
+    recovery_copy: str | None = None
     sysconfig: bool = False
     wrap: tuple[str, ...] = ()
     hosts: str | None = None
@@ -91,6 +95,7 @@ class LaunchSpec(NamedTuple):
     rundir_is_ours: bool = False
     rundir_setting: str = "--test-rundir"
     resources: str | None = None
+    wants_saved_nodes: bool = False
     wants_named_nodes: bool = False
     has_named_nodes: bool = False
     named_resources: str | None = None

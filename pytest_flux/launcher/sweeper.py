@@ -102,6 +102,10 @@ class Sweeper:
         if directory.is_new:
             self._send_line(b"rmdir %d %d " % directory.identity + os.fsencode(directory.location))
 
+    def follow_exec(self) -> None:
+        """Let the sweeper wait for the program that will replace this process."""
+        os.set_inheritable(self._pipe, True)
+
     def dismiss(self) -> None:
         """End the sweeper, because everything has been removed."""
         self._write(_DISMISSAL)

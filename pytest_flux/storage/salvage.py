@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import errno
 import sqlite3
-import stat
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
@@ -24,41 +23,11 @@ from pytest_flux.storage.content_sqlite import (
     replace_database,
     tables_of,
 )
-from pytest_flux.storage.database_logs import LOG_SUFFIXES, find_log
-from pytest_flux.system.unpatched import fcntl, open, os
+from pytest_flux.storage.database_copy import DATABASE, copy_database
+from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-# Find the parts of a sparse file that contain data.
-
-
-def data_extents(descriptor: int, size: int) -> Iterator[tuple[int, int]]:
-    """Yield the start and end of each part with data, as far as the file system knows them."""
-    end = 0
-    while end < size:
-        try:
-            start = os.lseek(descriptor, end, os.SEEK_DATA)
-            end = os.lseek(descriptor, start, os.SEEK_HOLE)
-        except (OSError, AttributeError) as error:
-            if getattr(error, "errno", None) != errno.ENXIO:
-                yield end, size
-            return
-        yield start, end
-
-
-def data_chunks(descriptor: int, size: int, chunk_size: int) -> Iterator[tuple[int, bytes]]:
-    """Yield offset and bytes of each piece of data. Pieces have at most ``chunk_size`` bytes; 0 means no limit."""
-    for start, end in data_extents(descriptor, size):
-        for offset in range(start, end, chunk_size or end - start):
-            yield offset, os.pread(descriptor, min(chunk_size or end, end - offset), offset)
-
-
-DATABASE = "content.sqlite"
-
-# The bytes that SQLite locks to read or write a database (SHARED_FIRST and SHARED_SIZE in os_unix.c).
-_LOCK_START, _LOCK_SIZE = 0x40000002, 510
-_PIECE = 1 << 20
 
 SALVAGED_MAX = 256 << 20
 """The largest blob that is salvaged, in bytes: it must fit into memory several times."""
@@ -77,53 +46,11 @@ _LEAP = 64
 def copy_state(statedir: str, target: str) -> list[str]:
     """Copy the database in ``statedir`` into the directory ``target``, and repair the copy if necessary.
 
-    Return a line for each repair. Raises FluxError EBUSY if an instance uses the database, EINVAL if nothing can be
-    read, and OSError.
+    Return a line for each repair. Raises FluxError EINVAL if nothing can be read, and the errors of
+    :func:`copy_database`.
     """
-    source, copy = f"{statedir}/{DATABASE}", f"{target}/{DATABASE}"
-    _require_file(source)
-    with open(source, "rb") as file:
-        _lock(file.fileno(), source)
-        # The file -shm is not copied, because SQLite recreates it.
-        for suffix in LOG_SUFFIXES:
-            if os.path.exists(log := find_log(source, suffix)):
-                _require_file(log)
-                _copy(log, copy + suffix)
-        # The database comes last, because closing any of its descriptors releases our lock.
-        _copy(source, copy)
-    return repair_copy(copy, source)
-
-
-def _require_file(path: str) -> None:
-    """Refuse pipes, which would block us, and devices, which never end."""
-    mode = os.stat(path).st_mode
-    if stat.S_ISDIR(mode):
-        raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), path)
-    if not stat.S_ISREG(mode):
-        raise FluxError(errno.EINVAL, f"{path} is not a file")
-
-
-def _lock(descriptor: int, path: str) -> None:
-    """Prevent SQLite from writing until this process closes any descriptor of the file."""
-    try:
-        fcntl.lockf(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB, _LOCK_SIZE, _LOCK_START)
-    except OSError as error:
-        # Any other error means that the file system has no locks. Then go on, although the statedir may be in use.
-        if error.errno in (errno.EAGAIN, errno.EACCES):
-            raise FluxError(errno.EBUSY, f"{path} is in use by a running instance") from None
-
-
-def _copy(source: str, target: str) -> None:
-    """Copy a sparse file with its holes. If the holes were filled with zeros, the copy might not fit on the disk."""
-    with open(source, "rb") as original, open(target, "wb") as copy:
-        os.fchmod(copy.fileno(), 0o600)
-        size = os.fstat(original.fileno()).st_size
-        for offset, piece in data_chunks(original.fileno(), size, _PIECE):
-            # Do not write pages of zeros: they stay holes.
-            if piece.strip(b"\0"):
-                copy.seek(offset)
-                copy.write(piece)
-        copy.truncate(size)
+    copy_database(statedir, target)
+    return repair_copy(f"{target}/{DATABASE}", f"{statedir}/{DATABASE}")
 
 
 def repair_copy(path: str, name: str) -> list[str]:

@@ -35,6 +35,11 @@ def find_statedir(path: str) -> str:
     return inner if is_kept else path
 
 
+def is_working_in(directory: str) -> bool:
+    """Whether the working directory is ``directory``, or lies below it."""
+    return os.path.join(os.path.realpath("."), "").startswith(os.path.join(os.path.realpath(directory), ""))
+
+
 def is_local(path: str) -> bool:
     """Whether a path is on a file system of this host alone."""
     import psutil

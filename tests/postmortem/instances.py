@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 from collections.abc import Mapping
 from pathlib import Path
@@ -15,7 +16,7 @@ EMBEDDED = Engine("embedded", os.environ.get("PATH", os.defpath))
 
 
 def shell(*arguments: str, script: str, cwd: Path, environ: Mapping[str, str] | None = None) -> Outcome:
-    """Run a script in an embedded instance."""
+    """Run a script in an embedded instance. The notice that every recovery on a copy prints is left out."""
     command = EMBEDDED.command(*arguments, "sh", "-c", script)
     done = subprocess.run(
         command,
@@ -26,4 +27,4 @@ def shell(*arguments: str, script: str, cwd: Path, environ: Mapping[str, str] | 
         text=True,
         timeout=DEADLINE,
     )
-    return Outcome(done.returncode, done.stdout, done.stderr)
+    return Outcome(done.returncode, done.stdout, re.sub(r"flux-start: recovering a copy of .*\n", "", done.stderr))

@@ -168,8 +168,8 @@ def test_the_root_of_the_newest_checkpoint_is_gone(state: Path, tmp_path: Path) 
         database.execute("DELETE FROM objects WHERE hash = CAST(? AS TEXT)", (digest,))
     database.commit()
     database.close()
-    for start in (f"--recovery={state}", f"-Sstatedir={state}"):
-        done = shell("-s1", start, script="flux kvs get a", cwd=tmp_path)
+    for options in ([], ["--recovery-in-place", "--recovery-rollback"]):
+        done = shell("-s1", f"--recovery={state}", *options, script="flux kvs get a", cwd=tmp_path)
         assert (done.code, done.stdout) == (0, "2\n")
         assert f"checkpoint 0 (sequence {ends[0]['sequence']}, {ends[0]['rootref']}): " in done.stderr
         assert f"starting from the older checkpoint {len(lost)} " in done.stderr

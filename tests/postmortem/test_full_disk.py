@@ -79,4 +79,5 @@ def test_a_recovery_that_does_not_fit_says_so(disk: Path) -> None:
     recover = f"for each in dump.tar saved; do $START --rundir={disk}/state --recovery=$each true; done"
     errors = on_small_disk(disk, f"{save} && {recover}").stderr
     assert "dump.tar: No space left on device" in errors
-    assert ".recovery: No space left on device" in errors
+    assert "a copy of saved needs" in errors
+    assert "choose another run directory" in errors

@@ -76,12 +76,27 @@ def test_a_change_is_kept(state, script, options):
         assert (dump.kvs.get("new"), len(dump.jobs()), dump.problems) == (b"1", 1, [])
 
 
-@pytest.mark.slow
-def test_a_rollback_must_be_requested(state):
+def damage_newest_checkpoint(state):
     with closing(sqlite3.connect(state / "content.sqlite")) as database, database:
         (newest,) = database.execute("SELECT value FROM checkpt_v2 ORDER BY id DESC LIMIT 1").fetchone()
         digest = json.loads(newest)["rootref"].removeprefix("sha1-")
         database.execute("DELETE FROM objects WHERE lower(hex(hash)) = ?", (digest,))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rc1", [[], ["-Sbroker.rc1_path=flux modprobe load kvs"]], ids=["built in", "own rc1"])
+def test_a_restart_refuses_a_damaged_checkpoint(state, rc1):
+    damage_newest_checkpoint(state)
+    before = files_of(state)
+    rejected = shell("-s1", "-Sstatedir=.", "-Scontent.dump=auto", *rc1, script="echo started", cwd=state)
+    assert (rejected.code, rejected.stdout) == (1, "")
+    assert "--recovery-rollback" in rejected.stderr
+    assert files_of(state) == before
+
+
+@pytest.mark.slow
+def test_a_rollback_must_be_requested(state):
+    damage_newest_checkpoint(state)
     before = files_of(state)
     rejected = in_place(state, "flux kvs ls")
     assert (rejected.code, rejected.stdout) == (1, "")

@@ -21,7 +21,7 @@ LOOK = "flux resource list -n -o '{state} {nnodes}'; flux jobs -A -a -n -o '{id}
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", ["flux kvs put a=2", "flux cancel --all", "flux queue disable -m repair"])
-def test_a_change_is_reported_as_discarded_or_kept_in_place(tmp_path: Path, change: str) -> None:
+def test_a_change_is_discarded_or_kept_in_place(tmp_path: Path, change: str) -> None:
     def recover(script: str, *options: str):
         return shell("-s1", "--recovery=state", *options, script=script, cwd=tmp_path)
 
@@ -29,11 +29,9 @@ def test_a_change_is_reported_as_discarded_or_kept_in_place(tmp_path: Path, chan
     (tmp_path / "state").mkdir()
     shell("-s1", "-Sstatedir=state", script="flux kvs put a=1; flux submit --urgency=0 true", cwd=tmp_path)
     before = recover(look)
-    assert before.stderr == ""
     changed = recover(f"{change} >&2; {look}")
-    assert "discarded; to keep them, add --recovery-in-place" in changed.stderr
     assert recover(look).stdout == before.stdout != changed.stdout
-    assert "discarded" not in recover(change, "--recovery-in-place").stderr
+    recover(change, "--recovery-in-place")
     assert recover(look).stdout == changed.stdout
 
 

@@ -15,7 +15,7 @@ import os
 from collections.abc import Callable, Mapping
 
 from pytest_flux import pedantic
-from pytest_flux.embedded.broker.boot.recovery import discards_changes, is_in_place, is_recovery, place, restore
+from pytest_flux.embedded.broker.boot.recovery import is_in_place, is_recovery, may_roll_back, place, restore
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.modules.table import Arguments, ModuleConfig, Modules
 from pytest_flux.protocol.blobref import DIGEST_SIZES
@@ -108,7 +108,6 @@ class Subsystems:
         self._is_written = True
         self._lasts = False
         # The root in the copy of a statedir, before the user could change it.
-        self._recovered_root: str | None = None
         self.fluxion: Fluxion | None = None
         if router.rank == 0 and QMANAGER in modules.builtin:
             from pytest_flux.embedded.broker.fluxion import modules as fluxion
@@ -190,6 +189,7 @@ class Subsystems:
             from pytest_flux.embedded.broker.kvs import open_kvs
 
             self._kvs = open_kvs(self._reactor, self.content, self._router, self._log, self._config)
+            self._kvs.may_roll_back = may_roll_back(self._attributes)
             if not self.modules.is_explicit and not is_recovery(self._attributes):
                 from pytest_flux.embedded.broker.lifecycle.startlog import StartLog
 
@@ -421,10 +421,15 @@ class Subsystems:
         if self._lasts:
             # Create the database now, as flux-core does. Then even an unused statedir can be recovered.
             _ = self.content.backing
+        if exists or self._lasts:
+            try:
+                self.kvs.namespaces()
+            except FluxError:
+                # Leave no log of SQLite beside a database that we refuse.
+                self.content.close()
+                raise
         if is_in_place(attributes):
             self._open_in_place()
-        elif exists or self._lasts:
-            self.kvs.namespaces()
         if self._lasts and self._start_log is not None:
             # Write the log of starts to disk. If this run crashes, the next run finds a start without an end there.
             self.kvs.checkpoint()
@@ -436,13 +441,6 @@ class Subsystems:
         from pytest_flux.embedded.broker.kvs.transaction import SYNC
 
         problem = check_newest(self.content.checkpoints(), self.kvs.tree)
-        if problem is not None and "broker.recovery-rollback" not in self._attributes:
-            self.content.close()
-            raise FluxError(
-                errno.EINVAL,
-                f"{problem}; omit --recovery-in-place to inspect an older checkpoint in a copy, "
-                "or add --recovery-rollback to return to it permanently",
-            )
         root = self.kvs.namespace("primary").ref
         # Until the baseline includes the events of the restart, a periodic checkpoint would take them for a change.
         self.kvs.checkpoint_every(0)
@@ -477,7 +475,7 @@ class Subsystems:
             self._kvs.baseline = None
         if self._kvs is not None and "job-manager" in self.modules and self._has_jobs(self._kvs):
             self._router.rpc("job-manager.getinfo", None, lambda _: None)
-        if self._kvs is not None and (discards_changes(self._attributes) or is_in_place(self._attributes)):
+        if self._kvs is not None and is_in_place(self._attributes):
             # By then, the job manager has written the events of its restart.
             self._reactor.call_later(0, self._note_recovered_root)
         # Only rank 0 sends heartbeats. The other ranks check for missing ones, for the first time after five minutes.
@@ -491,9 +489,7 @@ class Subsystems:
                 self._reactor.call_later(FIRST_BEAT, self._beat)
 
     def _note_recovered_root(self) -> None:
-        if discards_changes(self._attributes):
-            self._recovered_root = self._settled_root()
-        elif self.kvs.baseline is not None:
+        if self.kvs.baseline is not None:
             self.kvs.baseline = self._settled_root()
         self.kvs.configure(self._config)
 
@@ -577,9 +573,6 @@ class Subsystems:
         self._groups.before_loss = None
         if self._manager is not None and self._manager.is_recovery:
             self._manager.save_changes()
-        if self._recovered_root is not None and self._settled_root() != self._recovered_root:
-            text = f"recovery: changes were made in a copy of {self._attributes.get('statedir')}, and are discarded"
-            self._log.write(LOG_ERR, f"{text}; to keep them, add --recovery-in-place")
         if self._manager is None or self._manager.is_recovery or self.modules.is_explicit:
             # Do nothing: if rc1 loaded the job manager, rc1 also registered cleanup commands that end the jobs.
             done()

@@ -44,4 +44,5 @@ def make_up_resources(context: Any) -> None:  # noqa: ANN401
 # Import by path, because modprobe does not make these files importable.
 _names = import_path(os.path.join(os.path.dirname(__file__), "named-nodes/rc1.d/name-nodes.py"))
 name_nodes, name_topology = _names.store_resources, _names.name_topology
+hold_queues = import_path(os.path.join(os.path.dirname(__file__), "restart/rc1.d/hold-queues.py")).hold_queues
 end_jobs_first = import_path(os.path.join(os.path.dirname(__file__), "modprobe/cleanup.py")).end_jobs_first

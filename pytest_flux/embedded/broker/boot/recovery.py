@@ -2,7 +2,7 @@
 
 In recovery mode, the instance copies the statedir into its rundir, and uses the copy. So an inspection neither
 changes the original nor needs write permission for it. With `broker.recovery-in-place`, it uses the original, as
-flux-core does.
+flux-core does. (For real brokers, ``launcher/recovery_copy.py`` makes the copy.)
 
 Even a session that only reads makes the job manager post the events of a restart. In place, such writes are
 *tentative*: they stay in an open SQLite transaction, which is committed with the user's first change, and otherwise
@@ -19,6 +19,7 @@ from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.environment import scratch
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
+from pytest_flux.system.directories import is_working_in
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -43,9 +44,9 @@ def is_in_place(attributes: Attributes) -> bool:
     return is_recovery(attributes) and not _uses_copy(attributes)
 
 
-def discards_changes(attributes: Attributes) -> bool:
-    """Whether the instance works on a copy of a statedir in which flux-core would keep the changes."""
-    return _uses_copy(attributes) and attributes.get("statedir-cleanup") == "0"
+def may_roll_back(attributes: Attributes) -> bool:
+    """Whether the KVS may start from an older checkpoint. In the original, that loses all later jobs for good."""
+    return _uses_copy(attributes) or "broker.recovery-rollback" in attributes
 
 
 def place(attributes: Attributes) -> tuple[str, bool]:
@@ -109,7 +110,8 @@ def _copy_state(attributes: Attributes, log: BrokerLog) -> Cleanup:
         cleanup = Cleanup.of(directory)
     except OSError as error:
         raise _because(error, directory) from None
-    if _RESTORE not in attributes and os.path.exists(f"{attributes.get('statedir')}/{DATABASE}"):
+    if _archive(attributes)[0] is None and os.path.exists(f"{attributes.get('statedir')}/{DATABASE}"):
+        from pytest_flux.storage.database_copy import IN_PLACE_ADVICE
         from pytest_flux.storage.salvage import copy_state
 
         try:
@@ -117,6 +119,10 @@ def _copy_state(attributes: Attributes, log: BrokerLog) -> Cleanup:
                 log.write(LOG_ERR, f"recovery: {line}")
         except OSError as error:
             cleanup.remove()
+            if isinstance(error, FluxError) and error.errnum == errno.ENOSPC:
+                raise FluxError(
+                    errno.ENOSPC, f"{error.text}, choose another run directory{IN_PLACE_ADVICE}"
+                ) from None
             if isinstance(error, FluxError) and error.text:
                 raise
             raise _because(error, error.filename or f"cannot copy the statedir to {directory}") from None
@@ -164,11 +170,21 @@ def _archive(attributes: Attributes) -> tuple[str | None, str | None]:
     path = attributes.get(_RESTORE)
     if path != "auto":
         return path or None, None
-    link = f"{state_directory(attributes)}/dump/RESTORE"
+    link = f"{_state_directory(attributes)}/dump/RESTORE"
     return (os.path.realpath(link), link) if os.path.islink(link) else (None, None)
 
 
-def state_directory(attributes: Attributes) -> str:
+def dump_directory(attributes: Attributes) -> str:
+    """The directory in which `content.dump=auto` creates ``dump``. It is never inside the original of a copy."""
+    directory = _state_directory(attributes)
+    if not _uses_copy(attributes):
+        return directory
+    if is_working_in(attributes.get("statedir") or ""):
+        return place(attributes)[0]
+    return "."
+
+
+def _state_directory(attributes: Attributes) -> str:
     """The default directory for archives: the statedir, or if that is temporary, the current directory."""
     statedir = attributes.get("statedir")
     # A restarted rank 0 leaves the removal of a temporary statedir to its session.

@@ -39,7 +39,13 @@ from collections import deque
 from functools import partial
 from itertools import count
 
-from pytest_flux.embedded.broker.kvs.namespace import PRIMARY, Namespace, choose_checkpoint, encode_checkpoint
+from pytest_flux.embedded.broker.kvs.namespace import (
+    PRIMARY,
+    Namespace,
+    check_newest,
+    choose_checkpoint,
+    encode_checkpoint,
+)
 from pytest_flux.embedded.broker.kvs.transaction import APPEND, SYNC, Change, Op, Statistics, Transaction
 from pytest_flux.embedded.broker.kvs.tree import READDIR, Credentials, Lookup, Tree
 from pytest_flux.embedded.broker.kvs.watch import Watch
@@ -80,6 +86,10 @@ _LONGEST_WAIT_OF_LONG = 1.0
 # Append immediately when this many bytes have been collected.
 _LARGEST_PART = 1 << 20
 
+_ROLLBACK_ADVICE = (
+    "to inspect an older checkpoint in a copy, use flux-start --broker=embedded --recovery=STATEDIR; "
+    "to return to it permanently, add --recovery-in-place --recovery-rollback"
+)
 # Seconds until the next attempt to write a checkpoint, for example while the disk is full.
 _PRESERVE_AGAIN = 1.0
 
@@ -144,6 +154,8 @@ class Kvs:
 
     ``baseline`` is a root that needs no checkpoint: in recovery in place, the state before the user's first change.
 
+    Unless ``may_roll_back`` is set, the KVS does not open if its newest checkpoint is damaged, as in flux-core.
+
     Errors are FluxError: ENOENT, EISDIR, ENOTDIR, ENOTSUP and so on, as in flux-core.
     """
 
@@ -161,6 +173,7 @@ class Kvs:
         self.credentials = Credentials(self.owner, ROLE_OWNER)
         self.counts = Statistics()
         self.baseline: str | None = None
+        self.may_roll_back = False
         self.merges = True
         """Whether consecutive transactions may become one root."""
         self.before_reading: Callable[[], None] = lambda: None
@@ -511,8 +524,11 @@ class Kvs:
     # -- checkpoints
 
     def _last_checkpoint(self) -> tuple[str, int]:
+        checkpoints = self.content.checkpoints()
+        if not self.may_roll_back and (problem := check_newest(checkpoints, self.tree)):
+            raise FluxError(errno.EINVAL, f"{problem}; {_ROLLBACK_ADVICE}")
         empty = self.tree.store_directory(treeobj.directory())
-        found = choose_checkpoint(self.content.checkpoints(), self.tree, self._report_error)
+        found = choose_checkpoint(checkpoints, self.tree, self._report_error)
         if found is None:
             return empty, 0
         self._checkpointed = found

@@ -6,7 +6,7 @@ import os
 import time
 from collections.abc import Callable
 
-from pytest_flux.embedded.broker.boot.recovery import state_directory
+from pytest_flux.embedded.broker.boot.recovery import dump_directory
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 
@@ -24,7 +24,7 @@ def dump(kvs: Callable[[], Kvs], attributes: Attributes, log: BrokerLog, clock: 
     is_auto = path == "auto"
     try:
         if is_auto:
-            directory = f"{state_directory(attributes)}/dump"
+            directory = f"{dump_directory(attributes)}/dump"
             os.makedirs(directory, exist_ok=True)
             path = f"{directory}/{time.strftime('%Y%m%d_%H%M%S', time.localtime(clock.time()))}.tgz"
         log.write(LOG_INFO, f"dumping content to {path}")

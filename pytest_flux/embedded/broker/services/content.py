@@ -123,7 +123,7 @@ class ContentService(Service):
             raise FluxError(error.errno or errno.EIO, f"{path}: {error.strerror}") from None
         except ValueError as error:
             raise FluxError(errno.EINVAL, str(error)) from None
-        from pytest_flux.storage.salvage import data_chunks
+        from pytest_flux.storage.database_copy import data_chunks
 
         chunks = data_chunks(descriptor, os.fstat(descriptor).st_size, chunk_size)
 

@@ -59,7 +59,7 @@ def describe_file(path: str, *, chunk_size: int, small: int, store: StoreChunk) 
 
 
 def _describe_data(path: str, size: int, chunk_size: int, small: int, store: StoreChunk) -> FileObject:
-    from pytest_flux.storage.salvage import data_chunks, data_extents
+    from pytest_flux.storage.database_copy import data_chunks, data_extents
 
     descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
     with open(descriptor, "rb") as file:

@@ -111,6 +111,8 @@ def _configure_dump(flux: Flux, options: Options, context: Context) -> None:
         return
     if path == "auto":
         kept = find_attribute(flux, "statedir-cleanup") in (None, "0")
+        if find_attribute(flux, "broker.recovery-mode") and not find_attribute(flux, "broker.recovery-in-place"):
+            kept = False
         path = f"{find_attribute(flux, 'statedir') if kept else '.'}/dump/"
     context.log(f"shutdown will dump KVS to {path} (this may take some time)")
 

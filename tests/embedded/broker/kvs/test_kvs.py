@@ -649,6 +649,7 @@ def test_statistics(values: list[int]) -> None:
 def test_an_invalid_checkpoint_is_reported(tmp_path: Path, value: object) -> None:
     store = Store(tmp_path, volatile=False)
     store.content.put_checkpoint(value)
+    store.kvs.may_roll_back = True
     assert refused(store.kvs.namespaces) == errno.EINVAL
     assert len(store.error_messages) == 1
     store.close()
@@ -663,6 +664,8 @@ def test_an_older_checkpoint_takes_the_place_of_one_of_no_use(tmp_path: Path) ->
     store.content.put_checkpoint({"version": 1, "rootref": "x"})
     store.close()
     store = Store(tmp_path, volatile=False)
+    assert refused(store.kvs.namespaces) == errno.EINVAL
+    store.kvs.may_roll_back = True
     assert store.kvs.lookup("a") == b"1"
     assert store.kvs.namespace("primary").sequence == good["sequence"]
     assert [line.split(":")[0].split(" (")[0] for line in store.error_messages] == [
