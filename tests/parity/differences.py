@@ -389,7 +389,7 @@ DIFFERENCES = {
     "recovery keeps pending jobs with Fluxion": Difference(
         UNDETECTED,
         "In a recovery with Fluxion's policy `fcfs`, saved jobs that ask for nodes (`-N`) stay pending.",
-        "Fluxion fails those at the head of a started queue.",
+        "Fluxion fails those at the head of a started queue, so pytest-flux defaults to sched-simple.",
     ),
     "tests have no time limit of Slurm": Difference(
         UNDETECTED,
@@ -708,7 +708,7 @@ DIFFERENCES = {
     "pending jobs survive a restart with Fluxion": Difference(
         UNDETECTED,
         "After a restart with `statedir=` and Fluxion's policy `fcfs`, pending jobs that ask for nodes (`-N`) run.",
-        "Fluxion fails those at the head of a started queue.",
+        "Under `flux start`, Fluxion fails those at the head of a started queue. pytest-flux prevents that.",
     ),
     "jobs run before all brokers have joined": Difference(
         UNDETECTED,
