@@ -5,7 +5,7 @@ Unlike job-list, the journal never lags behind the job manager, and we still kno
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -16,7 +16,6 @@ from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import CLEANUP, NEW, next_state
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
-from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
@@ -44,10 +43,11 @@ class KnownJob:
 class Selection(NamedTuple):
     """The jobs that faults may select by name or number, in an instance that also has jobs of others.
 
-    Names select the jobs whose ids are above ``before_run``. Numbers count those above ``before_test``, and those in
-    the ranges ``of_fixtures``.
+    Only jobs for whose id ``is_own`` is true count. Names select those whose ids are above ``before_run``. Numbers
+    count those above ``before_test``, and those in the ranges ``of_fixtures``.
     """
 
+    is_own: Callable[[int], bool]
     before_run: float
     before_test: float
     of_fixtures: Iterable[range] = ()
@@ -70,12 +70,7 @@ class Journal:
 
     def __init__(self, client: Flux, selection: Selection | None = None, *, count_purged: bool) -> None:
         require_journal(client)
-        self._before_run = -1.0
-        self._userids: set[int] | None = None
-        if selection is not None:
-            self._before_run = selection.before_run
-            # Over ssh, we are the owner under another id.
-            self._userids = {os.getuid(), int(client.getattr("security.owner"))}
+        self._selection = selection
         self.has_events = self.has_real_events = False
         self._client = client
         self._latest: KnownJob | None = None
@@ -133,7 +128,7 @@ class Journal:
                 # The submission was rejected, so it has no number.
                 del self._jobs[job.id]
             elif name == "submit":
-                job.is_of_other_user = self._is_other_user(context.get("userid"))
+                job.is_of_other_user = context.get("userid") in SIMULATED_USERIDS
             elif name == "start":
                 job.has_started = True
             elif name == "finish":
@@ -144,12 +139,12 @@ class Journal:
         self.has_events = True
         self.has_real_events = self.has_real_events or not job.is_mock
 
-    def _is_other_user(self, userid: int | None) -> bool:
-        return userid in SIMULATED_USERIDS if self._userids is None else userid not in self._userids
-
     def _own_jobs(self) -> list[KnownJob]:
-        """The jobs that can be named. Those of other users, and those from before the run, are only found by id."""
-        return [job for job in self._jobs.values() if not job.is_of_other_user and job.id > self._before_run]
+        """The jobs that can be named. Those that the run has not submitted are only found by id."""
+        jobs = [job for job in self._jobs.values() if not job.is_of_other_user]
+        if self._selection is None:
+            return jobs
+        return [job for job in jobs if job.id > self._selection.before_run and self._selection.is_own(job.id)]
 
     def validate(self, wanted: int | str) -> None:
         """Raise ValueError if :meth:`find` can never return a job for ``wanted``."""

@@ -394,7 +394,7 @@ class AsyncFluxInstance(Hinting):
         submission = self.instance._submission(command, more, how)
         client = await self.client()
         jobid = await client.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
-        return AsyncJob(self.instance._own_job(self.instance.lifecycle.history.note_submitted(jobid)), self)
+        return AsyncJob(self.instance._own_job(jobid), self)
 
     def job(self, jobid: JobId) -> AsyncJob:
         """Return the job with the given id, in any encoding (RFC 19)."""

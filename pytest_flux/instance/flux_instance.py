@@ -628,7 +628,7 @@ class FluxInstance(Hinting):
         """
         submission = self._submission(command, more, how)
         jobid = self.client.jobs.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
-        return self._own_job(self.lifecycle.history.note_submitted(jobid))
+        return self._own_job(jobid)
 
     def _submission(
         self, command: Command | Mapping[str, Any] | HasJobspec, more: Sequence[object], how: SubmitKeywords
@@ -642,12 +642,14 @@ class FluxInstance(Hinting):
 
             lock_all()
         # A complete jobspec has its own environment.
-        return Submission(
+        submission = Submission(
             command,
             how,
             {} if isinstance(command, dict) else self.lifecycle.job_environ(without_inherited(os.environ)),
             self._resolve_cwd,
         )
+        submission.jobspec = self.lifecycle.history.with_mark(submission.jobspec)
+        return submission
 
     def _resolve_cwd(self, cwd: str) -> str:
         from pytest_flux.instance.job_directory import resolve_cwd

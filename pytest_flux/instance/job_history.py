@@ -9,12 +9,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.handle import own_time
-from pytest_flux.client.system_instance import is_guest
 from pytest_flux.environment import scratch
 from pytest_flux.environment.site_environ import ASCII_ONLY_MARK
 from pytest_flux.feature_support import rejection_log, waiting
 from pytest_flux.instance.history import own_jobs
-from pytest_flux.instance.history.own_jobs import OwnJobs
+from pytest_flux.instance.history.own_jobs import OwnJobs, Submitter
 from pytest_flux.instance.history.purged import PurgedFile, PurgedRoots
 from pytest_flux.instance.history.sources import RC_EXTRA, JobSource, in_order
 from pytest_flux.instance.job import Job
@@ -58,8 +57,8 @@ class History(JobSource):
         # A shared instance keeps the rejections of earlier tests.
         self._earlier_rejections = 0
         self._engine: str | None = None
-        # Set for a guest of an instance that was not started for tests, where the user may have other jobs.
-        self._own: OwnJobs | None = None
+        # Set for an instance that was not started for tests, where the user may have other jobs.
+        self.own_jobs: OwnJobs | None = None
         # A job is new if it was submitted later than the first value, or has a higher id than the second.
         self._start: tuple[float, float] | None = None
         self._environ: Mapping[str, str] = os.environ
@@ -86,10 +85,10 @@ class History(JobSource):
         """Start keeping purged jobs. ``engine`` is None if the instance was not started for tests."""
         self._engine, self.is_foreign = engine, engine is None
         # The programs of wide fixtures still submit with the mark of the earlier history.
-        self._own = None if earlier is None else earlier._own
+        self.own_jobs = None if earlier is None else earlier.own_jobs
         self._environ = dict(os.environ)
-        if self.is_foreign and self._own is None and is_guest(self.connect()):
-            self._own = OwnJobs()
+        if self.is_foreign and self.own_jobs is None:
+            self.own_jobs = OwnJobs(Submitter())
         rundir = os.path.dirname(uri.removeprefix("local://"))
         directory = scratch.directory_of(rundir)
         self.has_ascii_ids = engine != "system" and os.path.exists(f"{directory}/{ASCII_ONLY_MARK}")
@@ -165,19 +164,17 @@ class History(JobSource):
         environ.pop(_UNWATCHED, None)
         if not self.watches_scripts():
             environ[_UNWATCHED] = "1"
-        if self._own is not None:
-            environ[own_jobs.VARIABLE] = self._own.mark
+        if self.own_jobs is not None:
+            environ[own_jobs.VARIABLE] = self.own_jobs.submitter.current
         if self.spools is not None:
             environ[job_spool.VARIABLE] = self.spools
         if self._engine != "embedded":
             others = [place for place in environ.get("FLUX_RC_EXTRA", "").split(":") if place not in ("", RC_EXTRA)]
             environ.update(FLUX_RC_EXTRA=":".join([*others, RC_EXTRA]), PYTEST_FLUX_ARCHIVER=sys.executable)
 
-    def note_submitted(self, jobid: int) -> int:
-        """Record a job that the test has submitted itself, and return its id."""
-        if self._own is not None:
-            self._own.add(jobid)
-        return jobid
+    def with_mark(self, jobspec: dict[str, Any]) -> dict[str, Any]:
+        """Return a jobspec whose job counts as the test's, whatever its environment is."""
+        return jobspec if self.own_jobs is None else self.own_jobs.submitter.with_mark(jobspec)
 
     def listed(self, timeout: float) -> list[dict[str, Any]]:
         """The job-list attributes of the jobs for a report: all, or only the test's if the instance is not ours."""
@@ -191,10 +188,11 @@ class History(JobSource):
     def skip_existing(self, *, has_own_time: bool) -> None:
         """Leave out the jobs that exist now. ``has_own_time`` is true if the instance's time may differ from ours."""
         self._start = (time.time(), math.inf)
-        if self._own is not None:
+        if self.own_jobs is not None:
             # The mark identifies the jobs, and private mode would hide the highest id of the instance.
-            self._start = (math.inf, max(self.connect().jobs.last("[:1]"), default=0))
-        elif has_own_time or self.is_foreign:
+            with suppress(OSError):
+                self._start = (math.inf, max(self.connect().jobs.last("[:1]"), default=0))
+        elif has_own_time:
             with suppress(OSError):
                 flux = self.connect()
                 highest = flux.rpc("job-manager.getinfo", nodeid=0).get()["max_jobid"]
@@ -210,10 +208,10 @@ class History(JobSource):
         return self._start or (parse_starttime(self.connect().getattr("broker.starttime")) - 0.01, math.inf)
 
     def ids(self) -> list[int]:
-        """See JobSource. In an instance that was not started for tests, only our own user's jobs count."""
+        """See JobSource. In an instance that was not started for tests, only the jobs with our mark count."""
         since, highest = self._beginning()
-        if self.is_foreign:
+        if self.own_jobs is not None:
             ids = [jobid for jobid in reversed(self.connect().jobs.last("[:]")) if jobid > highest]
-            return ids if self._own is None else self._own.select(self.connect(), ids)
+            return self.own_jobs.select(self.connect(), ids)
         times = self._submit_times()
         return [jobid for jobid in in_order(times) if times[jobid] > since or jobid > highest]

@@ -402,6 +402,13 @@ OF_RUN = (
         "use the instance that pytest is running in (FLUX_URI); tests can cancel your jobs there",
     ),
     Setting(
+        "keep_jobs",
+        Flag(),
+        False,
+        "reuse",
+        "do not cancel the jobs that tests leave in the instance of --flux-uri or --flux-attach",
+    ),
+    Setting(
         "bad_days",
         Count(),
         0,

@@ -11,6 +11,7 @@ import math
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from pytest_flux.instance.history import own_jobs
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.job_state import (
     SUBMISSION_FLAGS,
@@ -66,7 +67,7 @@ def describe(
         is_inherited = path.startswith("rlimit.") and value in (inherited.get(path), *_own_limits(path[7:]))
         if not (is_implied or is_inherited or (path, value) in defaults.items()):
             yield f"option {path}", _as_text(value)
-    for path, value in _flatten(jobspec["attributes"], "", _SHOWN_ELSEWHERE):
+    for path, value in _flatten(jobspec["attributes"], "", _SHOWN_ELSEWHERE | {f"system.{own_jobs.ATTRIBUTE}"}):
         yield f"attribute {path.removeprefix('system.')}", _as_text(value)
     for name, file in sorted(system.get("files", {}).items()):
         if name != "script" or not is_instance:

@@ -1,5 +1,8 @@
 """In an instance from ``--flux-uri`` or ``--flux-attach``, keep faults away from the jobs that are not the test's.
 
+A mark proves that a job is ours (``attached_jobs.py``). But the program of a wide fixture may submit during any test,
+so the mark does not tell which of our jobs ``job=3`` counts.
+
 Job ids increase, so we ask for the highest one at the start of the run, of each test with an instance, and around the
 setup of each wide fixture. Times would not do: the instance may have a virtual clock, or run on another host. The
 connection is our own, because fixtures can submit through an inherited ``FLUX_URI`` before any test has attached.
@@ -17,6 +20,7 @@ import pytest
 from pytest_flux.fault_injection.journal import Selection
 from pytest_flux.feature_support import waiting
 from pytest_flux.instance.connections import Connections
+from pytest_flux.plugin.features import attached_jobs
 from pytest_flux.plugin.session import current, definitions, pytest_private, users_flux
 from pytest_flux.plugin.settings import options
 
@@ -41,6 +45,7 @@ def pytest_flux_before_conftests(config: pytest.Config) -> None:
         config.pluginmanager.unregister(earlier)
     if uri and not getattr(pytest_private.early_options(config), "help", False):
         config.pluginmanager.register(JobSelection(config, uri), _NAME)
+        attached_jobs.plugin_of(config).own_jobs_in(uri)
 
 
 pytest_flux_sessionstart = pytest_flux_first_request = pytest_flux_before_conftests
@@ -133,16 +138,20 @@ class JobSelection:
 
     def _select(self, instance: FluxInstance) -> None:
         lifecycle = instance.lifecycle
-        if not lifecycle.history.is_foreign:
+        if (own := lifecycle.history.own_jobs) is None:
             return
+
+        def is_own(jobid: int) -> bool:
+            return own.has(lifecycle.client, jobid)
+
         self._has_failed = False
         if self._before_test is None:
             self._before_test = self._ask()
         if self._before_run is None:
             self._before_run = self._before_test
         if lifecycle.uri == self.uri and self._before_run is not None and self._before_test is not None:
-            lifecycle.selection = Selection(self._before_run, self._before_test, self._of_requested)
+            lifecycle.selection = Selection(is_own, self._before_run, self._before_test, self._of_requested)
         else:
-            # For example, a fixture has changed FLUX_URI. Only the jobs from now on are certainly ours.
+            # For example, a fixture has changed FLUX_URI. Only the jobs from now on count.
             highest = lifecycle.run.highest_jobid()
-            lifecycle.selection = Selection(highest, highest)
+            lifecycle.selection = Selection(is_own, highest, highest)

@@ -15,11 +15,10 @@ from pytest_flux.protocol import job_spool
 @pytest.fixture
 def flux(monkeypatch):
     """An instance that has started at 100, and whose jobs 1 to 3 were submitted before, at and after 200."""
-    flux = mock.Mock(timeout=60, is_guest=False, **{"getattr.return_value": "100"})
+    flux = mock.Mock(timeout=60, **{"getattr.return_value": "100"})
     flux.jobs.last.side_effect = {"[:]": [3, 2, 1], "[:1]": [1]}.get
     flux.jobs.list.return_value = [{"id": jobid} for jobid in (3, 2, 1)]
     flux.rpc.return_value.get.return_value = {"max_jobid": 2}
-    monkeypatch.setattr(job_history, "is_guest", lambda flux: flux.is_guest)
     monkeypatch.setattr(job_history, "own_time", lambda _: 200)
     monkeypatch.setattr(job_history, "PurgedRoots", mock.Mock())
     monkeypatch.setattr(job_history.History, "_submit_times", lambda _: {1: 99.995, 2: 200, 3: 200})
@@ -61,25 +60,13 @@ def test_real_brokers_get_the_script_that_saves_jobs_once(flux, tmp_path):
     job_history.PurgedRoots().close.assert_called_once()
 
 
-def test_in_a_foreign_instance_only_new_jobs_of_the_user_count(flux, tmp_path):
+def test_in_a_foreign_instance_only_new_jobs_with_the_mark_count(flux, tmp_path, monkeypatch):
+    own = mock.Mock(**{"select.side_effect": lambda _, ids: [jobid for jobid in ids if jobid != 2]})
+    monkeypatch.setattr(job_history, "OwnJobs", lambda _: own)
     history = begin(flux, tmp_path, None)
     history.skip_existing(has_own_time=False)
-    assert (history.listed(1), own_jobs.VARIABLE in variables_of(history)) == ([{"id": 3}], False)
+    assert (history.listed(1), variables_of(history)[own_jobs.VARIABLE]) == ([{"id": 3}], own.submitter.current)
     assert flux.jobs.list.call_args.kwargs["constraint"] == {"userid": [os.getuid()]}
-
-
-def test_a_guests_jobs_are_marked(flux, tmp_path, monkeypatch):
-    own = mock.Mock(**{"select.side_effect": lambda _, ids: ids})
-    monkeypatch.setattr(job_history, "OwnJobs", lambda: own)
-    flux.is_guest = True
-    history = begin(flux, tmp_path, None)
-    history.skip_existing(has_own_time=False)
-    assert (history.note_submitted(3), history.ids(), variables_of(history)[own_jobs.VARIABLE]) == (
-        3,
-        [2, 3],
-        own.mark,
-    )
-    own.add.assert_called_once_with(3)
 
 
 def test_jobs_are_reused_until_the_instance_is_restarted(flux, tmp_path):

@@ -11,7 +11,7 @@ import pytest
 import pytest_flux
 from pytest_flux import FluxError, Job
 from pytest_flux.instance.history import sources
-from pytest_flux.instance.history.own_jobs import VARIABLE, OwnJobs
+from pytest_flux.instance.history.own_jobs import VARIABLE, OwnJobs, Submitter, new_mark
 from pytest_flux.instance.history.purged import PurgedFile, PurgedRoots
 from pytest_flux.instance.history.sources import JobSource
 from pytest_flux.protocol import job_archive
@@ -180,11 +180,12 @@ def test_the_spool_answers_for_a_killed_instance(tmp_path, monkeypatch, is_serve
 
 
 def test_own_jobs_have_the_mark():
-    own = OwnJobs()
-    marks = {1: own.mark, 2: OwnJobs().mark, 3: "other"}
+    own = OwnJobs(Submitter())
+    root = own.submitter.root
+    marks = {1: root, 2: Submitter().root, 3: new_mark(root), 6: f"{root}0"}
     flux = FakeFlux({jobid: record(env={VARIABLE: mark}) for jobid, mark in marks.items()} | {5: record()})
-    own.add(3)
-    assert own.select(flux, [1, 2, 3, 4]) == own.select(flux, [1, 2, 3, 4]) == [1, 3]
-    assert len(flux.topics) == 3
+    assert own.select(flux, [1, 2, 3, 6]) == own.select(flux, [1, 2, 3, 6]) == [1, 3]
+    assert len(flux.topics) == 4
+    assert own.select(flux, [4]) == []
     with pytest.warns(UserWarning, match="has no environment"):
         assert own.select(flux, [5]) == []

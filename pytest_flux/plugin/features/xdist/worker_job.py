@@ -32,6 +32,7 @@ from pytest_flux.client.story import tell
 from pytest_flux.client.system_instance import is_guest
 from pytest_flux.instance.attached import attached_instance
 from pytest_flux.instance.errors import InstanceError
+from pytest_flux.instance.history import own_jobs
 from pytest_flux.instance.settings import Settings
 from pytest_flux.plugin.features.xdist.lost_tests import LostTests
 from pytest_flux.plugin.features.xdist.transport import ENVIRONMENT, Rendezvous
@@ -229,6 +230,8 @@ class FluxWorkers:
         argv = [flux, "submit", *_OPTIONS, *self._spread(count, given), *given, *_PROGRAM]
         # Pass the key in the environment, because other users can read command lines.
         environ = {**inside, ENVIRONMENT: self.address}
+        # The workers' job is not a job of the tests, so their faults must not select it.
+        environ.pop(own_jobs.VARIABLE, None)
         try:
             done = subprocess.run(
                 argv,
