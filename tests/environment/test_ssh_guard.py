@@ -123,3 +123,12 @@ def test_a_stand_in_wins(calls, site):
 def test_an_ordinary_instance_leaves_ssh_alone(calls, tmp_path):
     with pytest_flux.start(broker="embedded") as flux:
         assert flux.run("command -v ssh").stdout == f"{tmp_path}/bin/ssh\n"
+
+
+@pytest.mark.slow
+@pytest.mark.needs("bubblewrap")
+def test_a_stand_in_for_a_path_wins_in_a_sandbox(site, monkeypatch):
+    monkeypatch.setenv("PATH", "/p/bin", prepend=os.pathsep)
+    with pytest_flux.start(cluster=site, sandbox="/p/bin") as flux:
+        flux.program("/p/bin/ssh", stdout="stand-in")
+        assert flux.run("ssh n1.invalid true").stdout == "stand-in"
