@@ -457,7 +457,7 @@ DIFFERENCES = {
     ),
     "the site's scripts are dropped": Difference(
         LENIENT,
-        "A site's prolog, epilog and housekeeping are dropped if they cannot run on this machine.",
+        "A site's prolog, epilog and housekeeping are dropped, unless `conf=` gives their commands.",
         "They delay each job, post events and hold its nodes.",
     ),
     "Fluxion reads jobspecs strictly": Difference(
