@@ -6,7 +6,7 @@ Nobody can create these paths. Flux quotes a missing socket in its error, so eac
 _PARENT = "local:///proc/pytest-flux/"
 
 BLOCK_ENDED = f"{_PARENT}the-environ-block-around-this-fixture-has-ended"
-ISOLATED = f"{_PARENT}hidden-by-flux_isolate"
+ISOLATED = f"{_PARENT}your-flux-is-hidden--request-flux_instance-or-set-flux_isolate=false"
 LEFT_OPEN = f"{_PARENT}an-environ-block-is-still-open"
 STOPPED = f"{_PARENT}the-instance-has-stopped"
 

@@ -22,3 +22,12 @@ def of_instance(environ: Mapping[str, str]) -> list[str]:
     # Elsewhere, the connector path comes from the user, as for an installation that has been moved.
     is_inside = "FLUX_URI" in environ
     return [name for name in _OF_INSTANCE if name in environ and (is_inside or name != "FLUX_CONNECTOR_PATH")]
+
+
+def to_hide(environ: Mapping[str, str]) -> list[str]:
+    """The variables that an isolated run does not see.
+
+    A run with several tasks is an MPI program. Without the variables of its task, each process would run alone.
+    """
+    is_parallel = environ.get("FLUX_JOB_SIZE", "1") != "1"
+    return of_instance(environ) if is_parallel else [*of_task(environ), *of_instance(environ)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Protocol
 from weakref import WeakSet
 
@@ -59,6 +59,9 @@ def note_move(move: Callable[[str], str]) -> None:
 
 
 class _Block(Protocol):
+    @property
+    def lifecycle(self) -> object: ...
+
     original: dict[str, str | None]
     assigned: dict[str, str | None]
 
@@ -67,15 +70,32 @@ open_blocks: list[_Block] = []
 """The open blocks of ``environ()``, the newest last, with the old and new values of the variables that they set."""
 
 
-def undo_blocks(environ: dict[str, str], names: Iterable[str]) -> None:
-    """Take back what the open blocks have done to these variables, in a copy of ``os.environ``."""
-    for name in names:
-        value = environ.pop(name, None)
-        for block in open_blocks[::-1]:
-            if name in block.original and value == block.assigned[name]:
-                value = block.original[name]
-        if value is not None:
-            environ[name] = value
+def outside_blocks(environ: Mapping[str, str] | None = None) -> dict[str, str]:
+    """A copy of ``environ``, by default ``os.environ``, without the changes of the open blocks.
+
+    New instances start in this environment. Otherwise, they would get the broker and the scheduler of another one.
+    """
+    result = dict(os.environ if environ is None else environ)
+    for block in open_blocks[::-1]:
+        for name, original in list(block.original.items()):
+            value = _without_change(name, result.pop(name, None), original, block.assigned.get(name))
+            if value is not None:
+                result[name] = value
+    return result
+
+
+def _without_change(name: str, value: str | None, old: str | None, new: str | None) -> str | None:
+    """Take the change from ``old`` to ``new`` out of a value, which the test may have changed since."""
+    if value == new:
+        return old
+    if not (value and new and name.endswith("PATH")):
+        return value
+    places = value.split(os.pathsep)[::-1]
+    for added in set(new.split(os.pathsep)).difference((old or "").split(os.pathsep)):
+        # Remove only the last occurrence, because the test may have put the same directory first.
+        if added in places:
+            places.remove(added)
+    return os.pathsep.join(places[::-1]) or old
 
 
 def assign(name: str, value: str | None) -> None:

@@ -12,6 +12,10 @@ FOR_USERS = {
         "Set it to ``installed`` or ``replacement`` to choose the `Python bindings <python.rst>`_ where Flux's C "
         "module can be loaded."
     ),
+    "PYTEST_FLUX_ISOLATE_BY": (
+        "Set it to ``variables`` on a login node where pytest cannot use a `user namespace "
+        "<real-jobs.rst#login-nodes>`_. It overrides ``flux_isolate_by`` in the ini file."
+    ),
 }
 """The variables that users set."""
 

@@ -24,7 +24,7 @@ _NOT_PORTABLE = "may not pass on a real Flux"
 PEDANTIC_OPTION = "--flux-pedantic"
 GUEST_OPTION = "--flux-role=guest"
 
-RETIRED = frozenset({"needs-embedded"})
+RETIRED = frozenset({"enclosing-instance", "isolated", "needs-embedded", "not-isolated"})
 """The codes that no longer occur. Filters that name them stay valid, and have no effect."""
 
 COVERED_BY_BARE_ERROR = frozenset(
@@ -293,19 +293,6 @@ CODES = {
         "An installed Flux has failed a job only because its nodes are fake, so the test has not exercised the job's "
         "program. See `Which broker runs <instances.rst#which-broker-runs>`_.",
     ),
-    "enclosing-instance": Code(
-        NOTICE,
-        "tests that may have used the enclosing instance",
-        "pytest runs inside a Flux instance, and a test has passed without using its own. Any job that it has "
-        "submitted outside ``environ()`` went to the enclosing instance.",
-    ),
-    "not-isolated": Code(
-        NOTICE,
-        "tests can reach your real jobs",
-        "The run has started an instance inside an allocation, or on a machine with a system instance. Set "
-        "``flux_isolate`` to `hide your own Flux <real-jobs.rst>`_ from the tests, or to ``false`` if they use it on "
-        "purpose.",
-    ),
     "block-left-open": Code(
         NOTICE,
         "environ() blocks that outlive their instance",
@@ -387,8 +374,8 @@ CODES = {
         "A job's output file lies in a directory that the sandbox protects, such as the project."
     ),
     "flux-pitfall": _cause(
-        "A command or broker has behaved as flux-core does, in a way that often surprises. For example, ``--`` before "
-        "the script of ``flux batch`` shifts the script's arguments, and a repeated dependency fails its job."
+        "A command or broker has behaved as flux-core does, in a way that often surprises. For example, ``--`` "
+        "before the script of ``flux batch`` shifts the script's arguments, and a repeated dependency fails its job."
     ),
     "race-lost": _cause(
         "`Pedantic mode <pedantic.rst>`_ has failed a request that came too early, or given it an outdated answer."
@@ -420,7 +407,6 @@ CODES = {
     "mpi-mismatch": _cause("A job's Open MPI cannot use the PMI that the instance offers."),
     "outside-environ": _cause("The test has used ``flux`` or ``FLUX_URI`` outside ``run()`` and ``environ()``."),
     "no-flux-uri": _cause("A guest's code has read ``FLUX_URI``, which is not set on a login node."),
-    "isolated": _cause("The test seems to need your own instance, which `flux_isolate <real-jobs.rst>`_ hides."),
     "stale-handle": _cause(
         "The test has used a ``flux.Flux`` handle that is connected to an earlier test's instance."
     ),

@@ -110,9 +110,6 @@ def summary_sections(
     for group in (by_code[code] for code in CODES if code in by_code):
         if group[0].code == "waits-stretched":
             yield CODES[group[0].code].title, [*_once(group, is_verbose=is_verbose), _codes(group)]
-        elif group[0].code == "not-isolated":
-            # It concerns the run, and each worker of pytest-xdist reports it.
-            yield CODES[group[0].code].title, [str(group[0]), _codes(group)]
         elif group[0].code == "rejections-not-recorded":
             yield CODES[group[0].code].title, [f"{group[0].test}: {group[0]}", _codes(group)]
         elif is_notice(group[0]):

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.control_connection import connect, find_owner_uri
+from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.instance.broker_ends import BrokerEnds
 from pytest_flux.instance.connections import Connections
 from pytest_flux.instance.errors import InstanceError
@@ -240,7 +241,8 @@ class BrokerRun:
     def engine(self) -> str | None:
         """The kind of broker, or None if that is unknown."""
         if self._kind is None:
-            self._kind = find_engine(self._get_settings().broker, os.environ, dry_run=True).kind
+            environ = outside_blocks() if self.preparation is None else self.preparation.environ
+            self._kind = find_engine(self._get_settings().broker, environ, dry_run=True).kind
         return self._kind
 
     def dead_brokers(self) -> dict[int, int]:

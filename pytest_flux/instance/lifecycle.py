@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 from pytest_flux import _host, findings
 from pytest_flux._moved import MOVED_FROM_LIFECYCLE, keep_names
 from pytest_flux.client.timeouts import to_seconds
+from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.feature_support import stand_in_list
 from pytest_flux.findings.log import FindingLog
@@ -135,7 +136,7 @@ class Lifecycle:
             raise
 
     def _prepare(self) -> Preparation:
-        inherited = os.environ if self._environ is None else self._environ
+        inherited = outside_blocks(self._environ)
         environ = {name: value for name, value in inherited.items() if name not in ("FLUX_URI", SYSTEM_URI)}
         log_out(environ)
         environ.pop(STARTED_BY, None)

@@ -17,7 +17,6 @@ from pytest_flux.instance.settings import CORES_OF_PERSONALITY, Settings, Settin
 from pytest_flux.launcher.broker_options import parse_attributes
 from pytest_flux.launcher.engine import find_engine, system_sockets
 from pytest_flux.launcher.requirements import falls_back
-from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.record import NamedTuple
@@ -65,10 +64,11 @@ def with_capable_broker(settings: Settings) -> Settings:
     if settings.broker == "auto":
         # The start reports these errors.
         with contextlib.suppress(LaunchError, SettingsError):
-            engine = find_engine("auto", os.environ, dry_run=True)
+            environ = environ_changes.outside_blocks()
+            engine = find_engine("auto", environ, dry_run=True)
             # This personality has a configuration of its own, which the spec does not show yet.
-            lacks_conf = settings.personality == "system" and settings.conf and engine.lacks(CONF, os.environ)
-            if lacks_conf or (engine.kind != "embedded" and falls_back(settings.spec(), engine, os.environ)):
+            lacks_conf = settings.personality == "system" and settings.conf and engine.lacks(CONF, environ)
+            if lacks_conf or (engine.kind != "embedded" and falls_back(settings.spec(), engine, environ)):
                 return dataclasses.replace(settings, broker="embedded")
     return settings
 
@@ -99,8 +99,6 @@ def prepare(
     # Inside follow(processes=True), this instance would share the clock of the other one.
     following.uninvite(environ)
     topology.withdraw(environ)
-    # Inside environ(), these choose the scheduler for the jobs of the other instance.
-    environ_changes.undo_blocks(environ, SCHEDULER_VARIABLES)
     if python_path.find_files(environ):
         # If the test has changed HOME, the brokers cannot find these files by themselves.
         python_path.add_bindings(environ)

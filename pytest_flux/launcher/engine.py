@@ -117,11 +117,16 @@ def installed_flux(environ: Mapping[str, str]) -> str | None:
     return None
 
 
+def is_installed(command: str) -> bool:
+    """Whether a `flux` command lies in an installation of Flux. This does not run the command."""
+    return bool(_guess_environment(command, {}))
+
+
 def system_sockets(environ: Mapping[str, str]) -> list[str]:
     """The paths at which libflux looks for a system instance: that of packages, and those of each Flux on PATH."""
     rundirs = ["/run/flux"]
     for command in _on_path(environ):
-        if _guess_environment(command, environ):
+        if is_installed(command):
             if command not in _rundirs:
                 answer = _ask(command, [command, "config", "builtin", "rundir"], environ)
                 _rundirs[command] = os.fsdecode(answer).strip()
@@ -129,16 +134,21 @@ def system_sockets(environ: Mapping[str, str]) -> list[str]:
     return [f"{rundir}/local" for rundir in dict.fromkeys(rundirs) if rundir]
 
 
+def find_system_sockets(environ: Mapping[str, str]) -> list[str]:
+    """Those of :func:`system_sockets` that exist. Even a connection would be contact with the cluster."""
+    return list(filter(_is_socket, system_sockets(environ)))
+
+
 def find_system_socket(environ: Mapping[str, str]) -> str:
-    """The first of :func:`system_sockets` that exists; '' if this machine has no system instance."""
-    for path in system_sockets(environ):
-        try:
-            # Do not connect: even that is contact with the cluster.
-            if stat.S_ISSOCK(os.stat(path).st_mode):
-                return path
-        except OSError:
-            continue
-    return ""
+    """The first of them; '' if this machine has no system instance."""
+    return next(iter(find_system_sockets(environ)), "")
+
+
+def _is_socket(path: str) -> bool:
+    try:
+        return stat.S_ISSOCK(os.stat(path).st_mode)
+    except OSError:
+        return False
 
 
 def _runs_scripts(word: str) -> bool:

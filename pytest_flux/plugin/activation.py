@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import sys
 import threading
-from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.plugin.session.state import state_of
+from pytest_flux.plugin.session.state import may_reach_flux, state_of
 from pytest_flux.plugin.settings import interface
 
 if TYPE_CHECKING:
@@ -45,9 +44,8 @@ WITH_INSTANCES = (
     "reports.dumping",
     "reports.failure_report",
     "features.debugger",
-    "features.enclosing_instance",
     "features.environ.dead_values",
-    "features.environ.not_isolated",
+    "features.environ.of_test",
     "features.environ.open_blocks",
     "features.fake_nodes",
     "features.own_requests",
@@ -72,7 +70,6 @@ WITH_OPTIONS = {
     "features.bindings": ["flux_bindings"],
     "features.environ.isolation": ["flux_isolate"],
     "features.environ.of_session": ["flux_environ"],
-    "features.environ.of_test": ["flux_environ"],
     "features.job_selection": ["flux_uri", "flux_attach"],
     "features.show_config": ["flux_show_config"],
     "features.sweep": ["flux_sweep"],
@@ -135,19 +132,10 @@ def announce_start(config: pytest.Config, instance: FluxInstance) -> None:
 
 
 def register_by_options(config: pytest.Config) -> None:
-    """Register the plugins of WITH_OPTIONS."""
-    _register(config, [module for module, names in WITH_OPTIONS.items() if any(_has(config, each) for each in names)])
-
-
-def _has(config: pytest.Config, name: str) -> bool:
-    # pytest fills in config.option only after it has imported the conftests.
-    early = getattr(config, "known_args_namespace", config.option)
-    if any(vars(parsed).get(name) not in (None, False) for parsed in (config.option, early)):
-        return True
-    # The option has no ini setting, or that has an invalid value, which is reported later.
-    with suppress(TypeError, ValueError, pytest.UsageError):
-        return bool(interface.read_ini(config, name))
-    return False
+    """Register the plugins of WITH_OPTIONS. Beside a Flux of the user, the isolation needs no option."""
+    if may_reach_flux(config):
+        _register(config, ["features.environ.isolation"])
+    _register(config, [module for module, keys in WITH_OPTIONS.items() if interface.is_given_early(config, *keys)])
 
 
 def apply_options(config: pytest.Config, *, is_final: bool) -> None:

@@ -174,10 +174,6 @@ def pytest_flux_jobs_of_fixtures(config: pytest.Config, lifecycle: Lifecycle) ->
     """Return the ids of the jobs whose records a new history must keep."""
 
 
-def pytest_flux_hide_slurm_job(environ: dict[str, str]) -> None:
-    """Real brokers may be started in this environment."""
-
-
 def pytest_flux_environ_changed(before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
     """The library has just changed ``os.environ`` temporarily."""
 

@@ -124,7 +124,12 @@ class SessionHost(_host.Host):
         return users_flux.inherited_uri(self._config)
 
     def hide_slurm_job(self, environ: dict[str, str]) -> None:
-        self._config.hook.pytest_flux_hide_slurm_job(environ=environ)
+        from pytest_flux.plugin.settings import options
+
+        # A test may have set another job on purpose.
+        is_inherited = environ.get("SLURM_JOB_ID") == state_of(self._config).slurm_job
+        if is_inherited and options.early_value(self._config, "isolate"):
+            del environ["SLURM_JOB_ID"]
 
     def environ_changed(self, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
         self._config.hook.pytest_flux_environ_changed(before=before, is_over=is_over)

@@ -1,25 +1,50 @@
-"""A script that does the same as ``unshare --map-current-user --mount --propagation private COMMAND...``.
+"""The system calls for mount namespaces.
+
+As a script, this module does the same as ``unshare --map-current-user --mount --propagation private COMMAND...``.
 
 RHEL 8 has util-linux 2.32, whose unshare(1) can map the user only to root. Its bubblewrap 0.4.0 cannot map root back:
 with ``--uid``, it fails and leaves a child that waits forever.
 """
 
 import ctypes
-import os  # noqa: TID251 - never runs inside pytest
+import os  # noqa: TID251 - runs before any test
 import signal  # noqa: TID251 - likewise
 import sys
 
+MS_PRIVATE, MS_SLAVE = 0x40000, 0x80000
+_MS_REC = 0x4000
 _CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x10000000
-_MS_REC, _MS_PRIVATE = 0x4000, 0x40000
+_CAPABILITY_VERSION_3 = 0x20080522
 
 
-def _enter_private_namespace() -> None:
-    libc, user, group = ctypes.CDLL(None, use_errno=True), os.getuid(), os.getgid()
-    _check(libc.unshare(_CLONE_NEWUSER | _CLONE_NEWNS))
-    for name, text in {"setgroups": "deny", "uid_map": f"{user} {user} 1", "gid_map": f"{group} {group} 1"}.items():
-        with open(f"/proc/self/{name}", "wb") as file:
-            file.write(text.encode())
-    _check(libc.mount(b"none", b"/", None, ctypes.c_ulong(_MS_REC | _MS_PRIVATE), None))
+def enter_namespace(propagation: int) -> bool:
+    """Enter a new mount namespace. Return whether that has needed a user namespace too. Raises OSError."""
+    libc, user, group = _libc(), os.getuid(), os.getgid()
+    needs_user_namespace = bool(libc.unshare(_CLONE_NEWNS) != 0)
+    if needs_user_namespace:
+        _check(libc.unshare(_CLONE_NEWUSER | _CLONE_NEWNS))
+        maps = {"setgroups": "deny", "uid_map": f"{user} {user} 1", "gid_map": f"{group} {group} 1"}
+        for name, text in maps.items():
+            with open(f"/proc/self/{name}", "wb") as file:
+                file.write(text.encode())
+    # Without this, our mounts could appear on the whole machine.
+    mount("none", "/", "none", _MS_REC | propagation)
+    return needs_user_namespace
+
+
+def mount(source: str, target: str, kind: str, flags: int) -> None:
+    """Call mount(2). Raises OSError."""
+    _check(_libc().mount(os.fsencode(source), os.fsencode(target), kind.encode(), ctypes.c_ulong(flags), None))
+
+
+def drop_capabilities() -> None:
+    """Give up the rights that come with a new user namespace. Raises OSError."""
+    header, no_capabilities = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 6)()
+    _check(_libc().capset(header, no_capabilities))
+
+
+def _libc() -> ctypes.CDLL:
+    return ctypes.CDLL(None, use_errno=True)
 
 
 def _check(result: int) -> None:
@@ -38,7 +63,7 @@ def _execute(command: list[str]) -> None:
 
 if __name__ == "__main__":
     try:
-        _enter_private_namespace()
+        enter_namespace(MS_PRIVATE)
     except OSError as error:
         sys.exit(f"cannot create a private mount namespace: {error.strerror}")
     _execute(sys.argv[1:])

@@ -302,10 +302,17 @@ OF_RUN = (
     Setting(
         "isolate",
         Flag(),
-        False,
+        True,
         "common",
-        "hide the enclosing and the system instance, to keep tests away from your real jobs (recommended, but not "
-        "part of --flux-preset)",
+        "hide the enclosing and the system instance from the tests; by default, this is done for every suite that "
+        "uses pytest-flux",
+    ),
+    Setting(
+        "isolate_by",
+        Choice("namespace", "variables"),
+        "namespace",
+        "common",
+        "hide a system instance with a user namespace, or only with environment variables",
     ),
     Setting(
         "rundir",
@@ -342,10 +349,10 @@ OF_RUN = (
     ),
     Setting(
         "environ",
-        Choice("no", "session", "test", metavar="session|test"),
-        "no",
+        Choice("test", "session", "no", metavar="test|session|no"),
+        "test",
         "site",
-        "set os.environ for one instance during the whole session, or for the instance of each test",
+        "set os.environ for the instance of each test, for one instance during the whole session, or not at all",
     ),
     Setting(
         "bindings",

@@ -2,26 +2,22 @@
 
 import os
 import re
-import shlex
 import socket
 
 import pytest
-
-from tests.findings.support import avoids, produces
-from tests.plugin.examples import ROOT, write_starter
 
 pytestmark = pytest.mark.slow
 in_allocation = pytest.mark.parametrize("place", ["allocation"])
 
 
-def test_the_environment_is_that_of_a_laptop(cluster):
+def test_the_variables_of_the_job_are_hidden(cluster):
     source = f"""
         import os, subprocess, sys, pytest
 
         def test_variables():
             assert not [name for name in os.environ if name.startswith(("FLUX_JOB", "FLUX_KVS", "FLUX_ENCLOSING"))]
             assert "FLUX_START_URI" not in os.environ and "PYTEST_FLUX_INHERITED_URI" not in os.environ
-            assert ("FLUX_URI" in os.environ) == {cluster.place == "login"}
+            assert ("FLUX_URI" in os.environ) == {cluster.place == "allocation"}
 
         def test_own_start():
             start = [sys.executable, "-m", "pytest_flux", "--broker=embedded"]
@@ -35,9 +31,18 @@ def test_the_environment_is_that_of_a_laptop(cluster):
 
         def test_unused(flux_instance): pass
     """
-    result = cluster.pytest(source, "--flux-isolate", "--flux-findings=error:enclosing-instance", "-n1")
+    result = cluster.pytest(source, "--flux-findings=error:enclosing-instance,error:not-isolated", "-n1")
     result.assert_outcomes(passed=4)
-    result.stdout.fnmatch_lines(["flux: the environment hides your instance at local://*"])
+    result.stdout.no_fnmatch_line("*was hidden*")
+
+
+@in_allocation
+@pytest.mark.parametrize("size", [1, 2])
+def test_a_parallel_run_keeps_the_variables_of_its_task(cluster, pytester, size):
+    pytester.makepyfile(
+        test_it=f"import os, pytest_flux\ndef test_it(): assert ('PMI_RANK' in os.environ) == {size > 1}"
+    )
+    cluster.python("-m", "pytest", FLUX_JOB_SIZE=str(size), PMI_RANK="0").assert_outcomes(passed=1)
 
 
 @in_allocation
@@ -52,26 +57,22 @@ def test_the_environment_is_that_of_a_laptop(cluster):
     ],
 )
 def test_options_still_give_the_enclosing_instance(cluster, options):
-    source = f"""
+    source = """
         import os
 
         def test_it(flux_instance):
             assert flux_instance.uri == os.environ["USERS_URI"]
-            assert ("FLUX_URI" in os.environ) == {"session" in options}
-            with flux_instance.environ():
-                probe("attached")
+            probe("attached")
     """
     cluster.add_jobs("attached")
     options = options.format(uri=cluster.instance.uri).split()
-    result = cluster.pytest(source, "--flux-isolate", *options)
-    result.assert_outcomes(passed=1)
-    result.stdout.no_fnmatch_line("*hides your instance*")
+    cluster.pytest(source, *options).assert_outcomes(passed=1)
     assert cluster.reached() == {"attached"}
 
 
 @in_allocation
 @pytest.mark.parametrize(
-    "options", ["--flux-workers -n1 --flux-shared", "--flux-environ=session", "--flux-environ=test"]
+    "options", ["--flux-workers -n1 --flux-shared", "--flux-environ=session", "--flux-environ=no"]
 )
 def test_options_with_other_instances(cluster, options):
     source = """
@@ -84,7 +85,7 @@ def test_options_with_other_instances(cluster, options):
             probe("test")
     """
     cluster.add_jobs("test", "at_exit")
-    cluster.pytest(source, "--flux-isolate", *options.split()).assert_outcomes(passed=1)
+    cluster.pytest(source, *options.split()).assert_outcomes(passed=1)
     assert cluster.reached() == set()
 
 
@@ -105,59 +106,29 @@ def test_a_sandbox_hides_the_enclosing_socket(cluster, pytester, workers):
             assert flux_instance.run(["test", "-S", {str(path)!r}]).returncode == 1
     """
     pytester.makepyfile(test_it=source)
-    result = cluster.python(
-        "-m", "pytest", "--flux-broker=embedded", "--flux-isolate", f"-n{workers}", FLUX_URI=f"local://{path}"
-    )
+    result = cluster.python("-m", "pytest", "--flux-broker=embedded", f"-n{workers}", FLUX_URI=f"local://{path}")
     result.assert_outcomes(passed=1)
 
 
-@produces("isolated")
-@avoids("isolated")
-def test_a_failure_is_explained_if_the_isolation_may_have_caused_it(cluster, pytester):
-    source = """
-        import os, subprocess, pytest, pytest_flux
-
-        @pytest.fixture
-        def tidy():
-            yield
-            subprocess.run(["flux", "cancel", "--all"], check=True)
-
-        def test_teardown(tidy): pass
-        def test_captured(): subprocess.run("flux jobs", shell=True, check=True, capture_output=True)
-        def test_silent(): subprocess.run(["flux", "jobs"], check=True, stderr=subprocess.DEVNULL)
-        def test_asserted(): assert subprocess.call(["flux", "getattr", "rank"]) == 0
-        def test_client(): pytest_flux.Flux()
-        def test_unrelated(): subprocess.run(["false"], check=True)
-        def test_own_instance(flux_instance): flux_instance.run("flux kvs get absent", check=True)
-    """
-    pytester.makepyfile(test_import="import pytest_flux\npytest_flux.Flux()")
-    result = cluster.pytest(source, "--flux-isolate", "--continue-on-collection-errors", "--tb=short")
-    reports = re.split(r"^_+ .*?(test_\w+).* _+$", result.stdout.str().partition("= flux:")[0], flags=re.MULTILINE)
-    explained = {name for name, text in zip(reports[1::2], reports[2::2], strict=True) if "[isolated]" in text}
-    assert explained == {f"test_{name}" for name in "import teardown captured silent asserted client".split()}
-    result.stdout.fnmatch_lines(["*hides your own instance at local://*environ()*flux_isolate = false"])
-    advice = re.search(r"`bwrap --dev-bind / / --tmpfs /run/flux` .*sudo.*environ\(\)", result.stdout.str())
-    assert bool(advice) == (cluster.place == "login")
+@pytest.mark.parametrize("body", ["assert False", "pytest.skip()"])
+def test_the_summary_names_the_remedies(cluster, body):
+    result = cluster.pytest(f"import pytest\ndef test_it(): {body}", "-q")
+    [line] = [line for line in result.outlines if "was hidden" in line]
+    remedies = ["flux_instance", "flux_isolate = false"]
+    if cluster.place == "login":
+        remedies.insert(1, "PYTEST_FLUX_ISOLATE_BY=variables")
+    assert re.findall("flux_instance|PYTEST_FLUX_ISOLATE_BY=variables|flux_isolate = false", line) == remedies
 
 
-@produces("not-isolated")
-@avoids("not-isolated")
-@pytest.mark.parametrize(
-    ("place", "options", "notices"),
-    [
-        pytest.param("login", "-n0", 1, marks=pytest.mark.needs("bubblewrap")),
-        ("allocation", "-n2", 1),
-        ("allocation", "-oflux_isolate=false", 0),
-        ("allocation", "--flux-attach", 0),
-    ],
-)
-def test_one_notice_names_the_setting(cluster, options, notices):
-    source = (
-        "import pytest\n@pytest.mark.parametrize('_', range(4))\ndef test_it(flux_instance, _): flux_instance.env"
-    )
-    result = cluster.pytest(source, "-Werror", "--flux-findings=error", options)
-    result.assert_outcomes(passed=4)
-    assert result.stdout.str().count("set flux_isolate = true") == notices
+def test_a_conftest_that_needs_flux_is_explained(cluster, pytester):
+    pytester.makeconftest("import pytest_flux\npytest_flux.Flux()")
+    cluster.pytest("").stderr.fnmatch_lines(["flux: your own instance at local://* was hidden*"])
+
+
+@in_allocation
+def test_the_dead_address_names_the_remedies(cluster):
+    result = cluster.pytest("import subprocess\ndef test_it(): subprocess.run(['flux', 'jobs'], check=True)")
+    result.stdout.fnmatch_lines(["*Captured stderr*", "*request-flux_instance-or-set-flux_isolate=false*"])
 
 
 @pytest.mark.system_flux
@@ -181,28 +152,6 @@ def test_real_brokers_do_not_ask_slurm(pytester, run_pytest, system_flux, monkey
     run_pytest("--flux-broker=system", f"-oflux_isolate={isolate}").assert_outcomes(passed=1)
 
 
-@pytest.mark.needs("bubblewrap")
-@pytest.mark.usefixtures("flux_python")
-@pytest.mark.parametrize("place", ["login"])
-def test_the_starter_on_a_login_node(cluster, pytester):
-    write_starter(pytester.path)
-    (pytester.path / "test_real.py").unlink()
-    result = cluster.python("-m", "pytest", "-rN")
-    result.assert_outcomes(errors=3)
-    recipes = re.findall(r"`(bwrap .*)` before your command", result.stdout.str())
-    assert len(recipes) == 3
-    result.stdout.no_fnmatch_line("*[[]isolated[]]*")
-    assert f"    {recipes[0]} pytest\n" in (ROOT / "docs" / "real-jobs.rst").read_text(encoding="utf-8")
-
-    cluster.add_jobs("cleared")
-    pytester.makepyfile(
-        test_cleared="import os, probes\ndef test_it(monkeypatch):\n"
-        "    monkeypatch.delenv('FLUX_URI', raising=False)\n    probes.probe('cleared')"
-    )
-    cluster.python("-m", "pytest", prefix=shlex.split(recipes[0])).assert_outcomes(passed=4)
-    assert cluster.reached() == set()
-
-
 @pytest.mark.system_flux
 @pytest.mark.since("0.86", "--flux-verify needs fake nodes")
 @pytest.mark.parametrize(("engine", "users_broker"), [("system", "system")], indirect=["engine"])
@@ -214,22 +163,7 @@ def test_verification(engine, cluster):
             flux_instance.submit(["./solver"]).check()
     """
     cluster.add_jobs("test")
-    result = cluster.pytest(source, "--flux-isolate", f"--flux-verify={cluster.instance.uri}")
+    result = cluster.pytest(source, f"--flux-verify={cluster.instance.uri}")
     result.assert_outcomes(passed=1)
     result.stdout.fnmatch_lines(["*flux: verif*"])
     assert cluster.reached() == set()
-
-
-@pytest.mark.parametrize("place", ["allocation"])
-def test_environ_is_advised_only_where_it_helps(cluster):
-    source = """
-        import os, subprocess
-        def test_outside(flux_instance): os.environ["FLUX_URI"]
-        def test_followed(flux_instance):
-            with flux_instance.environ(): os.environ["FLUX_URI"]
-        def test_inside(flux_instance):
-            with flux_instance.environ(): os.environ["FLUX_JOB_ID"]
-    """
-    result = cluster.pytest(source, "--flux-isolate", "--tb=short")
-    result.assert_outcomes(passed=1, failed=2)
-    assert [".environ():" in line for line in result.outlines if line.startswith("[isolated] flux_")] == [True, False]

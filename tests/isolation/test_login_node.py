@@ -1,10 +1,11 @@
-"""Without FLUX_URI, Flux uses the system instance. An isolated run must not get there by accident."""
+"""Without FLUX_URI, Flux uses the system instance. Isolation by variables must keep them in place."""
 
 import re
 
 import pytest
 
 pytestmark = [pytest.mark.slow, pytest.mark.needs("bubblewrap")]
+BY_VARIABLES = "--flux-isolate-by=variables"
 
 
 @pytest.fixture
@@ -56,7 +57,7 @@ def test_a_removal_of_the_dead_address_lasts_as_long_as_its_author(cluster, pyte
     """
     pytester.makepyfile(test_it=source)
     cluster.add_jobs("test", "teardown", "fixture", "guest")
-    options = ("--flux-broker=embedded", "--flux-isolate", "-pno:randomly")
+    options = ("--flux-broker=embedded", BY_VARIABLES, "-pno:randomly")
     result = cluster.python("-m", "pytest", *options, PYTEST_FLUX_BESIDE_SYSTEM_INSTANCE="1")
     assert cluster.reached() == set()
     result.assert_outcomes(passed=11)
@@ -71,7 +72,7 @@ def test_a_removal_on_import_lasts_for_the_run(cluster):
         def test_first(): pass
         def test_second(): assert "FLUX_URI" not in os.environ
     """
-    cluster.pytest(source, "--flux-isolate").assert_outcomes(passed=2)
+    cluster.pytest(source, BY_VARIABLES).assert_outcomes(passed=2)
 
 
 def test_our_flux_spares_the_system_instance_if_it_gets_only_path(cluster, pytester):
@@ -88,7 +89,7 @@ def test_our_flux_spares_the_system_instance_if_it_gets_only_path(cluster, pytes
     """
     pytester.makepyfile(test_it=source)
     cluster.add_jobs("before", "guest", "after")
-    options = ("--flux-broker=embedded", "--flux-isolate", "-pno:randomly")
+    options = ("--flux-broker=embedded", BY_VARIABLES, "-pno:randomly")
     cluster.python("-m", "pytest", *options, PYTEST_FLUX_BESIDE_SYSTEM_INSTANCE="1").assert_outcomes(passed=3)
     assert cluster.reached() == set()
 
@@ -115,8 +116,8 @@ def test_the_advice_for_workers_keeps_tests_away_from_the_cluster(cluster):
     cluster.add_jobs("test")
     options = ("--flux-broker=embedded", "--flux-workers", "-n1")
     error = cluster.pytest(source, *options).stderr.str()
-    ((uri, option),) = re.findall(r"set FLUX_URI=(\S+) and pass (\S+)", error)
-    cluster.python("-m", "pytest", *options, option, FLUX_URI=uri).assert_outcomes(passed=1)
+    [uri] = re.findall(r"set FLUX_URI=(\S+)", error)
+    cluster.python("-m", "pytest", *options, FLUX_URI=uri).assert_outcomes(passed=1)
     assert cluster.reached() == set()
 
 
@@ -136,4 +137,4 @@ def test_a_removal_by_a_hook_outlasts_the_change_of_a_parameter(cluster, pyteste
 
         def test_it(backend): assert "FLUX_URI" not in os.environ
     """
-    cluster.pytest(source, "--flux-isolate").assert_outcomes(passed=2)
+    cluster.pytest(source, BY_VARIABLES).assert_outcomes(passed=2)

@@ -21,8 +21,14 @@ def test_a_conftest_can_turn_the_isolation_on(cluster, pytester):
             config.option.flux_isolate = True
     """)
     cluster.add_jobs("before", "test")
-    cluster.pytest("def test_it(): probe('test')").assert_outcomes(passed=1)
-    assert cluster.reached() == {"before"}
+    pytester.makepyfile(test_it="import probes\ndef test_it(): probes.probe('test')")
+    cluster.python("-m", "pytest").assert_outcomes(passed=1)
+    assert cluster.reached() == set()
+
+
+def test_a_conftest_cannot_turn_it_off(cluster, pytester):
+    pytester.makeconftest("def pytest_configure(config): config.option.flux_isolate = False")
+    cluster.pytest("").stderr.fnmatch_lines(["*too late*-o flux_isolate=false*"])
 
 
 def test_the_system_instance_of_a_simulated_login_node_is_hidden(cluster, pytester):
@@ -52,4 +58,4 @@ def test_brokers_see_a_slurm_job_only_if_the_test_has_set_it(pytester, run_pytes
             monkeypatch.setenv("SLURM_JOB_ID", "7")
             assert job_of_broker() == "7"
     """)
-    run_pytest("--flux-isolate").assert_outcomes(passed=1)
+    run_pytest().assert_outcomes(passed=1)

@@ -1,4 +1,4 @@
-"""``flux_isolate`` closes every place in which a suite can run code."""
+"""Without any setting, the isolation closes every place in which a suite can run code."""
 
 import pytest
 
@@ -44,6 +44,7 @@ OF_PROCESS = """
 TESTS = """
     import multiprocessing, os, threading, unittest, pytest
     import probes
+    from probes import probe
 
     probe("import")
 
@@ -98,7 +99,7 @@ def test_probes_arrive_only_without_isolation(cluster, pytester, isolate, worker
     pytester.makeconftest(CONFTEST)
     places = {*OF_PROCESS, *OF_TESTS, *(f"{name}_of_worker" for name in OF_PROCESS * workers)}
     cluster.add_jobs(*places)
-    # A suite that uses its allocation on purpose need not say so.
-    options = ["--flux-isolate"] if isolate else ["--flux-findings=error"]
-    cluster.pytest(TESTS, f"-n{workers}", "-Werror", *options).assert_outcomes(passed=5)
+    pytester.makepyfile(test_it=TESTS)
+    options = [] if isolate else ["-oflux_isolate=false", "--flux-environ=no", "--flux-broker=embedded"]
+    cluster.python("-m", "pytest", f"-n{workers}", "-Werror", *options).assert_outcomes(passed=5)
     assert cluster.reached() == (set() if isolate else places)

@@ -18,6 +18,7 @@ from collections.abc import Iterator
 import pytest
 
 from pytest_flux.client.hints import nearest
+from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.instance.settings import Settings, SettingsError, describe
 from pytest_flux.launcher.engine import find_engine
@@ -84,7 +85,7 @@ def _is_marked(settings: Settings, config: pytest.Config, item: pytest.Item | No
     # Other settings would make a wide fixture start again, so change them only if that changes the broker.
     with contextlib.suppress(LaunchError):
         is_auto = with_capable_broker(settings).broker == "auto"
-        return is_auto and find_engine("auto", os.environ, dry_run=True).kind != "embedded"
+        return is_auto and find_engine("auto", outside_blocks(), dry_run=True).kind != "embedded"
     return False
 
 
@@ -119,7 +120,9 @@ def with_engine(settings: Settings, config: pytest.Config) -> Settings:
 def with_broker_path(settings: Settings) -> Settings:
     """Name the broker by its path, if it exists, so that settings that mean the same compare equal."""
     try:
-        return dataclasses.replace(settings, broker=find_engine(settings.broker, os.environ, dry_run=True).broker)
+        return dataclasses.replace(
+            settings, broker=find_engine(settings.broker, outside_blocks(), dry_run=True).broker
+        )
     except LaunchError:
         return settings
 
@@ -139,7 +142,7 @@ def require_engine(config: pytest.Config, settings: Settings) -> None:
     if settings.broker != "system" and not (required and settings.broker == "auto"):
         return
     try:
-        find_engine("system", os.environ, dry_run=True)
+        find_engine("system", outside_blocks(), dry_run=True)
         return
     except LaunchError as error:
         reason = f"no real Flux: {error}"
@@ -152,8 +155,8 @@ def _require_support(spec: LaunchSpec) -> None:
     """Skip a test whose settings the brokers would not honor."""
     # If there is no such broker, starting the instance reports it.
     with contextlib.suppress(LaunchError):
-        engine = find_engine(spec.broker, os.environ, dry_run=True)
-        if reason := unmet_requirement(spec, engine, os.environ):
+        engine = find_engine(spec.broker, outside_blocks(), dry_run=True)
+        if reason := unmet_requirement(spec, engine, outside_blocks()):
             if BESIDE_SYSTEM in reason:
                 skip(reason, f"use a machine without a system instance, or accept the risk with {BESIDE_SYSTEM}=1")
             skip(reason, "choose the other scheduler" if engine.kind == "embedded" else USE_EMBEDDED)
@@ -172,7 +175,7 @@ def check_start(settings: Settings, config: pytest.Config) -> None:
     settings = with_engine(settings, config)
     spec = _spec_of(settings)
     try:
-        find_engine(spec.broker, os.environ, dry_run=True)
+        find_engine(spec.broker, outside_blocks(), dry_run=True)
         if spec.wrap and shutil.which(spec.wrap[0]) is None:
             raise LaunchError(f"{spec.wrap[0]}: {os.strerror(errno.ENOENT)}")
     except LaunchError as error:

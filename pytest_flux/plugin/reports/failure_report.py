@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from pytest_flux.client.story import ClockDetail, tell
+from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.findings.text import shorten
 from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.errors import InstanceError
@@ -35,7 +36,6 @@ from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import ACTIVE, RUNNING
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.simtime.errors import was_moving_clock
-from pytest_flux.system.unpatched import os
 
 __tracebackhide__ = is_plain
 _LAST_JOBS = pytest.StashKey["dict[Held, list[tuple[str, str]]]"]()
@@ -153,7 +153,7 @@ def _engine(instance: FluxInstance, *, is_brief: bool = False) -> str:
 def _describe_broker(broker: str, *, is_brief: bool = False) -> str:
     """The kind and path of a broker. If it ``is_brief``, the text lacks the path of the only embedded one."""
     try:
-        engine = find_engine(broker, os.environ, dry_run=True)
+        engine = find_engine(broker, outside_blocks(), dry_run=True)
     except LaunchError:
         return broker
     if is_brief and engine.kind == "embedded":

@@ -6,7 +6,7 @@ import posix
 
 import pytest
 
-from pytest_flux.plugin.session.state import state_of
+from pytest_flux.plugin.session.state import may_have_flux, state_of
 
 _UNKNOWN_VERSION = "of unknown version"
 _PC_FILES = ("lib/pkgconfig", "lib64/pkgconfig", "share/pkgconfig")
@@ -24,7 +24,7 @@ def describe_engine(config: pytest.Config) -> str:
     """Return the header line that names the default engine. With ``-v``, it includes the broker's path."""
     is_verbose = config.getoption("verbose") > 0
     if not state_of(config).is_active:
-        return _describe("auto", is_verbose=is_verbose) if is_verbose or _may_have_flux() else "flux: embedded broker"
+        return _describe("auto", is_verbose=is_verbose) if is_verbose or may_have_flux() else "flux: embedded broker"
     from pytest_flux.plugin.session import users_flux
     from pytest_flux.plugin.settings import given_settings, options
 
@@ -37,15 +37,6 @@ def describe_engine(config: pytest.Config) -> str:
 def is_system_default(config: pytest.Config) -> bool:
     """Whether the header names an installed Flux."""
     return describe_engine(config).startswith("flux: flux-core")
-
-
-def _may_have_flux() -> bool:
-    """Whether ``find_engine`` has anything to examine. This saves importing the launcher in most runs."""
-    # os.environ stores its data in posix.environ. Using unpatched.os would make every run build the copies.
-    environ = posix.environ
-    if b"PATH" not in environ or b"FLUX_EXEC_PATH" in environ or b"FLUX_EXEC_PATH_PREPEND" in environ:
-        return True
-    return any(posix.access(directory + b"/flux", posix.X_OK) for directory in environ[b"PATH"].split(b":"))
 
 
 def _describe(broker: str, *, is_verbose: bool) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
+from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system import current_process
@@ -75,5 +76,5 @@ def add_finalizer(config: pytest.Config, finalizer: Callable[[], None]) -> None:
 
 def surroundings() -> tuple[dict[str, str], current_process.Surroundings]:
     """What an instance inherits from the process that starts it: environment, directory, umask, limits and CPUs."""
-    environ = {name: value for name, value in os.environ.items() if name not in _OF_EACH_TEST}
+    environ = {name: value for name, value in outside_blocks().items() if name not in _OF_EACH_TEST}
     return environ, current_process.surroundings()

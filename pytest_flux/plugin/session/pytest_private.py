@@ -28,6 +28,11 @@ def early_options(config: pytest.Config) -> Namespace:
     return config.known_args_namespace
 
 
+def early_paths(config: pytest.Config) -> list[str]:
+    """The paths and node ids on the command line, before the conftests are imported. Fallback: none."""
+    return list(getattr(early_options(config), "file_or_dir", ()))
+
+
 def add_early_path(config: pytest.Config, path: str) -> None:
     """Add a path in which pytest looks for the first conftests. Fallback: it finds them during collection."""
     with suppress(AttributeError):

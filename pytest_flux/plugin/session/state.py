@@ -43,10 +43,11 @@ class State:
         # Tests patch os, not posix. Using unpatched.os would make every run build the copies.
         self.process = posix.getpid()
         self.home = posix.environ.get(b"HOME")
+        self.search_path = posix.environ.get(b"PATH", b"")
         # See users_flux.py. The second variable is set on a guest's simulated login node.
-        self.inherited_uri, self.inherited_system_uri = (
+        self.inherited_uri, self.inherited_system_uri, self.slurm_job = (
             posix.environ.get(name, b"").decode(errors="surrogateescape")
-            for name in (b"FLUX_URI", b"PYTEST_FLUX_SYSTEM_URI")
+            for name in (b"FLUX_URI", b"PYTEST_FLUX_SYSTEM_URI", b"SLURM_JOB_ID")
         )
         # The fixtures that are being set up, the innermost last.
         self.requests: list[pytest.FixtureRequest] = []
@@ -76,6 +77,23 @@ _STATE: pytest.StashKey[State] = pytest.StashKey()
 def state_of(config: pytest.Config) -> State:
     """The state of a session. It is created on first use."""
     return config.stash.get(_STATE, None) or config.stash.setdefault(_STATE, State())
+
+
+def may_have_flux() -> bool:
+    """Whether ``find_engine`` has anything to examine. This saves importing the launcher in most runs."""
+    # os.environ stores its data in posix.environ. Using unpatched.os would make every run build the copies.
+    environ = posix.environ
+    if b"PATH" not in environ or b"FLUX_EXEC_PATH" in environ or b"FLUX_EXEC_PATH_PREPEND" in environ:
+        return True
+    return any(posix.access(directory + b"/flux", posix.X_OK) for directory in environ[b"PATH"].split(b":"))
+
+
+def may_reach_flux(config: pytest.Config) -> bool:
+    """Whether ``users_flux.py`` has anything to examine."""
+    state = state_of(config)
+    if state.inherited_uri or state.inherited_system_uri:
+        return True
+    return posix.access("/run/flux/local", posix.F_OK) or may_have_flux()
 
 
 def elapsed() -> float:

@@ -5,6 +5,8 @@ We never connect to them here, because even that is contact with the cluster.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import pytest
 
 from pytest_flux.environment import dead_uri, login_node
@@ -12,7 +14,11 @@ from pytest_flux.launcher.engine import find_system_socket
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system.unpatched import os
 
+INHERITED = "PYTEST_FLUX_INHERITED_URI"
+"""The variable in which the workers of pytest-xdist get the address that their controller has hidden."""
+
 _SYSTEM_URI = pytest.StashKey[str]()
+_COVERED = pytest.StashKey[Mapping[str, int]]()
 
 
 def inherited_uri(config: pytest.Config) -> str:
@@ -27,6 +33,26 @@ def system_uri(config: pytest.Config) -> str:
         path = find_system_socket(os.environ)
         config.stash[_SYSTEM_URI] = f"local://{path}" if path else state_of(config).inherited_system_uri
     return config.stash[_SYSTEM_URI]
+
+
+def note_cover(config: pytest.Config, descriptors: Mapping[str, int]) -> None:
+    """Record that the directories of the system instances are covered, and which descriptors still lead there."""
+    config.stash[_COVERED] = descriptors
+    config.stash[_SYSTEM_URI] = state_of(config).inherited_system_uri
+
+
+def directory_of(uri: str) -> str:
+    """The real path of the directory that has the socket of a ``local://`` or ``ssh://`` URI."""
+    path = "/" + uri.partition("://")[2].partition("/")[2]
+    return os.path.realpath(os.path.dirname(path))
+
+
+def route_to(config: pytest.Config, uri: str) -> str:
+    """An address of the instance at ``uri`` that works for this process and its children, even if it is covered."""
+    descriptor = config.stash.get(_COVERED, {}).get(directory_of(uri)) if uri.startswith("local:///") else None
+    if descriptor is None:
+        return uri
+    return f"local:///proc/{state_of(config).process}/fd/{descriptor}/{os.path.basename(uri)}"
 
 
 def default_uri(config: pytest.Config) -> str:

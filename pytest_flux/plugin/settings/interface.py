@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import warnings
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -52,6 +53,20 @@ def is_given(config: pytest.Config, *names: str) -> bool:
         )
     except (TypeError, ValueError, pytest.UsageError):
         return True
+
+
+def is_given_early(config: pytest.Config, *keys: str) -> bool:
+    """Whether one of these options or ini keys is set. This works before pytest has parsed all options."""
+    # pytest fills in config.option only after it has imported the conftests.
+    early = getattr(config, "known_args_namespace", config.option)
+    for key in keys:
+        if any(vars(parsed).get(key) not in (None, False) for parsed in (config.option, early)):
+            return True
+        # The option has no ini setting, or that has an invalid value, which is reported later.
+        with suppress(TypeError, ValueError, pytest.UsageError):
+            if read_ini(config, key) not in UNSET:
+                return True
+    return False
 
 
 def is_any_given(config: pytest.Config) -> bool:

@@ -2,6 +2,9 @@
 
 The block begins as soon as the test has the instance, and ends in step with its fixtures, so that it nests with their
 changes to ``os.environ``. Fixtures of wide scope stay outside: the end of the block would undo their changes to PATH.
+
+The test has not asked for this block, so the explicit choices of its fixtures come first: another instance that one
+of them has entered, and a `flux` of their own on PATH.
 """
 
 from __future__ import annotations
@@ -13,41 +16,52 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.environment import dead_uri
+from pytest_flux.environment import child_environment, dead_uri, environ_changes
 from pytest_flux.environment.login_node import instance_uri
-from pytest_flux.plugin.instances import users
+from pytest_flux.launcher.engine import is_installed
+from pytest_flux.plugin.instances import run, users
 from pytest_flux.plugin.instances.sharing.roles import Role
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options, resolve_settings
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import os, shutil
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.instances.sharing.held import Held
 
 __tracebackhide__ = True
+_PLUGIN = "flux-test-environ"
 
 
-def pytest_flux_first_request(config: pytest.Config) -> None:
+def pytest_flux_after_start(config: pytest.Config) -> None:
     """Register the plugin."""
-    if options.value_of(config, "environ") != "no":
-        config.pluginmanager.register(EnvironOfTests(config), "flux-test-environ")
+    if not config.pluginmanager.has_plugin(_PLUGIN) and options.value_of(config, "environ") != "no":
+        config.pluginmanager.register(EnvironOfTests(config), _PLUGIN)
 
 
 class _Block:
     """The environment of one instance, until :attr:`stack` is closed."""
 
-    def __init__(self, instance: FluxInstance, *, is_alive: bool) -> None:
+    def __init__(self, config: pytest.Config, instance: FluxInstance, *, is_alive: bool) -> None:
+        self._config = config
         self._instance = instance
         self.stack = ExitStack()
+        self.records: list[object] = []
         if is_alive:
-            self.stack.enter_context(instance.environ())
+            self._enter()
         else:
             # The commands of the remaining steps must fail, and not reach an enclosing instance.
             self.stack.enter_context(pytest.MonkeyPatch.context()).setenv("FLUX_URI", dead_uri.STOPPED)
         self._run = instance.lifecycle.run
         self._entered_with = instance.settings if is_alive else None
+
+    def _enter(self) -> None:
+        mocks = _directory_of_mock(self._config)
+        self.stack.enter_context(self._instance.environ())
+        self.records.append(environ_changes.open_blocks[-1])
+        if mocks is not None:
+            child_environment.contribute(os.environ, "flux", mocks)
 
     def follow_restart(self) -> None:
         """Enter an instance that was stopped or has new settings, unless the test has chosen another address."""
@@ -57,8 +71,18 @@ class _Block:
             return
         if instance_uri(os.environ) in (dead_uri.STOPPED, instance.uri):
             # Both blocks end together, so the first also undoes what the second would restore.
-            self.stack.enter_context(instance.environ())
+            self._enter()
             self._run, self._entered_with = instance.lifecycle.run, instance.settings
+
+
+def _directory_of_mock(config: pytest.Config) -> str | None:
+    """The directory of the first `flux` on PATH, if the suite has put it there and it is no installed Flux."""
+    environ = environ_changes.outside_blocks()
+    inherited = os.fsdecode(state_of(config).search_path).split(os.pathsep)
+    command = shutil.which("flux", path=environ.get("PATH", os.defpath))
+    if command is None or os.path.dirname(command) in inherited or is_installed(command):
+        return None
+    return os.path.dirname(command)
 
 
 class EnvironOfTests:
@@ -127,8 +151,24 @@ class EnvironOfTests:
             owner = state.item
         else:
             return
+        if self._has_fixture_chosen(held):
+            return
         is_alive = held.instance.is_running and held.is_alive()
         if is_alive or held.keeps_state:
-            block = self._entered[held] = _Block(held.instance, is_alive=is_alive)
+            block = self._entered[held] = _Block(self._config, held.instance, is_alive=is_alive)
             block.stack.callback(self._entered.pop, held)
             owner.addfinalizer(block.stack.close)
+
+    def _has_fixture_chosen(self, held: Held) -> bool:
+        """Whether a fixture has entered one of the test's instances, or has set the address of another one."""
+        item, enclosing = current.current_item(self._config), run.pool_of(self._config).enclosing
+        if item is None:
+            return False
+        instances = [each for each in users.instances_of(item) if enclosing is None or each is not enclosing.instance]
+        if environ_changes.open_blocks:
+            newest = environ_changes.open_blocks[-1]
+            is_ours = any(newest in block.records for block in self._entered.values())
+            if not is_ours and any(newest.lifecycle is each.lifecycle for each in instances):
+                return True
+        taken = {each.instance.uri for each in (held, *self._entered) if each.instance.is_running}
+        return instance_uri(os.environ) in {each.uri for each in instances} - taken

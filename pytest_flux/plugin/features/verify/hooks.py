@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from pytest_flux.client import Flux
+from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.feature_support import waiting
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.launcher.engine import find_engine
@@ -20,7 +21,7 @@ from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin.features.verify.service import Result, Service
 from pytest_flux.plugin.instances.broker_choice import preferring_embedded
 from pytest_flux.plugin.reports import summary
-from pytest_flux.plugin.session import pytest_private
+from pytest_flux.plugin.session import pytest_private, users_flux
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.timeout_pause import paused_timeout
 from pytest_flux.plugin.settings import options, resolve_settings
@@ -28,7 +29,6 @@ from pytest_flux.plugin.verdict.evidence import Evidence
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.protocol.job_request import counted
 from pytest_flux.simtime.following.collector import paused_collector
-from pytest_flux.system.unpatched import os
 from pytest_flux.verify.judge import Judge
 from pytest_flux.verify.plugins import find_submission_plugins
 from pytest_flux.verify.site import Site, ask_site, find_drift
@@ -80,14 +80,15 @@ def pytest_flux_sessionstart(config: pytest.Config) -> None:
     preference = ExitStack()
     preference.enter_context(preferring_embedded(config))
     config.add_cleanup(preference.close)
-    service = Service(config, partial(_make_verifier, uri, dict(os.environ), max(settings.timeout, _LEAST_TIMEOUT)))
+    timeout = max(settings.timeout, _LEAST_TIMEOUT)
+    service = Service(config, partial(_make_verifier, config, uri, outside_blocks(), timeout))
     for plugin in (service, Collection(service, wants_models=uri is not None)):
         config.pluginmanager.register(plugin)
     if service.verifier is not None:
         config.pluginmanager.register(Totals(config, service.verifier))
 
 
-def _make_verifier(uri: str | None, environ: dict[str, str], timeout: float) -> Verifier:
+def _make_verifier(config: pytest.Config, uri: str | None, environ: dict[str, str], timeout: float) -> Verifier:
     actual = None
     # Do not leave this to the client, which would take an empty URI for the default instance.
     if uri is not None and not uri.startswith(("local://", "ssh://")):
@@ -95,7 +96,7 @@ def _make_verifier(uri: str | None, environ: dict[str, str], timeout: float) -> 
     broker, name = find_real_flux(environ)
     if uri is not None:
         try:
-            with Flux(uri, timeout=timeout) as flux:
+            with Flux(users_flux.route_to(config, uri), timeout=timeout) as flux:
                 actual = ask_site(flux)
         except (OSError, ValueError) as error:
             raise pytest.UsageError(f"{_OPTION}={uri}: cannot read the site: {error}") from None

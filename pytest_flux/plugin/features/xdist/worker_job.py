@@ -34,6 +34,7 @@ from pytest_flux.instance.attached import attached_instance
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.history import own_jobs
 from pytest_flux.instance.settings import Settings
+from pytest_flux.plugin.features.environ.hidden_flux import wants_namespace
 from pytest_flux.plugin.features.xdist.lost_tests import LostTests
 from pytest_flux.plugin.features.xdist.transport import ENVIRONMENT, Rendezvous
 from pytest_flux.plugin.session import users_flux
@@ -44,6 +45,7 @@ from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.ioencode import decode_io
+from pytest_flux.sandbox.system_instance import ISOLATE_BY
 from pytest_flux.system import pipes
 from pytest_flux.system.unpatched import shutil, subprocess, time
 
@@ -230,6 +232,7 @@ class FluxWorkers:
         argv = [flux, "submit", *_OPTIONS, *self._spread(count, given), *given, *_PROGRAM]
         # Pass the key in the environment, because other users can read command lines.
         environ = {**inside, ENVIRONMENT: self.address}
+        environ[ISOLATE_BY] = "namespace" if wants_namespace(self._config) else "variables"
         # The workers' job is not a job of the tests, so their faults must not select it.
         environ.pop(own_jobs.VARIABLE, None)
         try:
@@ -395,6 +398,6 @@ def uri_of(config: pytest.Config) -> str:
         # which also gives that instance to the tests.
         raise pytest.UsageError(
             "--flux-workers: FLUX_URI is not set: run pytest inside an instance; or, on a login node, set "
-            f"FLUX_URI={users_flux.system_uri(config) or SYSTEM_URI} and pass --flux-isolate"
+            f"FLUX_URI={users_flux.system_uri(config) or SYSTEM_URI}"
         )
-    return uri
+    return users_flux.route_to(config, uri)

@@ -16,7 +16,9 @@ import socket
 import sys
 
 from pytest_flux.environment import enclosing_job
+from pytest_flux.launcher.engine import find_system_sockets
 from pytest_flux.plugin.features.xdist.transport import ENVIRONMENT, clean_up, dial
+from pytest_flux.sandbox import SandboxError, system_instance
 from pytest_flux.system.optional_features import HUNG_UP
 from pytest_flux.system.unpatched import os, select, signal, subprocess
 
@@ -106,6 +108,18 @@ def _report(worker: subprocess.Popen[bytes]) -> None:
     os.write(2, f"\npytest-flux: the worker (pid {worker.pid}) {how}\n".encode())
 
 
+def _hide_system_instance() -> bool:
+    """Do this for the workers, which cannot do it themselves, because they have threads. Return the success."""
+    sockets = find_system_sockets(os.environ) if os.environ.get(system_instance.ISOLATE_BY) == "namespace" else []
+    try:
+        if sockets:
+            system_instance.cover(sockets)
+    except SandboxError as error:
+        sys.stderr.write(f"pytest-flux: {socket.gethostname()}: {error}\n")
+        return False
+    return True
+
+
 def main() -> int:
     """Run workers, one after the other, until pytest disconnects."""
     if os.getpgrp() != os.getpid():
@@ -115,6 +129,8 @@ def main() -> int:
         sys.stderr.write(
             f"pytest-flux: {ENVIRONMENT} is not set: this program must be started by pytest --flux-workers\n"
         )
+        return 1
+    if not _hide_system_instance():
         return 1
     about = {"task": int(os.environ["FLUX_TASK_RANK"]), "host": socket.gethostname()}
     # Tests must not see the job of the workers.

@@ -24,6 +24,7 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
+from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.log import InstanceLog
@@ -252,7 +253,7 @@ def key_of(settings: Settings) -> str:
     if settings.cluster is not None:
         # The files may have been edited since the instance was started.
         shape["cluster"] = settings.spec().conf
-    program = [sys.executable, os.environ.get("PATH", ""), *_broker_of(settings)]
+    program = [sys.executable, outside_blocks().get("PATH", ""), *_broker_of(settings)]
     # Hosts and containers that share a TMPDIR must not replace each other's records.
     here = identify(os.getpid())
     text = json.dumps([shape, program, here.host, here.namespaces], sort_keys=True, default=str)
@@ -262,7 +263,7 @@ def key_of(settings: Settings) -> str:
 def _broker_of(settings: Settings) -> tuple[str, int]:
     """The path and modification time of the broker. They belong to the key, so an upgrade changes the key."""
     try:
-        broker = find_engine(settings.broker, os.environ, dry_run=True).broker
+        broker = find_engine(settings.broker, outside_blocks(), dry_run=True).broker
         return broker, os.stat(broker).st_mtime_ns
     except (LaunchError, OSError):
         # Ignore the error here: the attempt to start the instance will raise it again.

@@ -1,0 +1,62 @@
+"""Stop a run that turns out to use pytest-flux when it is too late to isolate it.
+
+Its conftests and modules have already seen the user's Flux, and may have kept the address. Going on would also make
+the protection depend on the order of the tests.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from pytest_flux.plugin.session import definitions, users_flux
+from pytest_flux.plugin.session.state import state_of
+from pytest_flux.plugin.settings import interface, options
+
+__tracebackhide__ = True
+
+
+class LateUse:
+    """The plugin of a run that can reach the user's Flux, and seems not to use us."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+        self._session: pytest.Session | None = None
+        self._is_used = False
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_collection(self, session: pytest.Session) -> None:
+        """Remember the session."""
+        self._session = session
+
+    def pytest_collection_finish(self, session: pytest.Session) -> None:
+        """Find the uses that another plugin has added, before the first test runs."""
+        self._is_used |= interface.is_any_given(self._config) or any(map(definitions.has_flux_fixture, session.items))
+
+    def pytest_flux_before_setup(self) -> None:
+        """Fail the first test, because pytest looks for a reason to stop only after each test."""
+        if self._is_used:
+            self._stop()
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_flux_after_start(self) -> None:
+        """Notice the first instance of any kind."""
+        self._is_used = True
+        self._stop()
+
+    def _stop(self) -> None:
+        from pytest_flux.plugin.features.environ import hidden_flux
+
+        # A conftest may have turned the isolation off.
+        if not options.value_of(self._config, "isolate"):
+            return
+        if not state_of(self._config).is_isolated:
+            # Teardowns and exit handlers are still to come.
+            hidden_flux.hide(self._config, with_namespace=False)
+        reason = (
+            "flux: this suite uses pytest-flux, but that showed too late to hide your own instance at "
+            f"{users_flux.default_uri(self._config)} from it; set flux_isolate = true in the ini file, or "
+            "flux_isolate = false if the tests may reach your real jobs"
+        )
+        if self._session is not None:
+            self._session.shouldfail = reason
+        pytest.fail(reason, pytrace=False)

@@ -1,0 +1,106 @@
+"""Cover the socket of a Flux system instance, for this process and all its descendants.
+
+Flux connects to that socket if FLUX_URI is not set, so no variable can keep code away that clears its environment. We
+move the process into a mount namespace, and mount an empty file system on the socket's directory. Nothing is created
+outside the namespace, so even a killed process leaves nothing behind.
+
+An ordinary user needs a user namespace for that, in which the files of all other users belong to ``nobody``. ssh
+rejects included configuration files with such an owner, so we mount the user's own copies over them.
+"""
+
+from __future__ import annotations
+
+import shlex
+import warnings
+from collections.abc import Iterable
+from contextlib import suppress
+from glob import glob
+
+from pytest_flux.sandbox import SandboxError, unshare
+from pytest_flux.system.optional_features import O_PATH
+from pytest_flux.system.unpatched import open, os
+
+ISOLATE_BY = "PYTEST_FLUX_ISOLATE_BY"
+"""The variable that overrides ``flux_isolate_by``, because the right value depends on the machine."""
+
+_MS_RDONLY, _MS_BIND = 0x1, 0x1000
+_SSH_CONFIGS = ("/etc/ssh/ssh_config", "~/.ssh/config")
+
+
+def cover(sockets: Iterable[str]) -> dict[str, int]:
+    """Hide the directories of these sockets. Return a descriptor for each, which still leads there.
+
+    This cannot be undone. Raises SandboxError.
+    """
+    directories = list(dict.fromkeys(os.path.realpath(os.path.dirname(path)) for path in sockets))
+    try:
+        _require_single_thread()
+        ssh_files = _read_ssh_files()
+        descriptors = {directory: os.open(directory, O_PATH | os.O_DIRECTORY) for directory in directories}
+        # Later mounts of the machine, as by an automounter, must still arrive.
+        has_user_namespace = unshare.enter_namespace(unshare.MS_SLAVE)
+        if has_user_namespace:
+            _replace_files(ssh_files, directories[0])
+        for directory in directories:
+            unshare.mount("tmpfs", directory, "tmpfs", _MS_RDONLY)
+        # A user namespace gives all rights to the user's own files, which only root has had before.
+        if has_user_namespace and os.getuid() != 0:
+            unshare.drop_capabilities()
+    except OSError as error:
+        raise SandboxError(
+            f"cannot hide the system instance in {directories[0]} from the tests, which needs a user namespace: "
+            f"{error.strerror or error}. To hide it only from code that keeps its environment variables, set "
+            f"{ISOLATE_BY}=variables, or flux_isolate_by = variables in the ini file"
+        ) from None
+    return descriptors
+
+
+def _require_single_thread() -> None:
+    """Linux moves only the calling thread into a namespace. Raises OSError."""
+    if len(os.listdir("/proc/self/task")) > 1:
+        # Importing NumPy, as some plugins do, starts the threads of OpenBLAS. It stops them when the process forks.
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore", DeprecationWarning)
+            child = os.fork()
+        if child == 0:
+            os._exit(0)
+        with suppress(ChildProcessError):
+            os.waitpid(child, 0)
+    if len(os.listdir("/proc/self/task")) > 1:
+        raise OSError("this process already has several threads, as under a debugger")
+
+
+def _read_ssh_files() -> dict[str, bytes]:
+    """The contents of the files that ssh includes in its configuration, and that belong to other users."""
+    contents: dict[str, bytes] = {}
+    for config in map(os.path.expanduser, _SSH_CONFIGS):
+        _read_with_includes(config, os.path.dirname(config), contents)
+    return {path: content for path, content in contents.items() if os.stat(path).st_uid != os.getuid()}
+
+
+def _read_with_includes(path: str, base: str, contents: dict[str, bytes]) -> None:
+    """Add a file of ssh_config(5) and those that it includes. Relative names start at ``base``."""
+    path = os.path.realpath(path)
+    if path in contents or not os.path.isfile(path) or not os.access(path, os.R_OK):
+        return
+    with open(path, "rb") as file:
+        contents[path] = file.read()
+    for line in os.fsdecode(contents[path]).splitlines():
+        # It is for ssh to report a malformed line.
+        with suppress(ValueError):
+            keyword, *patterns = shlex.split(line.replace("=", " ", 1), comments=True)
+            if keyword.lower() == "include":
+                for pattern in patterns:
+                    for included in glob(os.path.join(base, os.path.expanduser(pattern))):
+                        _read_with_includes(included, base, contents)
+
+
+def _replace_files(contents: dict[str, bytes], scratch: str) -> None:
+    """Mount a copy over each of these files. The copies live in a new file system on ``scratch``."""
+    unshare.mount("tmpfs", scratch, "tmpfs", 0)
+    for number, (path, content) in enumerate(contents.items()):
+        copy = f"{scratch}/{number}"
+        with open(copy, "wb") as file:
+            file.write(content)
+        os.chmod(copy, 0o444)
+        unshare.mount(copy, path, "none", _MS_BIND)

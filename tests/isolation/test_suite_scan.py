@@ -1,0 +1,123 @@
+"""Which suites count as users of pytest-flux, and are isolated without any setting."""
+
+import os
+import textwrap
+
+import pytest
+
+from pytest_flux.plugin.features.environ.suite_scan import finds_use
+
+USES = [
+    "import pytest_flux",
+    "def helper():\n    from pytest_flux.faults import drain",
+    "pytest_plugins = ['pytest_flux.plugin']",
+    "pytest.importorskip('pytest_flux')",
+    "def pytest_flux_settings(settings): pass",
+    "def pytest_configure(config): config.option.flux_size = 2",
+    "@pytest.mark.flux(size=2)\ndef test_it(): pass",
+    "pytestmark = mark.flux(4)",
+    "@pytest.mark.flux_faults(fault)\ndef test_it(): pass",
+    "def test_it(flux_instance): pass",
+    "class TestIt:\n    async def test_it(self, *, flux_instance_async): pass",
+    "@pytest.fixture(scope='module')\ndef cluster(flux_instance_factory): pass",
+    "@pytest.fixture\ndef flux_instance(flux_instance): pass",
+    "pytestmark = pytest.mark.usefixtures('flux_instance')",
+    "def test_it(request): request.getfixturevalue('flux_executor')",
+    "pattern = '\\d'\ndef test_it(flux_instance): pass",
+    "\ufeffimport os\r\nimport pytest_flux\r\n",
+]
+OTHERS = [
+    "# We do not use pytest_flux or flux_instance.",
+    "import pytest_flux_extras",
+    "name = 'pytest_flux'",
+    "@pytest.mark.flux\ndef test_it(): pass",
+    "@pytest.mark.flux(reason='needs a cluster')\ndef test_it(): pass",
+    "def submit(flux_instance): pass",
+    "@pytest.fixture\ndef flux_instance(): pass\ndef test_it(flux_instance): pass",
+    "@fixture(name='flux_executor')\ndef make(): pass\ndef test_it(flux_executor): pass",
+    "def pytest_configure(config): config.option.flux_queue = 2",
+    "def test_it(flux_instance:",
+]
+
+
+def write(directory, files):
+    for name, text in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(textwrap.dedent(text).encode())
+
+
+@pytest.mark.parametrize("source", [*USES, *OTHERS])
+def test_signs_in_a_file(pytester, source):
+    write(pytester.path, {"pytest.ini": "", "tests/helpers.py": source})
+    assert finds_use(pytester.parseconfig()) == (source in USES)
+
+
+@pytest.mark.parametrize("line", ["usefixtures = flux_instance", "required_plugins = pytest-flux>=2"])
+def test_signs_in_the_ini_file(pytester, line):
+    pytester.makeini(f"[pytest]\n{line}")
+    assert finds_use(pytester.parseconfig()) is True
+
+
+@pytest.mark.parametrize(
+    ("user", "arguments", "is_found"),
+    [
+        ("tests/cluster/test_z.py", ["tests/unit/test_a.py::test_a"], True),
+        ("test_z.py", ["tests/unit"], True),
+        ("checks/test_z.py", ["-otestpaths=che* tests", "tests"], True),
+        ("other/test_z.py", [], True),
+        ("other/test_z.py", ["tests"], False),
+        ("other/test_z.py", ["-otestpaths=tests"], False),
+        ("tests/build/test_z.py", [], False),
+        ("tests/build/test_z.py", ["tests/build"], True),
+        ("python/lib/test_z.py", [], False),
+    ],
+)
+def test_files_of_the_suite(pytester, user, arguments, is_found):
+    files = {"pytest.ini": "", "tests/unit/test_a.py": "", "python/pyvenv.cfg": "", user: "import pytest_flux"}
+    write(pytester.path, files)
+    os.mkfifo(pytester.path / "tests/pipe.py")
+    assert finds_use(pytester.parseconfig(*arguments)) == is_found
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("workers", [0, 1])
+def test_a_suite_that_does_not_use_us_keeps_its_flux(cluster, pytester, workers):
+    pytester.makepyfile(test_it="import probes, pytest\ndef test_it(): probes.probe('test'); pytest.skip()")
+    cluster.add_jobs("test")
+    result = cluster.python("-m", "pytest", "-Werror", f"-n{workers}")
+    result.assert_outcomes(skipped=1)
+    result.stdout.no_fnmatch_line("*hidden*")
+    assert cluster.reached() == {"test"}
+
+
+LATE_USES = {
+    "plugin": "def test_first(): probes.probe('never')\ndef test_use(site): pass",
+    "fixture": "def test_use(request): request.getfixturevalue('flux' + '_instance')",
+    "start": "def test_use(): __import__('pytest' + '_flux').start(broker='embedded')",
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("workers", [0, 1])
+@pytest.mark.parametrize("use", LATE_USES)
+def test_a_late_use_stops_the_run(cluster, pytester, use, workers):
+    source = f"""import probes, pytest
+
+@pytest.fixture(autouse=True)
+def tidy():
+    yield
+    probes.probe("teardown")
+
+{LATE_USES[use]}
+def test_last(): probes.probe("never")
+"""
+    write(
+        pytester.path,
+        {"test_it.py": source, ".site/plugin.py": "import pytest\n@pytest.fixture\ndef site(flux_instance): pass"},
+    )
+    if use != "plugin":
+        cluster.add_jobs("teardown")
+    result = cluster.python("-m", "pytest", "-pplugin", f"-n{workers}", PYTHONPATH=".site")
+    assert (result.ret != 0, result.parseoutcomes().get("passed")) == (True, None)
+    result.stdout.fnmatch_lines(["*too late to hide*flux_isolate = true*"])
+    assert cluster.reached() == set()

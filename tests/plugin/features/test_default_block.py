@@ -1,0 +1,85 @@
+"""Without any setting, a test runs inside its instance, unless its fixtures have chosen otherwise."""
+
+import os
+
+import pytest
+
+from pytest_flux.environment import environ_changes
+
+HEAD = """
+import os, subprocess, pytest, pytest_flux
+
+def size():
+    return subprocess.check_output(["flux", "getattr", "size"], text=True).strip()
+"""
+
+
+def test_the_test_is_inside(flux_instance):
+    assert os.environ["FLUX_URI"] == flux_instance.uri
+
+
+def test_changes_inside_a_block_count_for_new_instances(flux_instance, monkeypatch):
+    outside = environ_changes.outside_blocks()
+    assert outside.get("FLUX_URI") != flux_instance.uri
+    monkeypatch.setenv("PATH", f"/first:{os.environ['PATH']}:/last")
+    assert environ_changes.outside_blocks() == {**outside, "PATH": f"/first:{outside['PATH']}:/last"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scope", ["function", "module"])
+@pytest.mark.parametrize(
+    "choice",
+    [
+        "with cluster.environ(): yield",
+        "with pytest_flux.start(size=2) as own, own.environ(): yield",
+        "with pytest.MonkeyPatch.context() as patch: [patch.setenv(*each) for each in cluster.env.items()]; yield",
+    ],
+    ids=["block", "start", "variables"],
+)
+def test_the_choice_of_a_fixture_wins_for_its_own_tests(run, scope, choice):
+    source = f"""{HEAD}
+cluster = pytest_flux.flux_instance(size=2, scope={scope!r})
+
+@pytest.fixture(scope={scope!r})
+def chosen(cluster):
+    {choice}
+
+def test_before(chosen, flux_instance): assert size() == "2"
+def test_after(flux_instance, chosen): assert size() == "2"
+def test_without(flux_instance): assert size() == "1"
+"""
+    run(source).assert_outcomes(passed=3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scope", ["function", "session"])
+def test_a_fixtures_own_flux_stays_first(run, scope):
+    source = f"""{HEAD}
+@pytest.fixture(scope={scope!r})
+def mock(tmp_path_factory):
+    command = tmp_path_factory.mktemp("bin") / "flux"
+    command.write_text("#!/bin/sh\\necho mock")
+    command.chmod(0o755)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PATH", str(command.parent), prepend=":")
+        yield
+
+def test_it(mock, flux_instance):
+    assert (size(), flux_instance.run("flux getattr size").stdout) == ("mock", "1\\n")
+    with flux_instance.environ():
+        assert size() == "1"
+"""
+    run(source).assert_outcomes(passed=1)
+
+
+@pytest.mark.slow
+@pytest.mark.system_flux
+def test_further_instances_get_the_installed_flux(run, system_flux, monkeypatch):
+    monkeypatch.setenv("PATH", os.path.dirname(system_flux), prepend=":")
+    source = f"""{HEAD}
+@pytest.mark.flux(broker="embedded")
+def test_it(flux_instance):
+    with pytest_flux.start() as started:
+        assert [each.lifecycle.engine() for each in (started, flux_instance(broker="auto"))] == ["system"] * 2
+"""
+    run(source).assert_outcomes(passed=1)
