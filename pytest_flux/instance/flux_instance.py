@@ -721,13 +721,20 @@ class FluxInstance(Hinting):
     def jobs(self) -> JobList:
         """Every job submitted since the test started, by any program, in order. Purged jobs are included.
 
+        The jobs of a dump or statedir come first; :attr:`Job.is_saved` tells them from new ones.
+
         In a reused instance, this omits the jobs of class, module, package and session fixtures. To check those, read
-        the list inside the fixture. After a restart, this list and :attr:`rejections` cover only the new run.
+        the list inside the fixture. After a restart, :attr:`rejections` covers only the new run.
         """
         jobs = JobList(self.lifecycle.history.jobs(self._own_job))
         if not jobs:
             self.lifecycle.host.no_jobs_listed(self.lifecycle)
         return jobs
+
+    @property
+    def _new_jobs(self) -> JobList:
+        """The jobs for which a test is responsible. Teardowns, filters, reports and faults ignore saved ones."""
+        return JobList(self.lifecycle.history.jobs(self._own_job))
 
     @property
     def rejections(self) -> list[Rejection]:
@@ -801,7 +808,7 @@ class FluxInstance(Hinting):
         Instead of ``nodes``, ``queue`` selects all nodes of a queue, and ``job`` one node of a job: its last, or the
         one with the index ``node``. ``job`` is a Job, an id, a name, or a number counting from 1.
         """
-        admin.drain(self.lifecycle.client, admin.Selection(nodes, queue, job, node, lambda: self.jobs), reason)
+        admin.drain(self.lifecycle.client, admin.Selection(nodes, queue, job, node, lambda: self._new_jobs), reason)
 
     def undrain(
         self,
@@ -812,7 +819,7 @@ class FluxInstance(Hinting):
         node: int | None = None,
     ) -> None:
         """Let new jobs start on drained nodes again. Select them as for :meth:`drain`."""
-        admin.undrain(self.lifecycle.client, admin.Selection(nodes, queue, job, node, lambda: self.jobs))
+        admin.undrain(self.lifecycle.client, admin.Selection(nodes, queue, job, node, lambda: self._new_jobs))
 
     def stop_queue(self, name: str | None = None, reason: str | None = None) -> None:
         """Stop starting the jobs of one queue, or of all queues. Submissions are still accepted."""

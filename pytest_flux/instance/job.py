@@ -169,6 +169,13 @@ class Job(JobDetails):
         return result.returncode if result.state == "INACTIVE" else None
 
     @property
+    def is_saved(self) -> bool:
+        """Whether the job comes from the dump or statedir that the instance has started from."""
+        if isinstance(self._enclosing, Job):
+            return self._enclosing.is_saved
+        return self._source.is_saved(self.id, self._current().t_submit)
+
+    @property
     def jobs(self) -> JobList:
         """The jobs submitted inside this batch job or allocation so far, also after it has finished."""
         ids = named(f"job {self.f58}", self._nested().ids) if self._current().is_instance else []

@@ -61,6 +61,9 @@ class History(JobSource):
         self.own_jobs: OwnJobs | None = None
         # A job is new if it was submitted later than the first value, or has a higher id than the second.
         self._start: tuple[float, float] | None = None
+        # The highest id in the state that the brokers have started from, if known. Times alone are not enough to
+        # recognize those jobs: a virtual clock may have put them in the future.
+        self.highest_saved: float = 0
         self._environ: Mapping[str, str] = os.environ
         self._own_spools = ""
         self._listed: tuple[Flux | None, dict[int, Job]] = (None, {})
@@ -127,8 +130,7 @@ class History(JobSource):
             return False
         if self._is_kept(jobid):
             return True
-        since, highest = self._beginning()
-        return jobid > highest or Job(jobid, self.connect, GRACE, self)._current().t_submit > since
+        return self._is_new(jobid, Job(jobid, self.connect, GRACE, self)._current().t_submit, self._beginning())
 
     def rejections(self, jobid: int | None = None) -> list[rejection_log.Rejection] | None:
         """See JobSource."""
@@ -150,13 +152,13 @@ class History(JobSource):
         """See JobSource. This is the environment at the start of the test."""
         return self._environ
 
-    def jobs(self, make: Callable[[int], Job]) -> list[Job]:
+    def jobs(self, make: Callable[[int], Job], *, with_saved: bool = False) -> list[Job]:
         """Return a Job for each of :meth:`ids`. Earlier ones are reused, because they remember finished jobs."""
-        ids, (flux, earlier) = self.ids(), self._listed
+        ids, (flux, earlier) = self.ids(with_saved=with_saved), self._listed
         # Rank 0 may have been restarted, and give the same ids to other jobs.
         known = earlier if flux is self._listed_by else {}
         listed = {jobid: known.get(jobid) or make(jobid) for jobid in ids}
-        self._listed = self._listed_by, listed
+        self._listed = self._listed_by, known | listed
         return list(listed.values())
 
     def add_to(self, environ: dict[str, str]) -> None:
@@ -177,10 +179,13 @@ class History(JobSource):
         return jobspec if self.own_jobs is None else self.own_jobs.submitter.with_mark(jobspec)
 
     def listed(self, timeout: float) -> list[dict[str, Any]]:
-        """The job-list attributes of the jobs for a report: all, or only the test's if the instance is not ours."""
+        """The job-list attributes of the jobs for a report: all new ones, or the test's in a foreign instance."""
         jobs = self.connect().jobs
         if not self.is_foreign:
-            return jobs.list(timeout=timeout)
+            listed = jobs.list(timeout=timeout)
+            with self.answering_within(timeout):
+                started = self._started()
+            return [job for job in listed if not self._is_saved(job["id"], job.get("t_submit", math.inf), started)]
         with self.answering_within(timeout):
             ids = set(self.ids())
         return [job for job in jobs.list(constraint={"userid": [os.getuid()]}, timeout=timeout) if job["id"] in ids]
@@ -200,18 +205,40 @@ class History(JobSource):
                 self._start = (own_time(flux) or math.inf, highest)
 
     def is_new(self, jobid: int, submitted: float) -> bool:
-        """Whether a job is not among those that :meth:`skip_existing` has left out."""
-        return self._start is None or submitted > self._start[0] or jobid > self._start[1]
+        """Whether a job is neither known to be saved, nor left out by :meth:`skip_existing`. Sends no request."""
+        return self._is_new(jobid, submitted, self._start or (-math.inf, math.inf))
+
+    def _is_new(self, jobid: int, submitted: float, beginning: tuple[float, float]) -> bool:
+        since, highest = beginning
+        return jobid > self.highest_saved and (submitted > since or jobid > highest)
+
+    def is_saved(self, jobid: int, submitted: float) -> bool:
+        """See JobSource. The earlier jobs of a foreign instance are the user's own work, and never count."""
+        return not self.is_foreign and self._is_saved(jobid, submitted, self._started())
+
+    def _is_saved(self, jobid: int, submitted: float, started: float) -> bool:
+        # A test's job stays new if only rank 0 is restarted, provided that we know when the test began.
+        is_of_test = self._start is not None and self._is_new(jobid, submitted, self._start)
+        return jobid <= self.highest_saved or (submitted <= started and not is_of_test)
+
+    def _started(self) -> float:
+        # The attribute is rounded to hundredths of a second.
+        return parse_starttime(self.connect().getattr("broker.starttime")) - 0.01
 
     def _beginning(self) -> tuple[float, float]:
-        # An instance that was restarted from a state directory also holds the jobs of its earlier runs.
-        return self._start or (parse_starttime(self.connect().getattr("broker.starttime")) - 0.01, math.inf)
+        return self._start or (self._started(), math.inf)
 
-    def ids(self) -> list[int]:
+    def ids(self, *, with_saved: bool = False) -> list[int]:
         """See JobSource. In an instance that was not started for tests, only the jobs with our mark count."""
-        since, highest = self._beginning()
+        beginning = self._beginning()
         if self.own_jobs is not None:
-            ids = [jobid for jobid in reversed(self.connect().jobs.last("[:]")) if jobid > highest]
+            ids = [jobid for jobid in reversed(self.connect().jobs.last("[:]")) if jobid > beginning[1]]
             return self.own_jobs.select(self.connect(), ids)
         times = self._submit_times()
-        return [jobid for jobid in in_order(times) if times[jobid] > since or jobid > highest]
+        new = {jobid: submitted for jobid, submitted in times.items() if self._is_new(jobid, submitted, beginning)}
+        if not with_saved or len(new) == len(times):
+            return in_order(new)
+        # Saved jobs may come from several runs, whose clocks need not agree. Their ids always increase.
+        started = self._started()
+        saved = [jobid for jobid in sorted(times.keys() - new.keys()) if self._is_saved(jobid, times[jobid], started)]
+        return saved + in_order(new)

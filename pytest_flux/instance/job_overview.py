@@ -37,7 +37,7 @@ def list_submitted(instance: FluxInstance, *, is_verbose: bool) -> list[str]:
     lines: list[str] = []
     # The test may have broken the instance in any way.
     with suppress(Exception), instance.lifecycle.history.answering_within(_TIMEOUT):
-        jobs = instance.jobs
+        jobs = instance._new_jobs
         remaining = _with_steps(jobs)
         stand_ins = [os.path.dirname(program.path) for program in instance.lifecycle.use.programs]
         for job in islice(remaining, most):

@@ -151,9 +151,13 @@ class JobSource:
     def _archived(self, jobid: int, error: OSError) -> job_archive.Record | None:
         return self._purged.find(jobid) if isinstance(error, FluxError) and error.errnum == errno.ENOENT else None
 
-    def ids(self) -> list[int]:
-        """Return the ids of all jobs, in order of submission."""
+    def ids(self, *, with_saved: bool = False) -> list[int]:
+        """Return the ids of the jobs, in order of submission. Those of a dump or statedir need ``with_saved``."""
         return in_order(self._submit_times())
+
+    def is_saved(self, jobid: int, submitted: float) -> bool:
+        """Whether the instance has found a job in its dump or statedir."""
+        return False
 
     def rejections(self, jobid: int | None = None) -> list[Rejection] | None:
         """Return the test's rejected submissions, at any level; None if they are not recorded.
@@ -253,7 +257,7 @@ class NestedJobs(JobSource):
     def _parent(self) -> JobSource:
         return self._find_parent()
 
-    def ids(self) -> list[int]:
+    def ids(self, *, with_saved: bool = False) -> list[int]:
         """See JobSource."""
         if self._find_uri() is None:
             return []

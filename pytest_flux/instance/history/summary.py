@@ -86,7 +86,7 @@ def summarize(jobs: Sequence[JobDetails], base_directory: str | None, *, full: b
 
 def _labels_in_instance(jobs: Sequence[JobDetails]) -> dict[str, str]:
     """Return labels for the ids of jobs that are not in a slice: their numbers among all jobs of their instance."""
-    ids = jobs[0]._source.ids() if jobs else []
+    ids = jobs[0]._source.ids(with_saved=True) if jobs else []
     return {text: f"<job {number}>" for number, jobid in enumerate(ids, 1) for text in _spellings(jobid)}
 
 

@@ -36,7 +36,7 @@ def _writers_beside(job: JobDetails) -> Iterator[tuple[str, JobDetails]]:
     """Yield each output file in the test's instance, with its job."""
     job = lineage(job)[0]
     source = job._source
-    ids = source.ids()
+    ids = source.ids(with_saved=True)
     # Tests read the output of each job in a loop, so look at a finished job only once.
     for each, details in read_details([job._sibling(jobid) for jobid in ids if jobid not in source.output_files]):
         if details.result is not None:

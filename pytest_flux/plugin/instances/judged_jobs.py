@@ -38,7 +38,7 @@ def note(item: pytest.Item, instance: FluxInstance) -> None:
     finished = INACTIVE if "job-failed" in filters.errors_of(item) else CLEANUP
     # After an error, the next test examines these jobs as well, or says that it cannot.
     with waiting.real_time, suppress(OSError, InstanceError), history.answering_within(_TIMEOUT):
-        jobs = instance.jobs
+        jobs = instance._new_jobs
         states = active_states(history.connect(), jobs)
         ids = frozenset(job.id for job in jobs if states.get(job.id, INACTIVE) >= finished)
         rejections, unseen = len(history.rejections() or ()), set(history.judged.unseen)

@@ -59,7 +59,7 @@ class FailedJobs:
                 suppress(OSError, InstanceError),
                 instance.lifecycle.history.answering_within(_TIMEOUT),
             ):
-                jobs = instance.jobs
+                jobs = instance._new_jobs
                 self._earlier.update(jobs)
                 if request is not None and request.scope != "function":
                     self._add(request, instance, [job for job in jobs if job not in earlier])
