@@ -26,6 +26,7 @@ WHEN_ACTIVE = (
     "reports.wrong_forms",
     "features.bindings",
     "features.planned_faults",
+    "features.script_guard",
     "features.threads",
     "features.unused_marker",
     "features.xdist.escaping",

@@ -66,6 +66,11 @@ class SessionHost(_host.Host):
 
         return broker_choice.for_start(settings, self._config)
 
+    def inherited_sandbox(self) -> dict[str, Any]:
+        from pytest_flux.plugin.instances import inherited_sandbox
+
+        return inherited_sandbox.for_start(self._config)
+
     def admits_guests(self) -> bool:
         return bool(self._config.hook.pytest_flux_admits_guests(config=self._config))
 

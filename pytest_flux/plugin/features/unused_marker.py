@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pytest_flux import findings
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import inherited_sandbox, users
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.settings import marker_order
 from pytest_flux.settings.table import OF_TEST
@@ -42,6 +42,8 @@ def _settings_of(item: pytest.Function) -> list[str]:
         names.update(marker.kwargs)
         if marker.args:
             names.add("size")
+    if inherited_sandbox.is_inherited(item):
+        names.difference_update(inherited_sandbox.NAMES)
     return sorted(names - _WITHOUT_INSTANCE)
 
 

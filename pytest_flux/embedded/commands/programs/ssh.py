@@ -66,7 +66,8 @@ def hosts_in(name: str, arguments: Sequence[str]) -> Iterator[str]:
 
 def _parse(name: str, arguments: Sequence[str]) -> tuple[list[tuple[str, str]], list[str]]:
     """Return the options that have values, and the operands. Unlike getopt, accept the flags of any release."""
-    options, operands = [], []
+    options: list[tuple[str, str]] = []
+    operands: list[str] = []
     words = iter(arguments)
     for word in words:
         if word == "--":
