@@ -33,7 +33,7 @@ def enter_namespace(propagation: int) -> bool:
 
 
 def mount(source: str, target: str, kind: str, flags: int) -> None:
-    """Call mount(2). Raises OSError."""
+    """Attach a file system, or change a mount. Raises OSError."""
     _check(_libc().mount(os.fsencode(source), os.fsencode(target), kind.encode(), ctypes.c_ulong(flags), None))
 
 

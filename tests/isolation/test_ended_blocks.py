@@ -43,14 +43,18 @@ SOURCE = """
 @pytest.mark.parametrize("block", [BLOCK, PATCH, NESTED], ids=["block", "patch", "nested"])
 def test_only_a_fixture_that_relied_on_the_block_loses_the_address(cluster, block):
     cluster.add_jobs("before", "inside", "wider")
-    cluster.pytest(SOURCE.format(block=block), "--flux-scope=module").assert_outcomes(passed=3)
+    cluster.pytest(SOURCE.format(block=block), "--flux-scope=module", "-oflux_isolate=false").assert_outcomes(
+        passed=3
+    )
     assert cluster.reached() == {"before", "wider"}
 
 
 def test_an_attached_instance_stays_reachable(cluster):
     cluster.add_jobs("before", "inside", "wider")
     source = SOURCE.format(block=BLOCK).replace("size=2", "fresh=True")
-    cluster.pytest(source, "--flux-scope=module", f"--flux-uri={cluster.instance.uri}").assert_outcomes(passed=3)
+    cluster.pytest(
+        source, "--flux-scope=module", "-oflux_isolate=false", f"--flux-uri={cluster.instance.uri}"
+    ).assert_outcomes(passed=3)
     assert cluster.reached() == {"before", "inside", "wider"}
 
 
@@ -60,7 +64,7 @@ def test_a_fixture_with_a_block_of_its_own(cluster, block, indent):
     own_block = "def inside():\n        with pytest_flux.start(broker='embedded') as own, own.environ():\n    "
     source = SOURCE.format(block=block).replace("def inside():\n", own_block)
     source = source.replace('probe("inside")', f'{indent}probe("inside")').replace("(wider)", "()")
-    cluster.pytest(source, "--flux-scope=module").assert_outcomes(passed=3)
+    cluster.pytest(source, "--flux-scope=module", "-oflux_isolate=false").assert_outcomes(passed=3)
     assert "inside" not in cluster.reached()
 
 

@@ -1,4 +1,4 @@
-"""Code that is written for a test's instance never reaches the user's, even without ``flux_isolate``."""
+"""Code that is written for a test's instance never reaches the user's, even with ``flux_isolate = false``."""
 
 import pytest
 
@@ -111,7 +111,7 @@ OPEN_BLOCKS = """
 @produces("block-left-open")
 def test_the_rest_of_an_abandoned_block_reaches_nothing(cluster):
     cluster.add_jobs(*FORMS, "on_purpose")
-    result = cluster.pytest(OPEN_BLOCKS)
+    result = cluster.pytest(OPEN_BLOCKS, "-oflux_isolate=false", "--flux-environ=no")
     assert cluster.reached() == {"on_purpose"}
     result.assert_outcomes(passed=15, failed=2)
     result.stdout.fnmatch_lines(
@@ -134,7 +134,7 @@ def test_a_block_of_the_attached_instance_hides_nothing(cluster):
     """
     cluster.add_jobs("attached")
     option = "--flux-attach" if cluster.place == "allocation" else "--flux-uri=local:///run/flux/local"
-    result = cluster.pytest(source, option)
+    result = cluster.pytest(source, option, "-oflux_isolate=false")
     assert cluster.reached() == {"attached"}
     assert ("block-left-open" in result.stdout.str()) == (cluster.place == "login")
 
@@ -160,14 +160,16 @@ CALLER = """
 
 def test_exit_handlers_of_a_session_reach_nothing(cluster):
     cluster.add_jobs("suite")
-    cluster.pytest(EXIT_HANDLER, "--flux-environ=session").assert_outcomes(passed=1)
+    cluster.pytest(EXIT_HANDLER, "-oflux_isolate=false", "--flux-environ=session").assert_outcomes(passed=1)
     assert cluster.reached() == set()
 
 
 @pytest.mark.parametrize("place", ["allocation"])
 def test_exit_handlers_of_an_attached_session_keep_their_instance(cluster):
     cluster.add_jobs("suite")
-    cluster.pytest(EXIT_HANDLER, "--flux-environ=session", "--flux-attach").assert_outcomes(passed=1)
+    cluster.pytest(EXIT_HANDLER, "-oflux_isolate=false", "--flux-environ=session", "--flux-attach").assert_outcomes(
+        passed=1
+    )
     assert cluster.reached() == {"suite"}
 
 
@@ -175,5 +177,5 @@ def test_exit_handlers_of_an_attached_session_keep_their_instance(cluster):
 def test_the_caller_of_main_keeps_its_instance(cluster, pytester, option):
     cluster.add_jobs("suite", "handler_before", "after", "handler_after")
     pytester.makepyfile(caller=CALLER, test_it=f"    from probes import probe\n{EXIT_HANDLER}")
-    cluster.python("caller.py", option).assert_outcomes(passed=1)
+    cluster.python("caller.py", option, "--flux-isolate-by=variables").assert_outcomes(passed=1)
     assert cluster.reached() == {"handler_before", "after", "handler_after"}

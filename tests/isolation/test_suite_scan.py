@@ -52,7 +52,7 @@ def test_signs_in_a_file(pytester, source):
     assert finds_use(pytester.parseconfig()) == (source in USES)
 
 
-@pytest.mark.parametrize("line", ["usefixtures = flux_instance", "required_plugins = pytest-flux>=2"])
+@pytest.mark.parametrize("line", ["usefixtures = flux_instance", "required_plugins = pytest-flux>=1"])
 def test_signs_in_the_ini_file(pytester, line):
     pytester.makeini(f"[pytest]\n{line}")
     assert finds_use(pytester.parseconfig()) is True

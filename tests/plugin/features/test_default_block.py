@@ -8,6 +8,7 @@ from pytest_flux.environment import environ_changes
 
 HEAD = """
 import os, subprocess, pytest, pytest_flux
+from unittest import mock
 
 def size():
     return subprocess.check_output(["flux", "getattr", "size"], text=True).strip()
@@ -32,7 +33,7 @@ def test_changes_inside_a_block_count_for_new_instances(flux_instance, monkeypat
     [
         "with cluster.environ(): yield",
         "with pytest_flux.start(size=2) as own, own.environ(): yield",
-        "with pytest.MonkeyPatch.context() as patch: [patch.setenv(*each) for each in cluster.env.items()]; yield",
+        "with pytest_flux.start(size=2) as own, mock.patch.dict(os.environ, own.env): yield",
     ],
     ids=["block", "start", "variables"],
 )
@@ -56,7 +57,7 @@ def test_without(flux_instance): assert size() == "1"
 def test_a_fixtures_own_flux_stays_first(run, scope):
     source = f"""{HEAD}
 @pytest.fixture(scope={scope!r})
-def mock(tmp_path_factory):
+def own_flux(tmp_path_factory):
     command = tmp_path_factory.mktemp("bin") / "flux"
     command.write_text("#!/bin/sh\\necho mock")
     command.chmod(0o755)
@@ -64,7 +65,7 @@ def mock(tmp_path_factory):
         patch.setenv("PATH", str(command.parent), prepend=":")
         yield
 
-def test_it(mock, flux_instance):
+def test_it(own_flux, flux_instance):
     assert (size(), flux_instance.run("flux getattr size").stdout) == ("mock", "1\\n")
     with flux_instance.environ():
         assert size() == "1"

@@ -170,5 +170,5 @@ class EnvironOfTests:
             is_ours = any(newest in block.records for block in self._entered.values())
             if not is_ours and any(newest.lifecycle is each.lifecycle for each in instances):
                 return True
-        taken = {each.instance.uri for each in (held, *self._entered) if each.instance.is_running}
-        return instance_uri(os.environ) in {each.uri for each in instances} - taken
+        others = {each.uri for each in instances if each is not held.instance and each.lifecycle.pid is not None}
+        return instance_uri(environ_changes.outside_blocks()) in others
