@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pytest_flux.plugin.verdict.phase import Phase
 
 _WITHOUT_INSTANCE = {setting.name for setting in OF_TEST} - {"fresh"}
-_REMEDY = "request the fixture flux_instance, and run the tested code inside `with flux_instance.environ():`"
+_REMEDY = "request the fixture flux_instance"
 
 
 def pytest_flux_add_facts(phase: Phase) -> None:
