@@ -16,8 +16,11 @@ READ_ONLY_REMEDY = (
 
 
 def report_lost_directory(jobid: int, cwd: str, reason: str) -> None:
-    """Report that a job shell has fallen back to /tmp. ``reason`` is the text of its error number."""
-    fact = f"job {f58(jobid)} ran in /tmp, because it could not enter {cwd} ({reason})"
+    """Report that a job shell could not enter the job's directory. ``reason`` is the text of its error number.
+
+    ``embedded/libexec/shell-rc/missing-directory.lua`` has the same texts, so that a test gets the finding only once.
+    """
+    fact = f"job {f58(jobid)} could not enter {cwd} ({reason}), so a cluster would run it in /tmp"
     remedy = ""
     if not os.path.isabs(cwd):
         remedy = "give an absolute path: Flux does not resolve a relative one from the directory of the submission"

@@ -72,7 +72,7 @@ def test_a_job_that_fell_back_to_tmp_is_not_said_to_have_run_elsewhere(engine, t
         flux.wait_all()
         (tmp_path / "late").mkdir()
         [fact] = [each.fact for each in find_all(Scene({flux: "flux"}, 0.0, [])) if each.code == "all-jobs-completed"]
-    assert fact.splitlines()[1:] == [f"it ran in /tmp instead of {tmp_path}/late"]
+    assert fact.splitlines()[1:] == [f"it could not enter {tmp_path}/late"]
 
 
 @pytest.mark.slow

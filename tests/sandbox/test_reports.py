@@ -12,8 +12,7 @@ def test_job_that_falls_back_to_tmp(engine, tmp_path):
     with recorded() as found, pytest_flux.start(broker=engine) as flux:
         jobs = [flux.submit(["true"], cwd=cwd) for cwd in ("/only-at-the-site", "/tmp", tmp_path)]
         for job in jobs:
-            # Embedded brokers report it by themselves.
-            job.wait() if engine == "embedded" else job.check()
+            job.wait()
     assert [(each.code, each.job) for each in found] == [("ran-in-tmp", jobs[0].id)]
     assert "/only-at-the-site" in found[0].fact
     assert found[0].remedy.startswith("create that directory")
@@ -29,7 +28,7 @@ def test_only_a_missing_directory_must_be_created(engine, tmp_path):
             flux.jobs[-1].check()
     relative, of_file = dict.fromkeys((each.fact, each.remedy) for each in found)
     assert relative[1].startswith("give an absolute path")
-    assert of_file[0].endswith("/file (Not a directory)")
+    assert "/file (Not a directory)" in of_file[0]
     assert of_file[1] == ""
 
 

@@ -55,7 +55,7 @@ def _describe_last(instance: FluxInstance, since: float, *, has_clock: bool) -> 
     if line := last_error_line(last):
         yield f"it finished after printing `{line}`"
     if has_run_in_tmp(last):
-        yield f"it ran in /tmp instead of {last.cwd}"
+        yield f"it could not enter {last.cwd}"
         return
     with suppress(OSError):
         sandbox, directory = instance.lifecycle.run.sandbox, last.cwd or ""
