@@ -29,7 +29,7 @@ def find(
     """
     constraint = {"and": [{"states": ["active"]}, {"userid": [os.getuid()]}]}
     active = {job["id"] for job in instance.lifecycle.client.jobs.list(["state"], constraint=constraint)}
-    jobs = instance.jobs
+    jobs = instance._new_jobs
     if not jobs:
         outside = "" if has_environ else ", and the test is not inside `with flux_instance.environ():`"
         yield Finding("no-jobs", f"no job has reached this instance{outside}", is_guess=True)
@@ -39,7 +39,7 @@ def find(
 
 
 def _describe_all(instance: FluxInstance, commands: Iterable[str]) -> str:
-    jobs = instance.jobs
+    jobs = instance._new_jobs
     remark = ", so `flux jobs` lists them only with -a" if any(map(_LISTS_ACTIVE_JOBS.search, commands)) else ""
     with suppress(OSError):
         if any(step.status != "COMPLETED" for job in some_jobs(instance) for step in job.jobs):
@@ -48,10 +48,10 @@ def _describe_all(instance: FluxInstance, commands: Iterable[str]) -> str:
 
 
 def _describe_last(instance: FluxInstance, since: float, *, has_clock: bool) -> Iterator[str]:
-    last, title = instance.jobs[-1], "files that the test or its jobs have changed"
+    last, title = instance._new_jobs[-1], "files that the test or its jobs have changed"
     # A virtual time of submission cannot be compared with the times of files.
     if not has_clock:
-        since, title = instance.jobs[0]._current().t_submit - _FILE_TIME_PRECISION, "new files"
+        since, title = instance._new_jobs[0]._current().t_submit - _FILE_TIME_PRECISION, "new files"
     if line := last_error_line(last):
         yield f"it finished after printing `{line}`"
     if has_run_in_tmp(last):
