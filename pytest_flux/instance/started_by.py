@@ -7,18 +7,23 @@ Stopping or restoring an instance misses two kinds of processes: programs that w
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from contextlib import suppress
+from typing import IO, Any
+from weakref import WeakKeyDictionary
 
 from pytest_flux.environment import following
 from pytest_flux.findings import Finding, report
+from pytest_flux.instance import direct_children
 from pytest_flux.ownership.of_instance import find_programs
-from pytest_flux.ownership.process import Process, end_all
-from pytest_flux.ownership.rule import BESIDE, INSIDE, STARTED_BY, Owner, is_part_of_flux, lineage
+from pytest_flux.ownership.process import Process, end_all, identify
+from pytest_flux.ownership.rule import BESIDE, INSIDE, STARTED_BY, Owner
 from pytest_flux.protocol.job_request import counted
 from pytest_flux.system import process_table
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import os, subprocess, time
 
 # Seconds from SIGTERM to SIGKILL.
 _GRACE = 2.0
+_INTERVAL = 0.005
 _HOW_TO_KEEP = (
     "if later tests need it, start it during the setup of a wider fixture, or pass --flux-keep-programs "
     "(flux_keep_programs in the ini file)"
@@ -35,6 +40,25 @@ class Mark:
         self.keeps_programs = keeps_programs
         # A login node has thousands of processes, and reading all their environments would slow down every test.
         self._earlier = set(process_table.process_ids())
+        self._readers: WeakKeyDictionary[IO[Any], Process] = WeakKeyDictionary()
+        direct_children.watch(self.value, self)
+
+    def note_child(self, child: subprocess.Popen[Any]) -> None:
+        """Record a program that this process has just started with the mark."""
+        self.owner.add_child(child.pid)
+        if child.stdin is not None:
+            self._readers[child.stdin] = identify(child.pid)
+
+    def close_inputs(self) -> None:
+        """Close our pipes to the programs, as our exit would, and give those a moment to finish their work."""
+        found = self.find()
+        readers = {pipe: process for pipe, process in self._readers.items() if process in found}
+        deadline = time.monotonic() + _GRACE
+        for pipe in readers:
+            with suppress(OSError, ValueError):
+                pipe.close()
+        while any(map(Process.is_running, readers.values())) and time.monotonic() < deadline:
+            time.sleep(_INTERVAL)
 
     def find(self) -> dict[Process, str]:
         """Return the processes that the teardown would end now, each with its place."""
@@ -44,19 +68,6 @@ class Mark:
     def end_processes(self) -> None:
         """End these processes, and wait for their exit."""
         end_and_report(self.find, left_running(f"at the teardown of {self._name}"), _GRACE)
-
-    def end_instances(self) -> None:
-        """End only those of these processes that belong to an instance, such as a forgotten `flux start`."""
-
-        def find() -> dict[Process, str]:
-            return {each: place for each, place in self.find().items() if place == INSIDE or _is_of_instance(each)}
-
-        end_and_report(find, left_running(f"at the teardown of {self._name}"), _GRACE)
-
-
-def _is_of_instance(process: Process) -> bool:
-    line = lineage(process.pid, os.getpid())
-    return any(is_part_of_flux(pid) or process_table.name_of(pid) == "flux-start" for pid in line)
 
 
 def left_running(occasion: str) -> Finding:

@@ -7,6 +7,9 @@ another instance, or with a task to a pool or a server.
 So the topmost process of a tree decides for the whole tree. That is a child of the *starter* (the Python process that
 hands out the mark), or an orphan. If it lacks the mark, or serves a pool of the starter, everything below it is left
 alone. Only the owner's own instances are searched further.
+
+A program that changes its title overwrites its environment. It keeps the mark only if the starter has recorded that
+it gave it one, or if it is a fork of such a program.
 """
 
 from __future__ import annotations
@@ -43,6 +46,7 @@ class Owner:
         self._marks = [os.fsencode(f"\0{mark}") for mark in marks]
         self._rundirs = set(rundirs)
         self._fronts: set[Process] = set()
+        self._children: set[Process] = set()
         self._starter = starter or os.getpid()
 
     def add_instance(self, rundir: str, front: int) -> None:
@@ -50,10 +54,23 @@ class Owner:
         self._rundirs.add(rundir)
         self._fronts.add(identify(front))
 
+    def add_child(self, pid: int) -> None:
+        """Record that the starter has just started a program with one of the marks."""
+        if not _serves_pool(pid):
+            self._children.add(identify(pid))
+
     def has_marked(self, pid: int) -> bool:
-        """Whether a process has one of the marks."""
+        """Whether a process has one of the marks, or has overwritten it with its title."""
         environment = b"\0" + process_table.environment_of(pid)
-        return any(mark in environment for mark in self._marks)
+        if any(mark in environment for mark in self._marks):
+            return True
+        # An environment that is too small for a mark has been replaced, as by `env -i`.
+        if not self._children or len(environment) <= min(map(len, self._marks)) or not _is_overwritten(environment):
+            return False
+        # A fork has the memory of its parent, while a new program has an environment of another size.
+        parent = process_table.parent_of(pid)
+        is_fork = len(b"\0" + process_table.environment_of(parent)) == len(environment) and parent != self._starter
+        return identify(pid) in self._children or (is_fork and self.has_marked(parent))
 
     def find(self, ignored: Container[int] = ()) -> dict[Process, str]:
         """Return the owner's processes, each with its place."""
@@ -117,6 +134,11 @@ def is_exiting(pid: int) -> bool:
 def is_part_of_flux(pid: int) -> bool:
     """Whether a process is the supervisor, a broker or a job shell of some instance."""
     return process_table.name_of(pid).startswith(("flux-supervisor", "flux-broker", "flux-shell"))
+
+
+def _is_overwritten(environment: bytes) -> bool:
+    """Whether an environment has the padding of a title, which consists of NULs or spaces, instead of variables."""
+    return any(b"=" not in entry for entry in environment.split(b"\0")[1:-1])
 
 
 def _serves_pool(pid: int) -> bool:

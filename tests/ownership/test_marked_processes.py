@@ -108,7 +108,7 @@ def outlives_session(pytester, run_pytest):
     """)
 
     def outlives_session(option):
-        result = run_pytest("--flux-environ=session", "-oflux_keep_programs=false", option)
+        result = run_pytest("--flux-environ=session", option)
         daemon = identify(int(Path("pid").read_text()))
         is_left = daemon.is_running()
         end(daemon)

@@ -11,7 +11,6 @@ import pytest
 
 import pytest_flux
 from tests.capabilities import lacks
-from tests.findings.support import avoids, produces
 from tests.leaks import wait_for_end
 
 REMEMBERING = """
@@ -144,14 +143,11 @@ def test_monkeypatch_brings_no_dead_values_back(run, monkeypatch):
 
 
 @pytest.mark.slow
-@produces("program-left")
-@avoids("program-left")
 @pytest.mark.parametrize(
     ("option", "ended"),
     [
-        ("-n0", {"broker"}),
-        ("-n1", {"broker"}),
-        ("-oflux_keep_programs=false", {"broker", "ours"}),
+        ("-n0", {"broker", "ours"}),
+        ("-n1", {"broker", "ours"}),
         ("--flux-keep-programs", set()),
     ],
 )
@@ -179,8 +175,21 @@ def test_session_ends_its_programs_at_the_end(pytester, option, ended):
     result.assert_outcomes(passed=3)
     assert {names[process.pid] for process in running} == set(names.values()) - ended
     assert result.stderr.str().count("was ended at the teardown of the session") == len(ended)
-    assert ("(sleep 100) is still running" in result.stderr.str()) == (ended == {"broker"})
     assert Path("closed").exists()
+
+
+@pytest.mark.slow
+def test_a_program_of_the_session_gets_all_its_input(pytester):
+    pytester.makepyfile("""
+        import subprocess
+
+        log = subprocess.Popen("sort >log", shell=True, stdin=subprocess.PIPE, text=True)
+
+        def test_writes():
+            print("last words", file=log.stdin)
+    """)
+    pytester.runpytest_subprocess("--flux-broker=embedded", "--flux-environ=session").assert_outcomes(passed=1)
+    assert Path("log").read_text() == "last words\n"
 
 
 @pytest.mark.slow

@@ -4,8 +4,7 @@ Conftests may use Flux when they are imported, so the instance starts before the
 and implement our hooks. So the choice is made again when the session starts, and may replace the instance.
 
 The tests know nothing of the plugin, and may depend on each other's jobs and servers. So nothing is restored or ended
-between them. Their programs share one mark. When Python exits, their forgotten instances are ended. Other programs
-may still have work to do, such as a compressor for a log, so those are ended only on request.
+between them. Their programs share one mark. They are ended when Python exits, after the suite's exit handlers.
 """
 
 from __future__ import annotations
@@ -22,14 +21,14 @@ from pytest_flux import _host, findings
 from pytest_flux.environment import dead_uri
 from pytest_flux.findings import text
 from pytest_flux.instance.errors import InstanceError
-from pytest_flux.instance.started_by import Mark, report_programs
+from pytest_flux.instance.started_by import Mark
 from pytest_flux.plugin.features.environ import hiding
 from pytest_flux.plugin.instances import fixture_setup, run, rundirs
 from pytest_flux.plugin.instances.broker_choice import is_engine_of_hook, require_engine, settle, with_broker_path
 from pytest_flux.plugin.instances.sharing.pool import make_instance
 from pytest_flux.plugin.session import pytest_private, users_flux
 from pytest_flux.plugin.session.tracebacks import is_plain
-from pytest_flux.plugin.settings import interface, options, resolve_settings
+from pytest_flux.plugin.settings import options, resolve_settings
 from pytest_flux.plugin.verdict import filters
 from pytest_flux.system.unpatched import os
 
@@ -45,7 +44,6 @@ _NAME = "session"
 """The name of the instance in reports, and its node id in hooks."""
 
 _HOW_TO_KEEP = "to leave it running, pass --flux-keep-programs (flux_keep_programs in the ini file)"
-_HOW_TO_END = "to end it, set flux_keep_programs = false in the ini file"
 _EXCLUDED = {
     "bad_days": "each bad day needs a new instance",
     "shared": "each worker needs its instance before it can ask the controller",
@@ -106,7 +104,6 @@ class EnvironOfSession:
         self._choice: object = None
         self._pool: Pool | None = None
         self._has_died = False
-        self._ends_all = False
         self._kinds: dict[str, str] = {}
         self._blocks = ExitStack()
         self._mark = Mark("the session", keeps_programs=False)
@@ -128,7 +125,6 @@ class EnvironOfSession:
                 f"{_OPTION}, --flux-sandbox: each test needs a new sandbox; use --flux-environ=test"
             )
         self._mark.keeps_programs = options.value_of(config, "keep_programs")
-        self._ends_all = interface.is_given(config, "keep_programs") and not self._mark.keeps_programs
         self._kinds = filters.kinds_of(config)
         choice = (with_broker_path(settings), [options.value_of(config, name) for name in _OF_START])
         if self._instance is None or choice != self._choice:
@@ -217,11 +213,9 @@ class EnvironOfSession:
             return
         uninstall = _host.install(_AfterSession(self._kinds))
         try:
-            if self._ends_all:
-                self._mark.end_processes()
-            else:
-                self._mark.end_instances()
-                report_programs(self._mark.find(), findings.Finding("program-left", "is still running"))
+            # A compressor for a log, for example, writes its last block only at the end of its input.
+            self._mark.close_inputs()
+            self._mark.end_processes()
         finally:
             uninstall()
 
@@ -238,5 +232,4 @@ class _AfterSession(_host.Host):
         # A closed stderr must not keep the programs from being ended.
         with suppress(OSError, ValueError):
             if self._kinds.get(finding.code) != filters.IGNORE:
-                remedy = _HOW_TO_END if finding.code == "program-left" else _HOW_TO_KEEP
-                print(f"flux: {text.line(finding._replace(remedy=remedy))}", file=sys.stderr)
+                print(f"flux: {text.line(finding._replace(remedy=_HOW_TO_KEEP))}", file=sys.stderr)

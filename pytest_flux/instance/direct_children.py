@@ -1,0 +1,61 @@
+"""Learn of the programs that this process starts with ``subprocess``, and of the mark that each one gets.
+
+A program that changes its title overwrites its environment, and then looks like one that never had a mark. Only its
+start tells the two apart. The audit event of ``Popen`` comes too early to name the process, so we wrap the class.
+"""
+
+from __future__ import annotations
+
+from functools import cache, wraps
+from typing import TYPE_CHECKING, Any, Protocol
+from weakref import WeakValueDictionary
+
+from pytest_flux.ownership.rule import STARTED_BY
+from pytest_flux.system import process_table
+from pytest_flux.system.unpatched import os, subprocess
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+# The position of ``env`` among the arguments of Popen.
+_ENV = 10
+
+
+class Watcher(Protocol):
+    """Wants to know the children that have its mark."""
+
+    def note_child(self, child: subprocess.Popen[Any]) -> None:
+        """Record a program that has just started."""
+
+
+_watchers: WeakValueDictionary[str, Watcher] = WeakValueDictionary()
+
+
+def watch(mark: str, watcher: Watcher) -> None:
+    """For as long as ``watcher`` exists, tell it of each child whose STARTED_BY is ``mark``."""
+    _watchers[mark] = watcher
+    _wrap_popen()
+
+
+@cache
+def _wrap_popen() -> None:
+    # A test may have replaced the class by now. That of our private copy derives from the original.
+    popen: Any = subprocess.Popen.__mro__[-2]
+    start = popen.__init__
+
+    @wraps(start)
+    def start_and_note(child: subprocess.Popen[Any], /, *arguments: Any, **keywords: Any) -> None:  # noqa: ANN401
+        __tracebackhide__ = True
+        start(child, *arguments, **keywords)
+        environ = arguments[_ENV] if len(arguments) > _ENV else keywords.get("env")
+        watcher = _watchers.get(_mark_in(os.environ if environ is None else environ))
+        # A test's patch may have made up the id.
+        if watcher is not None and process_table.parent_of(child.pid) == os.getpid():
+            watcher.note_child(child)
+
+    popen.__init__ = start_and_note
+
+
+def _mark_in(environ: Mapping[Any, Any]) -> str:
+    """Popen accepts bytes as well as strings."""
+    return next((os.fsdecode(environ[name]) for name in environ if os.fsdecode(name) == STARTED_BY), "")
