@@ -39,6 +39,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT
 from pytest_flux.protocol.message import MATCHTAG_NONE, NODEID_ANY, Message
+from pytest_flux.system.alarms import alarm
 from pytest_flux.system.sockets import SHUT_RDWR, socket
 
 TYPE_CHECKING = False
@@ -102,6 +103,22 @@ class AsyncioLoop:
             # Before Python 3.11, this is not the built-in class.
             raise TimeoutError from None
 
+    async def within_real(self, seconds: float, wait: Awaitable[_T]) -> _T:
+        """Like :meth:`within`, but count real seconds even if the clock of the loop is virtual."""
+        loop, task, has_expired = asyncio.get_running_loop(), asyncio.ensure_future(wait), False
+
+        def expire() -> None:
+            nonlocal has_expired
+            has_expired = task.cancel()
+
+        try:
+            with alarm(seconds, lambda: loop.call_soon_threadsafe(expire)):
+                return await task
+        except asyncio.CancelledError:
+            if has_expired:
+                raise TimeoutError from None
+            raise
+
 
 class TrioLoop:
     """The interface to a running trio loop."""
@@ -137,6 +154,15 @@ class TrioLoop:
         import trio
 
         with trio.move_on_after(max(seconds, 0)):
+            return await wait
+        raise TimeoutError
+
+    async def within_real(self, seconds: float, wait: Awaitable[_T]) -> _T:
+        """Like :meth:`within`, but count real seconds even if the clock of the loop is virtual."""
+        import trio
+
+        token = trio.lowlevel.current_trio_token()
+        with trio.CancelScope() as scope, alarm(seconds, lambda: token.run_sync_soon(scope.cancel)):
             return await wait
         raise TimeoutError
 

@@ -26,6 +26,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.errors import ClockError
+from pytest_flux.simtime.patching.debuggers import has_paused_since
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
@@ -48,10 +49,22 @@ _THREAD_WAIT = 1.0
 """The longest wait in a thread, in seconds. A thread cannot be cancelled, and the end of the loop waits for it."""
 
 
+async def _within_default(seconds: float, wait: Callable[[], Awaitable[_T]]) -> _T:
+    """Await ``wait`` for real seconds, and again if a debugger has used them up. Raises TimeoutError."""
+    while True:
+        start = time.monotonic()
+        try:
+            return await running_loop().within_real(seconds, wait())
+        except TimeoutError as error:
+            if isinstance(error, JobTimeout) or not has_paused_since(start):
+                raise
+
+
 class AsyncJob(Hinting):
     """The async counterpart of :class:`Job`. Properties are awaitable too: ``await job.state``.
 
-    Waits have no timeout by default. They can be cancelled, and raise JobTimeout if their ``timeout`` passes.
+    Waits can be cancelled. They raise JobTimeout after ``timeout`` on the clock of the event loop, or by default
+    after the instance's ``timeout`` in real seconds.
     """
 
     _others = OTHER_NAMES
@@ -117,7 +130,9 @@ class AsyncJob(Hinting):
 
         if self._job._final is not None:
             return self._job._partial_result()
-        return await self._here_or_in_thread(progress, lambda job, _: job._partial_result())
+        return await self._here_or_in_thread(
+            lambda: self._instance._response(f"job {self.f58}", progress()), lambda job, _: job._partial_result()
+        )
 
     async def _call(self, function: Callable[[Job], _T]) -> _T:
         def call(flux: FluxInstance) -> _T:
@@ -163,9 +178,10 @@ class AsyncJob(Hinting):
         """
         if state is None:
             return await self.result(timeout)
-        if timeout is not None:
-            await self._within(timeout, lambda: self.wait(state), lambda job: job.wait(state, 0))
-            return None
+        await self._within(timeout, lambda: self._reach(state), lambda job: job.wait(state, 0))
+        return None
+
+    async def _reach(self, state: AwaitedState) -> None:
         try:
             await self._here_or_in_thread(
                 lambda: self._unless_stalled(lambda client: client.wait_state(self.id, state)),
@@ -177,12 +193,12 @@ class AsyncJob(Hinting):
             raise await self._unfulfilled(error) from None
         if job_sync.is_run(state):
             await self._call(lambda job: job.wait(state))
-        return None
 
     async def result(self, timeout: Timeout | None = None) -> JobResult:
         """An alias of :meth:`wait` without a state."""
-        if timeout is not None:
-            return await self._within(timeout, self.result, lambda job: job.result(0))
+        return await self._within(timeout, self._result, lambda job: job.result(0))
+
+    async def _result(self) -> JobResult:
         result = await self._here_or_in_thread(
             lambda: self._unless_stalled(lambda client: client.result(self.id)), Job.result
         )
@@ -213,17 +229,25 @@ class AsyncJob(Hinting):
         with self._naming():
             return await wait(client)
 
-    async def _within(self, timeout: Timeout, wait: Callable[[], Awaitable[_T]], look: Callable[[Job], _T]) -> _T:
+    async def _within(
+        self, timeout: Timeout | None, wait: Callable[[], Awaitable[_T]], look: Callable[[Job], _T]
+    ) -> _T:
         """Await ``wait``. After the timeout, ``look`` gets a result that is already there, or describes the job."""
-        seconds = to_seconds(timeout)
+        seconds = self._job._timeout if timeout is None else to_seconds(timeout)
 
         async def despite_stalls() -> _T:
             while True:
                 with suppress(StalledJobTimeout):
                     return await wait()
 
-        with suppress(TimeoutError):
+        try:
+            if timeout is None:
+                return await _within_default(seconds, wait)
             return await running_loop().within(seconds, despite_stalls())
+        except StalledJobTimeout:
+            raise
+        except TimeoutError:
+            pass
         try:
             return await self._call(look)
         except JobTimeout as error:
@@ -243,19 +267,15 @@ class AsyncJob(Hinting):
         self, timeout: Timeout | None = None, *, text: bool = False, files: bool | None = None
     ) -> JobOutput | JobText:
         """Wait for the job to finish and return its output. The keywords are those of :meth:`Job.output`."""
-        if timeout is None:
-            if self._instance.instance._stall_watch():
-                await self.result()
-            output = await self._here_or_in_thread(
-                self._read_output, lambda job, seconds: job.output(seconds, files=False)
-            )
-        else:
-            output = await self._within(
-                timeout, lambda: self.output(files=False), lambda job: job.output(0, files=False)
-            )
+        output = await self._within(timeout, self._output, lambda job: job.output(0, files=False))
         if output.redirects:
             await self._call(lambda job: job._handle_output_files(output, files))
         return JobText(output) if text else output
+
+    async def _output(self) -> JobOutput:
+        if self._instance.instance._stall_watch():
+            await self._result()
+        return await self._here_or_in_thread(self._read_output, lambda job, seconds: job.output(seconds, files=False))
 
     async def _read_output(self) -> JobOutput:
         with self._naming():
@@ -263,8 +283,9 @@ class AsyncJob(Hinting):
 
     async def wait_event(self, name: str, timeout: Timeout | None = None) -> Any:  # noqa: ANN401 - an RFC 18 event
         """Wait for an event in the job's main event log. Raises JobLookupError if the job finishes without it."""
-        if timeout is not None:
-            return await self._within(timeout, lambda: self.wait_event(name), lambda job: job.wait_event(name, 0))
+        return await self._within(timeout, lambda: self._event(name), lambda job: job.wait_event(name, 0))
+
+    async def _event(self, name: str) -> Any:  # noqa: ANN401
         try:
             check_event(name)
         except LookupError as error:
@@ -376,7 +397,15 @@ class AsyncFluxInstance(Hinting):
     ) -> dict[str, Any]:
         """Send a request to ``rank`` or the nearest broker, and return the response. Raises FluxError."""
         with naming_rank(topic, rank, self.size):
-            return await (await self.client()).rpc(topic, payload, nodeid=rank)
+            return await self._response(topic, (await self.client()).rpc(topic, payload, nodeid=rank))
+
+    async def _response(self, what: str, request: Awaitable[_T]) -> _T:
+        """Await a request for the instance's ``timeout``. Raises TimeoutError."""
+        seconds = self.instance.settings.timeout
+        try:
+            return await running_loop().within_real(seconds, request)
+        except TimeoutError:
+            raise TimeoutError(f"{what}: no response within {seconds:g} s") from None
 
     async def getattr(self, name: str) -> str:
         """Return a broker attribute of rank 0. Raises FluxError."""
@@ -393,7 +422,8 @@ class AsyncFluxInstance(Hinting):
         """Submit a command or jobspec. Accepts the same keywords as :meth:`FluxInstance.submit`."""
         submission = self.instance._submission(command, more, how)
         client = await self.client()
-        jobid = await client.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
+        request = client.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
+        jobid = await self._response("submit()", request)
         return AsyncJob(self.instance._own_job(jobid), self)
 
     def job(self, jobid: JobId) -> AsyncJob:

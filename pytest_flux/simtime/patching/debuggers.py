@@ -48,7 +48,7 @@ def is_in_debugger(ignored: Collection[int] = ()) -> bool:
     return is_stopped
 
 
-def _has_paused_since(start: float) -> bool:
+def has_paused_since(start: float) -> bool:
     """Whether a debugger has delayed a wait that began at ``start``. A wait typed at the prompt is not delayed."""
     return not _has_prompt(sys._getframe(1)) and (is_in_debugger() or _last_seen > start)
 
@@ -60,7 +60,7 @@ def despite_pauses(wait: Callable[[], _T]) -> _T:
         try:
             return wait()
         except TimeoutError:
-            if not _has_paused_since(start):
+            if not has_paused_since(start):
                 raise
 
 
