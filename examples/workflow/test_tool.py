@@ -43,8 +43,8 @@ def test_gives_up_after_two_attempts(site, tmp_path):
 def test_dependencies(site, tmp_path):
     tool.campaign(tmp_path)
     prepare, relax, check, report = site.jobs
-    assert relax.dependencies == check.dependencies == [prepare]
-    assert report.dependencies == [relax, check]
+    assert relax.dependencies == check.dependencies == [f"afterok:{prepare}"]
+    assert report.dependencies == [f"afterok:{relax}", f"afterok:{check}"]
 
 
 def test_completed_steps_are_not_repeated(site, tmp_path):

@@ -34,9 +34,10 @@ _PIPELINE = 100
 
 
 class Dependency(str, Generic[_J]):
-    """A dependency of a job, such as ``"afterok:ƒ2oLkTLb"``. It also compares equal to the Job that it names.
+    """A dependency of a job, such as ``"afterok:ƒ2oLkTLb"``.
 
     In a comparison with a string, the job's id may have any encoding. Sets and dicts match only the text as shown.
+    A comparison with a Job raises TypeError, because it could not tell ``afterok`` from ``afterany``.
     ``scheme`` is the part before the colon. ``job`` is the other job, or None for ``begin-time`` and the like.
     """
 
@@ -45,8 +46,13 @@ class Dependency(str, Generic[_J]):
     job: _J | None
 
     def __eq__(self, other: object) -> bool:
+        if hasattr(type(other), "f58"):
+            raise TypeError(
+                f"cannot compare the dependency {self!r} with job {other}, because that would ignore its scheme;"
+                ' compare it with a string such as f"afterok:{job}", or compare its attribute job'
+            )
         if not isinstance(other, str):
-            return self.job is not None and self.job == other
+            return NotImplemented
         scheme, _, value = other.partition(":")
         if self.job is not None and scheme == self.scheme:
             with suppress(ProtocolError):
@@ -240,7 +246,7 @@ class JobDetails(Hinting):
 
     @property
     def dependencies(self) -> list[Dependency[Self]]:
-        """The dependencies with which the job was submitted: ``assert second.dependencies == [first]``."""
+        """The dependencies with which the job was submitted: ``second.dependencies == [f"afterok:{first}"]``."""
         return [self._dependency(each["scheme"], each["value"]) for each in self._system().get("dependencies", ())]
 
     def _dependency(self, scheme: str, value: str) -> Dependency[Self]:

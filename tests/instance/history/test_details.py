@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 import os
 import sys
 from datetime import timedelta
@@ -103,10 +104,10 @@ def test_dependencies():
     for other in (f"afterany:{BIG}", f"afterok:{BIG + 1}", "afterok:", "afterok:no-such-words", str(BIG)):
         assert second.dependencies[0] != other
     assert second.dependencies[2] != f"begin-time:{f58(3700)}"
-    assert [(each == first, each != first, each == second) for each in second.dependencies[:2]] == [
-        (1, 0, 0),
-        (0, 1, 0),
-    ]
+    for dependency in second.dependencies:
+        for compare, pair in product((operator.eq, operator.ne), [(dependency, first), (first, dependency)]):
+            with pytest.raises(TypeError, match='a string such as f"afterok:'):
+                compare(*pair)
     assert [each.job for each in second.dependencies] == [first, None, None, None]
     assert second.dependencies[1] != None  # noqa: E711 - a dependency without a job does not equal None
     assert lines_of(first, second)[-1] == "dependencies: afterok:#1, afterany, begin-time, singleton"

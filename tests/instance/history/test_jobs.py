@@ -40,10 +40,9 @@ def test_jobs_by_any_route_in_order(engine, tmp_path):
         assert (one.nodes, one.tasks, one.cores, one.gpus) == (2, 2, 2, 0)
         assert (one.queue, one.bank, one.time_limit) == ("debug", None, timedelta(minutes=5))
         assert (two.queue, two.bank, two.time_limit) == ("batch", "lab", timedelta(hours=2))
-        assert two.dependencies == [first] == [two.dependencies[0].job]
+        assert [each.job for each in two.dependencies] == [first]
         assert two.dependencies == [f"afterok:{first}"]
-        assert first in two.dependencies
-        assert held not in two.dependencies
+        assert f"afterok:{held}" not in two.dependencies
         assert one.jobspec["attributes"]["system"]["environment"] == one.env
         assert (two.wait(), two.nodes, len(one.hosts), one.jobs) == (0, 1, 2, [])
 
