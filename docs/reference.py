@@ -162,7 +162,7 @@ To filter for one test, class or module, use the marker, as in
 the ini file and the command line apply first, then those of the module, the class and the test.
 
 So that an upgrade cannot fail your suite, ``error`` without a code covers a fixed set of notices. To make any other
-notice an error, name it, as in ``error:table-replaced``.
+notice an error, name it, as in ``error:fresh-ignored``.
 
 {covered}
 Filters may also name these codes of earlier releases, which no longer occur: {retired}.

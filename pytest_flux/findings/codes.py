@@ -24,7 +24,9 @@ _NOT_PORTABLE = "may not pass on a real Flux"
 PEDANTIC_OPTION = "--flux-pedantic"
 GUEST_OPTION = "--flux-role=guest"
 
-RETIRED = frozenset({"enclosing-instance", "isolated", "needs-embedded", "not-isolated"})
+RETIRED = frozenset(
+    {"enclosing-instance", "isolated", "needs-embedded", "not-isolated", "program-left", "table-replaced"}
+)
 """The codes that no longer occur. Filters that name them stay valid, and have no effect."""
 
 COVERED_BY_BARE_ERROR = frozenset(
@@ -227,12 +229,6 @@ CODES = {
         "instance: those of an instance from ``pytest_flux.start()``, and daemons that were started inside "
         "``follow(processes=True)``. ``--flux-keep-programs`` does not prevent any of this.",
     ),
-    "program-left": Code(
-        NOTICE,
-        "programs that are still running",
-        "A suite with ``--flux-environ=session`` has left a program running, which outlives pytest. Set "
-        "``flux_keep_programs = false`` to end such programs.",
-    ),
     "stale-worker": Code(
         NOTICE,
         "pool workers without the test's environment",
@@ -315,13 +311,6 @@ CODES = {
         NOTICE,
         "writes that the sandbox refused",
         "``check()`` has passed, although the sandbox kept a command of the job from changing a file.",
-    ),
-    "table-replaced": Code(
-        NOTICE,
-        "settings of the run that tests have dropped",
-        "The keyword ``conf=`` or ``attrs=`` replaces the whole table of ``flux_conf`` or ``flux_attr``, so the"
-        " instance lacks some keys that the ini file or the command line sets. Repeat the keys that the test "
-        "needs.",
     ),
     "not-examined": Code(
         NOTICE,

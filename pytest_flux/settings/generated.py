@@ -29,8 +29,8 @@ class SettingsFields:
     * ``rundir``: a directory for the sockets (default: a temporary one). A missing directory is created, and removed
       afterwards. Jobs and the KVS are not saved there.
     * ``recovery``: a state directory or dump file to start from; True for the state of the system instance.
-    * ``attrs``: broker attributes by name. The keyword replaces all values of ``--flux-attr``.
-    * ``conf``: the broker's configuration, as nested mappings. The keyword replaces all values of ``--flux-conf``.
+    * ``attrs``: broker attributes by name. They are merged with ``--flux-attr``; None removes one.
+    * ``conf``: the broker's configuration, as nested mappings. It is merged with ``--flux-conf``; None removes a key.
     * ``hosts``: the host names of the brokers, as a hostlist (RFC 29).
     * ``start_mode``: ``all``, or ``leader`` to start only rank 0; ``brokers[rank].start()`` starts the others.
       ``leader`` needs ``personality="system"``.

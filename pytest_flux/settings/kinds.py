@@ -302,8 +302,22 @@ class Repeatable(Kind):
     is_repeatable = True
 
 
+def merge_tables(inherited: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return ``inherited`` with the keys of ``given``, at every depth. A key whose value is None is removed."""
+    merged = dict(inherited)
+    for name, value in given.items():
+        if value is None:
+            merged.pop(name, None)
+        elif isinstance(value, Mapping):
+            below = merged.get(name)
+            merged[name] = merge_tables(below if isinstance(below, Mapping) else {}, value)
+        else:
+            merged[name] = value
+    return merged
+
+
 class Table(Repeatable):
-    """Values by name."""
+    """Values by name. None stands for no value, so that a keyword can remove a key that it would inherit."""
 
     annotation = "Mapping[str, object]"
     metavar = "NAME=VALUE"
@@ -320,7 +334,7 @@ class Table(Repeatable):
     def check(self, value: Any) -> Any:
         if not isinstance(value, Mapping):
             raise ValueError("expected a mapping")
-        return value
+        return merge_tables({}, value)
 
 
 class Configuration(Table):
@@ -350,9 +364,10 @@ class Configuration(Table):
     def check(self, value: Any) -> Any:
         from pytest_flux.protocol.config_names import find_mistake
 
-        if mistake := find_mistake(super().check(value)):
+        table = super().check(value)
+        if mistake := find_mistake(table):
             raise ValueError(mistake)
-        return value
+        return table
 
     def quote(self, name: str, value: object) -> str:
         # The tables can be long, and the error names the wrong key.

@@ -80,7 +80,7 @@ OF_INSTANCE = (
         {},
         "brokers",
         "a broker attribute",
-        doc="broker attributes by name. The keyword replaces all values of ``--flux-attr``",
+        doc="broker attributes by name. They are merged with ``--flux-attr``; None removes one",
         option_name="attr",
     ),
     Setting(
@@ -89,7 +89,7 @@ OF_INSTANCE = (
         {},
         "brokers",
         "a broker configuration value",
-        doc="the broker's configuration, as nested mappings. The keyword replaces all values of ``--flux-conf``",
+        doc="the broker's configuration, as nested mappings. It is merged with ``--flux-conf``; None removes a key",
     ),
     Setting("hosts", kinds.Hostlist(), None, doc="the host names of the brokers, as a hostlist (RFC 29)"),
     Setting(

@@ -313,7 +313,7 @@ class FluxInstanceFactory:
             skip(f"{self._name} cannot start instances, because this run uses the one at {uri}", DETACH)
         keywords = resolve_settings.with_size(size, given)
         running = _occupants(self._pool.everything())
-        settings = resolve_settings.of_node(node, self._config, keywords, running=running)
+        settings = resolve_settings.of_node(node, keywords, running=running)
 
         def wanted_by(test: pytest.Item | None) -> Wanted:
             # A test's markers do not apply to a caller of wider scope, but each bad day needs a new instance.

@@ -1,6 +1,7 @@
 """Find the settings of a test or fixture, and expand lists of values.
 
-Keywords override markers, and markers override the settings of the run.
+Keywords override markers, and markers override the settings of the run. The tables of the run, which may hold the
+limits of a site, are overridden key by key.
 """
 
 from __future__ import annotations
@@ -14,8 +15,9 @@ import pytest
 from pytest_flux.instance import settings as instance_settings
 from pytest_flux.instance.settings import NAMES, Settings, SettingsError
 from pytest_flux.plugin.session.tracebacks import is_plain
-from pytest_flux.plugin.settings import given_settings, marker_order, markers, options, paths, replaced_tables
+from pytest_flux.plugin.settings import given_settings, marker_order, markers, options, paths
 from pytest_flux.settings.conflicts import Conflict
+from pytest_flux.settings.kinds import Table, merge_tables
 from pytest_flux.settings.table import KEYWORDS, OF_INSTANCE, OF_TEST
 from pytest_flux.system.unpatched import os
 
@@ -28,6 +30,7 @@ FRESH = "fresh"
 
 _OF_TEST = tuple(setting.name for setting in OF_TEST)
 _TEST_AXES = tuple(setting.name for setting in OF_TEST if setting.kind.can_parametrize)
+_TABLES = tuple(setting.name for setting in OF_INSTANCE if isinstance(setting.kind, Table))
 _RUN = pytest.StashKey[Settings]()
 
 Given = Mapping[str, Any]
@@ -126,7 +129,7 @@ def check(given: Given, where: str, others: tuple[str, ...], elsewhere: Collecti
 
 def _conflicts_of(given: Given, where: str, others: tuple[str, ...]) -> list[Conflict]:
     try:
-        return instance_settings.conflicts_of(given, where, others)
+        return instance_settings.conflicts_of(_with_tables_of(Settings(), given), where, others)
     except SettingsError as error:
         raise usage(error) from None
 
@@ -169,16 +172,12 @@ def of_request(
     where = node.nodeid or request.fixturename or "session"
     value = markers.without_overridden(getattr(request, "param", None), node)
     parameter = _decode(value, request.fixturename or FIXTURE)
-    wanted = _merge(node, parameter, given, where, running)
-    replaced_tables.report(of_run(request.config), wanted.settings)
-    return wanted
+    return _merge(node, parameter, given, where, running)
 
 
-def of_node(node: Node, config: pytest.Config, given: Given, running: Collection[Settings] = ()) -> Settings:
+def of_node(node: Node, given: Given, running: Collection[Settings] = ()) -> Settings:
     """Like :func:`of_request`, for a call of ``flux_instance_factory`` with the keywords ``given``."""
-    settings = _merge(node, {}, given, node.nodeid, running).settings
-    replaced_tables.report(of_run(config), settings)
-    return settings
+    return _merge(node, {}, given, node.nodeid, running).settings
 
 
 def of_item(item: pytest.Item, fixture: str = FIXTURE, given: Given | None = None) -> Wanted | None:
@@ -199,6 +198,7 @@ def _merge(node: Node, parameter: Given, given: Given, where: str, running: Coll
     own = {**_without(parameter, _TEST_AXES), **given}
     keywords = {**_without(inherited, _OF_TEST), **own}
     of_the_run = of_run(node.config)
+    keywords = _with_tables_of(of_the_run, keywords)
     for setting in OF_INSTANCE:
         name = setting.name
         if name in keywords:
@@ -217,6 +217,12 @@ def _merge(node: Node, parameter: Given, given: Given, where: str, running: Coll
     settings = _update(of_the_run, keywords, where, _OF_TEST)
     is_harmful = settings.restore and _is_harmful(of_test)
     return Wanted(settings, bool(of_test.get(FRESH)) or is_harmful, is_harmful)
+
+
+def _with_tables_of(settings: Settings, given: Given) -> dict[str, Any]:
+    """Complete the tables among some keywords with the keys that ``settings`` have."""
+    tables = [name for name in _TABLES if isinstance(given.get(name), Mapping)]
+    return {**given, **{name: merge_tables(getattr(settings, name), given[name]) for name in tables}}
 
 
 def _without(given: Given, names: Collection[str]) -> dict[str, Any]:

@@ -24,7 +24,7 @@ def resolve(pytester, monkeypatch):
             def test_it(): pass
         """
         [item] = pytester.getmodulecol(source, configargs=arguments).collect()
-        settings = resolve_settings.of_node(item, item.config, dict(call))
+        settings = resolve_settings.of_node(item, dict(call))
         return settings.cores, settings.gpus
 
     return counts

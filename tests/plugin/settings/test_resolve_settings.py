@@ -408,7 +408,7 @@ def test_attributes_and_configuration_of_the_run(run: Run, pytester: pytest.Pyte
             assert flux_instance.getattr("log-stderr-level") == "4"
             assert flux_instance.rpc("config.get") == {"x": {"y": 1, "z": "some text"}, "l": [1, "b"]}
 
-        @pytest.mark.flux(conf={"m": {}})
+        @pytest.mark.flux(conf={"m": {}, "x": None, "l": None})
         def test_marker_wins(flux_instance):
             assert flux_instance.rpc("config.get") == {"m": {}}
     """

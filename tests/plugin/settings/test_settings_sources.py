@@ -3,7 +3,6 @@
 import pytest
 
 from pytest_flux import Settings, SettingsError
-from tests.findings.support import avoids, produces
 
 PRINT_AND_SKIP = """
 import pytest
@@ -174,23 +173,35 @@ def test_a_conftest_that_is_collected_later_can_turn_on_a_feature(pytester, run_
 
 
 @pytest.mark.slow
-@produces("table-replaced")
-@avoids("table-replaced")
-def test_a_notice_names_the_dropped_keys(run):
+def test_tables_are_merged_with_those_of_the_run(run, pytester, engine):
+    pytester.makeini("""
+        [pytest]
+        flux_conf =
+            policy.limits.duration=1h
+            policy.limits.job-size.max.nnodes=1
+        flux_attr = log-level=6
+    """)
     source = """
         import pytest
 
-        @pytest.mark.flux(conf={"a": {"b": 2}}, attrs={})
-        def test_drops(flux_instance): pass
+        def limits(flux):
+            return flux.rpc("config.get").get("policy", {}).get("limits")
 
-        @pytest.mark.flux(conf={"a": {"b": 2, "c": 2}}, findings="error:table-replaced")
-        def test_overrides(flux_instance): pass
+        @pytest.mark.flux(conf={"policy": {"limits": {"duration": "2h"}}}, attrs={"tbon.topo": "kary:1"})
+        def test_overrides(flux_instance):
+            assert limits(flux_instance) == {"duration": "2h", "job-size": {"max": {"nnodes": 1}}}
+            assert [flux_instance.getattr(name) for name in ("log-level", "tbon.topo")] == ["6", "kary:1"]
+
+        @pytest.mark.flux(conf={"policy": {"limits": {"job-size": None}}}, attrs={"log-level": None})
+        def test_removes(flux_instance):
+            assert limits(flux_instance) == {"duration": "1h"}
+            assert flux_instance.getattr("log-level") == "7"
+
+        def test_keywords(flux_instance_factory):
+            assert limits(flux_instance_factory(conf={"ingest": {"batch-count": 1}}))["duration"] == "1h"
+            assert limits(flux_instance_factory(conf={"policy": None})) is None
     """
-    # A bare error filter does not cover this notice.
-    result = run(source, "--flux-conf=a.b=1", "--flux-conf=a.c=1", "--flux-attr=log-level=6", "--flux-findings=error")
-    result.assert_outcomes(passed=2)
-    result.stdout.fnmatch_lines_random(["*flux_conf*drops a.c;*", "*flux_attr*drops log-level;*"])
-    result.stdout.no_fnmatch_line("*test_overrides*")
+    run(source, f"--flux-broker={engine}").assert_outcomes(passed=3)
 
 
 @pytest.mark.slow
@@ -199,18 +210,18 @@ def test_filters_accumulate_with_the_nearest_last(run):
         import pytest
         from pytest_flux.findings import Finding, report
 
-        pytestmark = pytest.mark.flux(findings=["ignore:missed-fault", "error:table-replaced"])
+        pytestmark = pytest.mark.flux(findings=["ignore:missed-fault", "error:fresh-ignored"])
 
         def test_module_overrides_run(): report(Finding("missed-fault", "a"))
 
         @pytest.mark.flux(findings="error:missed-fault")
         class TestClass:
             def test_fails_by_run(self): report(Finding("leaked-state", "b"))
-            def test_fails_by_module(self): report(Finding("table-replaced", "c"))
+            def test_fails_by_module(self): report(Finding("fresh-ignored", "c"))
             def test_fails_by_class(self): report(Finding("missed-fault", "d"))
 
             @pytest.mark.flux(findings=("default",))
-            def test_own(self): report(Finding("table-replaced", "e"))
+            def test_own(self): report(Finding("fresh-ignored", "e"))
     """
     result = run(source, "--flux-findings=error")
     result.assert_outcomes(passed=2, failed=3)
