@@ -6,6 +6,7 @@ import operator
 import os
 import sys
 from datetime import timedelta
+from itertools import product
 
 import pytest
 
