@@ -9,12 +9,14 @@ from __future__ import annotations
 import threading
 import traceback
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from types import CodeType
 
 from pytest_flux import findings
 from pytest_flux.client.control_connection import connect
+from pytest_flux.fault_injection import saved_effects
 from pytest_flux.fault_injection.base import Fault, IdOfJob, ImpossibleFault
 from pytest_flux.fault_injection.journal import Journal
 from pytest_flux.fault_injection.owners import Owners
@@ -84,6 +86,7 @@ class Faults:
         self._has_clock = has_clock(flux)
         self._pause: _Pause | None = None
         self._is_retired = False
+        self._ends_with_run = False
         self._successor: Faults | None = None
 
     def __repr__(self) -> str:
@@ -216,13 +219,23 @@ class Faults:
     def _pause_plan(self) -> None:
         """Internal: cause no faults while the instance is stopped."""
         self._stop_watcher()
+        self._before_stop(saved_effects.undo_before_stop if self._ends_with_run else saved_effects.save_for_restart)
         if self._pause is None:
             self._pause = _Pause(self._virtual_time(), follows_jobs=self._plan.journal is not None)
         self._close_journal()
 
+    def _end_with_run(self) -> None:
+        """Internal: let the next stop undo the faults, although the instance could be restarted."""
+        self._ends_with_run = True
+
+    def _before_stop(self, action: Callable[[Instance, Sequence[Fault]], None]) -> None:
+        if lasting := self._plan.lasting_faults():
+            self._flux.lifecycle.before_saving.append(partial(action, self._flux, lasting))
+
     def _resume_plan(self, highest_jobid: float | None) -> None:
         """Internal: continue with new brokers, which have the jobs up to ``highest_jobid``, or else the same ones."""
         pause, self._pause = self._pause, None
+        self._ends_with_run = False
         if pause is None:
             return
         with self._editing_plan():
@@ -255,6 +268,7 @@ class Faults:
     def _retire(self) -> None:
         """Internal: :meth:`close` for good, so that nothing acts on a later run of the instance."""
         self.close()
+        self._before_stop(saved_effects.undo_before_stop)
         self._plan.abandon()
         self._is_retired = True
 

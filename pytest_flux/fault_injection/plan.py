@@ -217,6 +217,10 @@ class Plan:
             text += f" at {self._instance_time():%Y-%m-%d %H:%M:%S}"
         return text
 
+    def lasting_faults(self) -> list[Fault]:
+        """The faults that are in effect, each bound to its nodes or job."""
+        return [entry.bound for entry in self._lasting]
+
     def end_all(self) -> None:
         """End the faults that are in effect."""
         for entry in list(self._lasting):

@@ -55,6 +55,8 @@ class _Run(Protocol):
 
 
 class _Lifecycle(Protocol):
+    before_saving: list[Callable[[], None]]
+
     @property
     def run(self) -> _Run: ...
     @property
@@ -63,6 +65,7 @@ class _Lifecycle(Protocol):
     def can_be_restored(self) -> bool: ...
     @property
     def selection(self) -> Selection | None: ...
+    def engine(self) -> str | None: ...
     def close_connection(self) -> None: ...
 
 

@@ -188,6 +188,8 @@ class FluxInstance(Hinting):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        if (faults := self.lifecycle.use.faults) is not None:
+            faults._end_with_run()
         self._check_and_stop(sys._getframe(1).f_code if error is None else None)
 
     @property

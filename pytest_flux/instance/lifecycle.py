@@ -26,7 +26,7 @@ from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.feature_support import stand_in_list
 from pytest_flux.findings.log import FindingLog
-from pytest_flux.instance import started_by
+from pytest_flux.instance import restart, started_by
 from pytest_flux.instance.broker_run import BrokerRun
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
@@ -38,6 +38,7 @@ from pytest_flux.instance.preparation import Preparation, prepare
 from pytest_flux.instance.recovery import recovery_advice
 from pytest_flux.instance.settings import Settings
 from pytest_flux.instance.use import Use
+from pytest_flux.launcher.saved_state import is_restart
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.ownership.rule import STARTED_BY
 from pytest_flux.protocol.fluid import write_ascii
@@ -97,6 +98,9 @@ class Lifecycle:
         self.history = self._make_history()
         self.epoch = Epoch()
         self._has_run = False
+        self._is_restart = False
+        # What an orderly stop of this run must do first, if the instance saves its state.
+        self.before_saving: list[Callable[[], None]] = []
 
         # The source of the mark for new programs, if a test or fixture owns them.
         self.started_by: Callable[[], started_by.Mark] | None = None
@@ -127,8 +131,11 @@ class Lifecycle:
     def begin(self) -> None:
         """Start a new run without waiting for it. Raises InstanceError."""
         self.run = self._make_run(InstanceLog() if self.run.output.is_closed else self.run.output)
+        self.before_saving = []
         try:
-            self.run.launch(self._prepare(), self._lifeline)
+            preparation = self._prepare()
+            self._is_restart = is_restart(preparation.spec)
+            self.run.launch(preparation, self._lifeline)
         except (LaunchError, OSError) as error:
             raise self._failure(str(error)) from None
         except BaseException:
@@ -162,6 +169,8 @@ class Lifecycle:
         try:
             self.run.wait_running(keep=self.keep, on_boot=self.use.resume_programs)
             if not self.run.has_started:
+                if self._is_restart:
+                    restart.settle(self.run, keeps_faults=self.use.faults is not None)
                 self._begin_epoch()
         except LaunchError as error:
             self._disconnect()
@@ -233,6 +242,9 @@ class Lifecycle:
 
     def _begin_stop(self, *, is_patient: bool) -> None:
         self._disconnect()
+        actions, self.before_saving = self.before_saving, []
+        if actions and self.pid is not None and self.may_respond:
+            restart.prepare_saving(self.run, actions)
         if self.started_by is None and self.pid is not None and self.is_running:
             started_by.report_daemons(self.rundir)
         self.run.begin_stop(is_patient=is_patient)

@@ -17,6 +17,7 @@ from pytest_flux.instance.settings import CORES_OF_PERSONALITY, Settings, Settin
 from pytest_flux.launcher.broker_options import parse_attributes
 from pytest_flux.launcher.engine import find_engine, system_sockets
 from pytest_flux.launcher.requirements import falls_back
+from pytest_flux.launcher.saved_state import is_restart
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.record import NamedTuple
@@ -112,9 +113,8 @@ def prepare(
         spec = _with_attributes(spec, {"hostlist": spec.hosts})
     # Without counts, the personality "job" makes up its resources. The others discover none.
     discovers = settings.personality == "full" or (settings.personality == "job" and spec.has_counts)
-    has_saved_state = any(setting.startswith(("statedir=", "content.restore=")) for setting in spec.setattrs)
-    if discovers and (spec.hosts is not None or has_saved_state):
-        spec = spec._replace(wants_named_nodes=True)
+    if discovers:
+        spec = spec._replace(wants_named_nodes=spec.hosts is not None, wants_saved_nodes=is_restart(spec))
     if trace:
         spec = spec._replace(verbose=2)
     if settings.rundir is not None:

@@ -88,7 +88,7 @@ def with_conf_file(spec: LaunchSpec, engine: Engine, rundir: str | None) -> Laun
         from pytest_flux.launcher.bootstrap_config import with_generated_table
 
         spec = with_generated_table(spec, engine, rundir)
-    if spec.wants_saved_nodes or spec.wants_named_nodes:
+    if spec.wants_saved_nodes:
         from pytest_flux.launcher.saved_nodes import with_saved_nodes
 
         spec = with_saved_nodes(spec, engine)
