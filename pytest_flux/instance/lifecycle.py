@@ -14,6 +14,7 @@ is replaced instead of reset:
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -95,6 +96,7 @@ class Lifecycle:
 
         self.run = self._make_run(output or InstanceLog())
         self.use = Use()
+        self._highest_saved: float = 0
         self.history = self._make_history()
         self.epoch = Epoch()
         self._has_run = False
@@ -115,6 +117,7 @@ class Lifecycle:
     def _make_history(self) -> History:
         history = History(lambda: self.client, lambda: [program.name for program in self.use.programs])
         history.find_sandbox = lambda: self.run.sandbox
+        history.highest_saved = self._highest_saved
         history.late_stand_ins = self._late_stand_ins
         history.watches_scripts = lambda: self.settings.watch_scripts
         history.judged = Judged(leader_restarts=self.run.leader_restarts)
@@ -186,11 +189,18 @@ class Lifecycle:
             findings.report(findings.Finding("site-count", f"cluster: {note}"))
 
     def _begin_epoch(self) -> None:
-        # The first run needs no request, because no Job is older than it.
+        # Most first runs need no request, because no job is older than they are.
+        highest = self.run.highest_jobid() if self._has_run or self._has_saved_state() else 0
+        # The id is infinite without a job manager. If the test loads one, the times tell saved jobs from new ones.
+        self._highest_saved = highest if math.isfinite(highest) else 0
         if self._has_run:
-            self.epoch = Epoch(self.run.highest_jobid(), self.epoch)
-            self.use.note_restart(self.epoch.floor)
+            self.epoch = Epoch(highest, self.epoch)
+            self.use.note_restart(highest)
         self._has_run = True
+
+    def _has_saved_state(self) -> bool:
+        settings = self.settings
+        return bool(settings.recovery or settings.statedir or settings.attrs.keys() & {"statedir", "content.restore"})
 
     def _enter_run(self, highest_jobid: float | None) -> None:
         """Begin the records of a run that has just started. If it was running already, keep them.
