@@ -209,7 +209,7 @@ class AsyncJob(Hinting):
         self,
         timeout: Timeout | None = None,
         *,
-        strict: bool = False,
+        strict: bool | None = None,
         ignore: str | re.Pattern[str] | Iterable[str | re.Pattern[str]] = (),
     ) -> None:
         """Wait for the job to finish, and raise JobFailed unless it and everything inside it have succeeded."""
