@@ -132,3 +132,25 @@ def test_a_stand_in_for_a_path_wins_in_a_sandbox(site, monkeypatch):
     with pytest_flux.start(cluster=site, sandbox="/p/bin") as flux:
         flux.program("/p/bin/ssh", stdout="stand-in")
         assert flux.run("ssh n1.invalid true").stdout == "stand-in"
+
+
+@pytest.mark.slow
+def test_a_test_is_protected_without_environ(pytester, run_pytest, calls, site):
+    pytester.makepyfile(
+        f"""
+        import subprocess, pytest
+
+        @pytest.fixture
+        def tools(monkeypatch):
+            monkeypatch.setenv("PATH", {str(calls.with_name("bin"))!r}, prepend=":")
+
+        @pytest.mark.flux(cluster={str(site)!r})
+        def test_site(tools, flux_instance):
+            assert subprocess.call(["ssh", "n1.invalid"]) == 255
+
+        def test_later():
+            assert subprocess.call(["ssh", "n2.invalid"]) == 7
+        """
+    )
+    run_pytest().assert_outcomes(passed=2)
+    assert calls.read_text() == "ssh n2.invalid\n"
