@@ -219,15 +219,16 @@ def test_holds_that_overlap(urgencies, others, is_redundant, restored):
     ],
 )
 def test_a_queue_that_only_looks_stopped_is_stopped(kind, status, closes):
-    flux = Instance()
-    flux.rpc.return_value = status
+    flux = mock.Mock()
+    flux.client.rpc.return_value.get.return_value = status
     kind().begin(flux)
-    assert (flux.rpc.call_args.args[1].get("reason") == REASON) == closes
+    assert (flux.client.rpc.call_args.args[1].get("reason") == REASON) == closes
 
 
 @pytest.mark.parametrize("fault", [refuse(), lose(job=1)], ids=repr)
 def test_a_missing_service_is_noticed_in_advance(fault):
     flux = mock.Mock(**{"rpc.side_effect": pytest_flux.FluxError(errno.ENOSYS)})
+    flux.client.rpc = flux.rpc
     with pytest.raises(pytest_flux.FluxError):
         fault.validate(flux)
 
