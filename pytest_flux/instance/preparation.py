@@ -16,6 +16,7 @@ from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.instance.settings import CORES_OF_PERSONALITY, Settings, SettingsError, check_counts
 from pytest_flux.launcher.broker_options import parse_attributes
 from pytest_flux.launcher.engine import find_engine, system_sockets
+from pytest_flux.launcher.named_directories import with_kept_directories
 from pytest_flux.launcher.requirements import falls_back
 from pytest_flux.launcher.saved_state import is_restart
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
@@ -91,7 +92,7 @@ def prepare(
     check_counts(settings)
     if settings.statedir is not None:
         _make_statedir(os.fspath(settings.statedir))
-    spec, directory = settings.spec(), None
+    spec, directory = with_kept_directories(settings.spec()), None
     environ = dict(environ)
     # Inside environ(), this variable would put our rundir into that of the other instance, which may stop first.
     environ.pop("FLUX_START_URI", None)
@@ -150,7 +151,7 @@ def prepare(
 
 
 def _make_statedir(path: str) -> None:
-    """Create the directory here, because a broker removes a statedir that it has created."""
+    """Create the directory with its parents, which a broker does not do."""
     try:
         os.makedirs(path, mode=0o700, exist_ok=True)
     except OSError as error:

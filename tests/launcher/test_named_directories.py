@@ -49,7 +49,7 @@ def test_new_statedir_is_removed_on_request(short_path):
 
 @pytest.mark.slow
 def test_start_keeps_new_directories(engine, short_path):
-    with pytest_flux.start(broker=engine, rundir=short_path / "r", statedir=short_path / "s") as flux:
+    with pytest_flux.start(broker=engine, rundir=short_path / "r", attrs={"statedir": str(short_path / "s")}) as flux:
         flux.submit("touch r/result s/result", cwd=short_path).check()
     assert os.listdir(short_path / "r") == ["result"]
     assert (short_path / "s/result").exists()
