@@ -235,8 +235,9 @@ Lenient and reported
 --------------------
 
 If a test relies on one of these differences, the terminal summary names the test and describes the difference.
-`Pedantic mode <pedantic.rst>`_ removes `nearly all <limits.rst#pedantic-mode>`_ of them, and also exposes the races
-that embedded brokers hide by responding sooner than flux-core.
+The test passes, because a correct test may do the same. `Pedantic mode <pedantic.rst>`_ rejects
+`some <limits.rst#pedantic-mode>`_ of them, and also exposes the races that embedded brokers hide by responding sooner
+than flux-core.
 
 {lenient}
 Ignored settings

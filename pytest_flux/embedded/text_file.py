@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.text import decode_text, encoding_of
+from pytest_flux.protocol.text import decode_plain_text
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
@@ -16,28 +16,17 @@ if TYPE_CHECKING:
 def read_text(path: str | os.PathLike[str]) -> str:
     """The text of a file. Raises OSError, ProtocolError."""
     with open(path, "rb") as file:
-        return checked_text(file.read(), os.fspath(path))
+        return decode_plain_text(file.read(), os.fspath(path))
 
 
 def read_stdin() -> str:
     """The text on standard input. Raises OSError, ProtocolError."""
-    return checked_text(sys.stdin.buffer.read(), "stdin")
+    return decode_plain_text(sys.stdin.buffer.read(), "stdin")
 
 
 def read_input(path: str) -> str:
     """The text of a file, or on standard input for ``-``. Raises OSError, ProtocolError."""
     return read_stdin() if path == "-" else read_text(path)
-
-
-def checked_text(data: bytes, name: str) -> str:
-    """Decode the text of a file. Print a note to stderr if flux-core cannot read it, or reads it differently."""
-    text = decode_text(data, name)
-    if encoding_of(data) != "utf-8":
-        from pytest_flux import pedantic
-
-        pedantic.check("files are read as people save them", path=name)
-        note(name, "it starts with a byte order mark, which flux-core reads as text: save it as UTF-8 without one")
-    return text
 
 
 def note(name: str, text: str) -> None:

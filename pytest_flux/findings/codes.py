@@ -25,7 +25,18 @@ PEDANTIC_OPTION = "--flux-pedantic"
 GUEST_OPTION = "--flux-role=guest"
 
 RETIRED = frozenset(
-    {"enclosing-instance", "isolated", "needs-embedded", "not-isolated", "program-left", "table-replaced"}
+    {
+        "arguments-not-portable",
+        "beyond-personality",
+        "config-not-portable",
+        "module-left-loaded",
+        "enclosing-instance",
+        "isolated",
+        "needs-embedded",
+        "not-isolated",
+        "program-left",
+        "table-replaced",
+    }
 )
 """The codes that no longer occur. Filters that name them stay valid, and have no effect."""
 
@@ -64,39 +75,16 @@ CODES = {
     "not-portable": _leniency(
         "The embedded broker has accepted something that flux-core rejects or handles differently.",
     ),
-    "wait-cut-short": _leniency(
-        "A command such as ``flux submit --wait`` has failed because it lost its broker. flux-core's command `exits "
-        "as if its jobs had finished <faults.rst#outages>`_, usually with 0.",
-    ),
-    "beyond-personality": _leniency(
-        "The test has used a service of the embedded broker that flux-core does not load with its ``personality``.",
-    ),
-    "module-left-loaded": _leniency(
-        "A custom broker module was still loaded when its instance stopped. flux-core then exits with an error.",
-    ),
     "step-too-long": _leniency(
-        "A step has requested all the time that its batch job or allocation has left. That fits only on a virtual "
-        "clock. flux-core rejects the step, because some of that time passes before the request arrives.",
+        "A step has requested all but a fraction of a second of the time that its batch job or allocation has left. "
+        "flux-core may reject the step, because some of that time passes before the request arrives.",
     ),
     "job-not-portable": _leniency(
-        "A job, or a command about jobs, has worked only because embedded brokers are lenient. Examples are a "
-        "repeated dependency, and a nested instance whose command has a space in its path.",
-    ),
-    "config-not-portable": _leniency(
-        "A configuration has worked only because embedded brokers are lenient. Examples are a setting that flux-core "
-        "reads only at its start, and a core that ``resource.config`` lists twice.",
-    ),
-    "arguments-not-portable": _leniency(
-        "flux-core reads the arguments of a command differently: ``--`` before the script of ``flux batch``, or "
-        "doubled braces in an output format.",
+        "A bulk submission has used ``--resources-shape`` or ``--resources-json``, which flux-core ignores there.",
     ),
     "output-file-shared": _leniency(
-        "A job's output file had another writer, such as a job with the same ``--output``. On flux-core, they "
+        "Jobs had the same ``--output`` file, and one of them had several nodes. On flux-core, they "
         "overwrite each other's lines. This is harmless if nothing reads the file.",
-    ),
-    "input-not-buffered": _leniency(
-        "A job got input from a pipe that was still open. Without ``--unbuffered``, flux-core holds such input back. "
-        "This is harmless unless the writer waits for the job to react.",
     ),
     "site-setting": Code(
         NOTICE,
@@ -365,6 +353,13 @@ CODES = {
     "flux-pitfall": _cause(
         "A command or broker has behaved as flux-core does, in a way that often surprises. For example, ``--`` "
         "before the script of ``flux batch`` shifts the script's arguments, and a repeated dependency fails its job."
+    ),
+    "wait-cut-short": _cause(
+        "A command such as ``flux submit --wait`` has lost its broker. As on flux-core, it has `exited with 0 "
+        "<faults.rst#outages>`_, as if its jobs had finished."
+    ),
+    "input-not-buffered": _cause(
+        "Input for a job has been held back, because its pipe is still open and the command lacks ``--unbuffered``."
     ),
     "race-lost": _cause(
         "`Pedantic mode <pedantic.rst>`_ has failed a request that came too early, or given it an outdated answer."

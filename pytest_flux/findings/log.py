@@ -18,9 +18,8 @@ from pytest_flux.system.unpatched import _thread, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Mapping
 
-_FINAL = "-final-"
 _MAX_FACT = 2000
 _LOST = Finding(
     "records-lost",
@@ -51,15 +50,6 @@ def record(finding: Finding, environ: Mapping[str, str] | None = None) -> bool:
     environ = os.environ if environ is None else environ
     uri = instance_uri(environ)
     return append(path_of(environ, uri), finding) if uri else False
-
-
-def set_final(path: str, rank: int, final: Sequence[Finding]) -> None:
-    """Replace the findings of a broker that apply only if its instance is stopped in its present state."""
-    own = f"{path}{_FINAL}{rank}"
-    with suppress(OSError):
-        line_log.remove(own)
-    for finding in final:
-        append(own, finding, create=True)
 
 
 def read_file(path: str) -> list[Finding]:
@@ -135,16 +125,6 @@ class FindingLog:
             if self._is_exclusive:
                 with suppress(OSError):
                     line_log.remove(self._path)
-                with suppress(OSError):
-                    self._take_final()
-
-    def _take_final(self) -> None:
-        directory = os.path.dirname(self._path)
-        for path in sorted(f"{directory}/{name}" for name in os.listdir(directory)):
-            if path.startswith(self._path + _FINAL):
-                for finding in read_file(path):
-                    self.add(finding)
-                os.unlink(path)
 
 
 _open_logs: list[FindingLog] = []

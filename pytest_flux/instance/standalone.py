@@ -19,17 +19,6 @@ if TYPE_CHECKING:
 
     from pytest_flux.instance.settings import SettingsKeywords
 
-_LENIENCIES = (
-    "not-portable",
-    "beyond-personality",
-    "module-left-loaded",
-    "step-too-long",
-    "job-not-portable",
-    "config-not-portable",
-    "arguments-not-portable",
-    "output-file-shared",
-    "input-not-buffered",
-)
 _PASS = "pytest_flux.start() ignores pytest's options, so pass it"
 
 
@@ -40,7 +29,7 @@ class StandaloneLifecycle(Lifecycle):
         """Start the instance without waiting for it. Raises InstanceError."""
         remedies = {"needs-owner": f"{_PASS} role='guest'"}
         if not (self.settings.pedantic or pedantic.is_enabled()):
-            remedies |= dict.fromkeys(_LENIENCIES, f"{_PASS} pedantic=True")
+            remedies["not-portable"] = f"{_PASS} pedantic=True"
         self.findings.remedies = remedies
         _running.add(self)
         super().begin()

@@ -1,14 +1,12 @@
-"""Report the behaviour that embedded brokers allow and flux-core does not, or remove it (pedantic mode).
+"""Report the behaviour that embedded brokers cannot copy from flux-core, or reject it (pedantic mode).
 
-Brokers and commands call :func:`check` or :func:`tolerate` wherever they are about to be more forgiving than
-flux-core. By default the leniency is reported and the operation continues. In pedantic mode it fails, or behaves as
-it does in flux-core. The races that pedantic mode exposes are in ``embedded/broker/races/``.
+Where we are certain of flux-core's behaviour, it is the only one, and this package is not involved. Where a correct
+test and a wrong one look alike, brokers and commands call :func:`mention`, :func:`check` or :func:`tolerate`. By
+default, all of them give a notice, and the operation continues. The races are in ``embedded/broker/races/``.
 
 * ``leniencies``: the catalogue of messages. ``ignored``: the settings and jobspecs that are checked.
-* ``jobspec_types``: nulls and other values of the wrong type in a jobspec.
 * ``reporter``: how a report reaches a broker, which makes a finding of it.
-* ``stdio``: sockets instead of pipes. ``stream_paths``: the commands that depend on pipes.
-* ``site_version``: the command lines of a site with an older release.
+* ``site_version``: the command lines and behaviour of the release that a site declares.
 
 As with the ``warnings`` module, the state is per process, because the call sites are spread over all subsystems and
 each process is one broker or one command. Every broker imports this file, so it imports the others on demand.
@@ -44,10 +42,8 @@ def is_enabled() -> bool:
 
 def check(name: str, **values: object) -> None:
     """Report the leniency ``name``, whose message contains ``values``. In pedantic mode, raise FluxError instead."""
-    from pytest_flux.pedantic.leniencies import LENIENCIES, code_of, is_adopted
+    from pytest_flux.pedantic.leniencies import LENIENCIES, code_of
 
-    if is_adopted(name):
-        return
     errnum, template = LENIENCIES[name]
     text = template.format(**values)
     if not allows(text, code_of(name)):

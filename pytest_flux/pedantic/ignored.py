@@ -1,4 +1,4 @@
-"""Find the settings and jobspec contents that flux-core treats differently.
+"""Find the settings and jobspec contents that flux-core honours, and embedded brokers do not.
 
 The tables cover flux-environment(7), flux-broker-attributes(7), flux-config(5) and flux-shell-options(7). Remove a
 line when embedded brokers start to honour the setting. Unknown tables and shell options are left alone, because they
@@ -7,6 +7,8 @@ may belong to a module or a plugin.
 
 from __future__ import annotations
 
+import errno
+
 from pytest_flux import pedantic
 from pytest_flux.environment import topology
 from pytest_flux.environment.child_environment import is_in_any_installation
@@ -14,13 +16,13 @@ from pytest_flux.environment.login_shell import kept_directories
 from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.feature_support.stand_in_list import SHELL_RC
 from pytest_flux.protocol import schedulers
-from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Mapping
     from typing import Any
 
 _SYSTEMD = "uses it to run jobs under systemd"
@@ -93,8 +95,6 @@ _HONOURED = {
 }
 """Values that are defaults, or that describe what embedded brokers do anyway."""
 
-_STREAM_PREFIXES = ("/dev/std", "/dev/fd/", "/proc/self/fd/", "/proc/$$/fd/")
-
 
 def check_start(get_attribute: Callable[[str], str | None], config: Mapping[str, Any]) -> None:
     """Check the settings with which an instance starts. Raises FluxError in pedantic mode."""
@@ -111,9 +111,6 @@ def check_start(get_attribute: Callable[[str], str | None], config: Mapping[str,
     if not os.environ.get(schedulers.VARIABLE):
         for name in dict.fromkeys(schedulers.OPTIONS_VARIABLES.values()):
             _check_setting(name, os.environ.get(name), "passes it to an installed Fluxion, so set scheduler=fluxion")
-    shell = os.environ.get("SHELL", "")
-    if shell.startswith("/") and not os.path.exists(shell):
-        pedantic.check("a start without a shell", shell=shell)
 
 
 def _without_stand_ins(name: str, environ: Mapping[str, str]) -> str:
@@ -146,26 +143,6 @@ def check_config(config: Mapping[str, Any], before: Mapping[str, Any]) -> None:
         path = key.split(".")
         if (value := value_at(config, *path)) != value_at(before, *path):
             _check_setting(key, value, effect)
-    queues = config.get("queues")
-    if isinstance(queues, dict) and queues != before.get("queues"):
-        for name, table in queues.items():
-            if isinstance(table, dict) and "parent" in table:
-                pedantic.check("virtual queues", queue=name)
-    entries = value_at(config, "resource", "config")
-    if entries and entries != value_at(before, "resource", "config"):
-        _check_resource_entries(entries)
-
-
-def _check_resource_entries(entries: object) -> None:
-    from pytest_flux.protocol.resource_set import find_host_with_repeats
-
-    try:
-        host = find_host_with_repeats(entries)
-    except ProtocolError:
-        # The resource module reports malformed entries.
-        return
-    if host is not None:
-        pedantic.check("resources may be configured twice", host=host)
 
 
 def _check_setting(name: str, value: object, effect: str) -> None:
@@ -186,77 +163,32 @@ def report_setting(setting: str, effect: str) -> None:
         pedantic.report(LENIENCIES["ignored settings"][1].format(setting=setting, effect=effect))
 
 
-def check_job(system: Mapping[str, Any], encoded: bytes, environment: object) -> None:
-    """Check a job that is being submitted. Raises FluxError in pedantic mode.
+def check_job(system: Mapping[str, Any], environment: object) -> None:
+    """Check the ``system`` attributes and the ``environment`` of a job that is being submitted.
 
-    ``system`` are its system attributes and ``encoded`` is its jobspec as JSON, both without the ``environment``.
+    Raises FluxError in pedantic mode.
     """
-    if "batch" in system:
-        pedantic.check("system.batch is not read")
     if options := value_at(system, "shell", "options"):
         _check_shell_options(options)
-    if any(prefix.encode() in encoded for prefix in _STREAM_PREFIXES):
-        from pytest_flux.pedantic.stream_paths import opened_by_job
-
-        _report_streams(opened_by_job(encoded))
-        _report_files(options)
-    if not encoded.isascii():
-        _check_utf8(encoded.decode("utf-8", "surrogatepass"))
-    if isinstance(environment, dict):
-        _check_environment(environment)
-
-
-def check_hosts(constraint: object, hosts: Collection[str]) -> None:
-    """Check a constraint in an instance whose nodes are named after ``--test-hosts``. Raises FluxError."""
-    terms = [constraint]
-    while terms:
-        term = terms.pop()
-        if not isinstance(term, dict):
-            continue
-        for operator, values in term.items():
-            if not isinstance(values, list):
-                continue
-            for value in values:
-                if not isinstance(value, str):
-                    terms.append(value)
-                elif operator == "hostlist" or (operator == "properties" and value.removeprefix("^") in hosts):
-                    pedantic.check("hosts of --test-hosts can be required", hosts=value[:80])
-                    return
+    name = "FLUX_SHELL_RC_PATH"
+    if isinstance(environment, dict) and name in environment:
+        _check_setting(name, _without_stand_ins(name, environment), _SHELL_RC)
 
 
 def check_overwrite(key: str, exists: Callable[[str], bool]) -> None:
-    """Check a KVS key below ``job.`` that a client is writing. Raises FluxError in pedantic mode.
+    """Check a KVS key below ``job.`` that a client is writing. Raises FluxError.
 
     New keys are fine: flux-core's job modules write them after `flux jobtap load` has replaced ours.
     """
     # The keys of a job are job.XXXX.XXXX.XXXX.XXXX.NAME (RFC 16).
     name = key.split(".", 5)[5:]
     if name == ["J"] and exists(key):
-        pedantic.check("J is read after a restart only", key=key)
-    elif name == ["eventlog"] and exists(key):
-        pedantic.check("event logs come in few pieces", key=key)
-
-
-def check_command(command: Sequence[str]) -> None:
-    """Report a command that opens a path such as /dev/stderr. In pedantic mode, opening it will fail."""
-    if any(prefix in word for word in command for prefix in _STREAM_PREFIXES):
-        from pytest_flux.pedantic.stream_paths import opened_by_command
-
-        _report_streams(opened_by_command(command))
-
-
-def _report_streams(paths: Iterable[str]) -> None:
-    for path in dict.fromkeys(paths):
-        pedantic.tolerate("standard streams are pipes", path=path)
-
-
-def _report_files(options: object) -> None:
-    """Report input and output files that are standard streams, even if the job never starts."""
-    from pytest_flux.pedantic.stdio import shell_may_open
-
-    for stream in (("input", "stdin"), ("output", "stdout"), ("output", "stderr")):
-        if isinstance(path := value_at(options, *stream, "path"), str):
-            shell_may_open(path)
+        text = (
+            f"embedded brokers cannot replace {key}, a job's signed jobspec; use `flux update`, or submit a new job"
+        )
+        raise FluxError(errno.ENOTSUP, text)
+    if name == ["eventlog"] and exists(key):
+        pedantic.mention("event logs come in few pieces", key=key)
 
 
 def _check_shell_options(options: object) -> None:
@@ -272,28 +204,3 @@ def _check_shell_options(options: object) -> None:
         if name in _PMI_PLUGINS:
             # Not an error in pedantic mode: flux-core ignores the name too, unless the site has installed the plugin.
             report_setting(f"the shell option pmi={name}", "uses that plugin where it is installed")
-
-
-def _check_environment(environment: dict[str, Any]) -> None:
-    name = "FLUX_SHELL_RC_PATH"
-    if name in environment:
-        _check_setting(name, _without_stand_ins(name, environment), _SHELL_RC)
-    try:
-        # This runs for every job, and joining is the fastest way to inspect all values.
-        text = "".join(environment.values())
-    except TypeError:
-        for name, value in environment.items():
-            if not isinstance(value, str) and not pedantic.tolerate(
-                "numbers in the environment", variable=name, value=value
-            ):
-                environment[name] = "(null)"
-    else:
-        if not text.isascii():
-            _check_utf8(text)
-
-
-def _check_utf8(text: str) -> None:
-    try:
-        text.encode()
-    except UnicodeEncodeError:
-        pedantic.check("jobs may have bytes that are not UTF-8")

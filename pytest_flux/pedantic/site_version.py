@@ -1,12 +1,15 @@
-"""The command lines of the flux-core release that a site declares (``pytest-flux.flux-version``).
+"""The command lines and behaviour of the flux-core release that a site declares (``pytest-flux.flux-version``).
 
 ``tests/pedantic/test_site_version.py`` compares this module with flux-core's tags, from 0.69 on.
 """
 
 from __future__ import annotations
 
+import errno
+
 from pytest_flux import pedantic
 from pytest_flux.environment import site_environ
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.release import parse_release
 
 TYPE_CHECKING = False
@@ -35,30 +38,32 @@ ADDED = {
 FIRST_WITHOUT_ABBREVIATIONS = "0.87"
 
 
-def _predates(release: str) -> bool:
+def predates(release: str) -> bool:
+    """Whether the site's release is older than ``release``."""
     return parse_release(site_environ.version()) < parse_release(release)
 
 
 def accepts_abbreviations() -> bool:
     """Whether the site's Python commands accept a unique prefix of a long option."""
-    return _predates(FIRST_WITHOUT_ABBREVIATIONS)
+    return predates(FIRST_WITHOUT_ABBREVIATIONS)
 
 
 def buffers_input() -> bool:
     """Whether the site's `flux job attach` holds back complete lines from a pipe."""
-    return not _predates("0.87")
+    return not predates("0.87")
 
 
 def lacks(feature: str) -> bool:
     """Whether the site's release is too old for a feature, written as in ADDED."""
-    return feature in ADDED and _predates(ADDED[feature])
+    return feature in ADDED and predates(ADDED[feature])
 
 
 def check_features(features: Iterable[str]) -> None:
-    """Report the features that the site's release lacks. Raises FluxError in pedantic mode."""
-    for feature in filter(lacks, features):
-        values = {"feature": feature, "added": ADDED[feature], "version": site_environ.version()}
-        pedantic.check("features of later releases", **values)
+    """Raise FluxError if the site's release lacks one of the features."""
+    for feature in features:
+        if lacks(feature):
+            text = f"{feature} needs flux-core {ADDED[feature]}, but the site has {site_environ.version()}"
+            raise FluxError(errno.EINVAL, text)
 
 
 def report_ambiguous_argument(word: str) -> None:

@@ -55,7 +55,7 @@ def decode_text(data: bytes, name: str) -> str:
 
 
 def decode_plain_text(data: bytes, name: str) -> str:
-    """As :func:`decode_text`, for files that a broker reads. A byte order mark is refused."""
+    """As :func:`decode_text`, for files that Flux's brokers and commands read. A byte order mark is refused."""
     if encoding_of(data) != "utf-8":
         raise ProtocolError(f"{name}: it begins with a byte order mark: save it as UTF-8 without one")
     return decode_text(data, name)

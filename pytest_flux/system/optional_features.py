@@ -122,15 +122,6 @@ def room_for_writing(descriptor: int) -> int:
     return max(1, min(select.PIPE_BUF, size - waiting))
 
 
-def has_no_writer(descriptor: int) -> bool:
-    """Whether the writers of a pipe or socket have closed it, even if it still has data."""
-    # A socket that was only shut down for writing has an event of its own, on Linux.
-    events = select.POLLHUP | getattr(select, "POLLRDHUP", 0)
-    poll = select.poll()
-    poll.register(descriptor, select.POLLIN | events)
-    return any(found & events for _, found in poll.poll(0))
-
-
 def terminals_hang_up() -> bool:
     """Whether the reader of a pseudo-terminal is told when no process has the other end open any more."""
     leader, follower = os.openpty()

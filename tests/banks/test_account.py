@@ -57,19 +57,15 @@ def test_query(query, tmp_path, monkeypatch, capfd):
     assert [main(["account", *shlex.split(query)]), *capfd.readouterr()] == recorded[query]
 
 
-@pytest.mark.parametrize("pedantic", [False, True])
-def test_refusals(pedantic):
+def test_refusals():
     conf = {"banks": {"lab": {"default": True}}}
-    with pytest_flux.start(broker="embedded", role="guest", conf=conf, pedantic=pedantic) as site:
+    with pytest_flux.start(broker="embedded", role="guest", conf=conf) as site:
         assert "requires owner credentials" in site.run("flux account add-bank --parent-bank=root x 1").stderr
         assert "needs flux-accounting" in site.owner.run("flux account add-bank x 1").stderr
         assert "needs flux-accounting" in site.run("flux account view-job-records").stderr
-        if pedantic:
-            with pytest.raises(OSError, match="no attribute 'format'"):
-                site.rpc("accounting.list_banks", {})
-        else:
-            assert "lab" in site.rpc("accounting.list_banks", {})["list_banks"]
-            assert 'lacks "format"' in site.log
+        with pytest.raises(OSError, match="no attribute 'format'"):
+            site.rpc("accounting.list_banks", {})
+        assert "lab" in site.rpc("accounting.list_banks", {"format": ""})["list_banks"]
 
 
 def record(command, *, check=False):

@@ -19,7 +19,6 @@ from pytest_flux.protocol.job_state import FLAG_WAITABLE
 
 # Fixtures of the commands' tests: an instance of four brokers of either engine.
 from tests.embedded.commands.jobs.conftest import instance, uri
-from tests.parity.differences import differs
 
 __all__ = ["instance", "uri"]
 
@@ -48,14 +47,11 @@ def test_the_limit_of_the_handle_holds_for_jobs(uri: str) -> None:
         flux.jobs.cancel(job)
 
 
-def test_arguments_that_are_not_utf8(uri: str, request: pytest.FixtureRequest) -> None:
+def test_arguments_that_are_not_utf8(uri: str) -> None:
     with Flux(uri) as flux:
         spec = from_command(["echo", os.fsdecode(b"\xff")])
-        if differs(request.node.callspec.params["instance"], "jobs may have bytes that are not UTF-8"):
-            assert flux.jobs.output(flux.jobs.submit(spec), WAIT).stdout == b"\xff\n"
-        else:
-            with pytest.raises(FluxError, match="unable to decode byte"):
-                flux.jobs.submit(spec)
+        with pytest.raises(FluxError, match="jobspec: invalid JSON"):
+            flux.jobs.submit(spec)
 
 
 def test_control(uri: str) -> None:

@@ -99,9 +99,6 @@ def test_case_is_as_recorded(case: dict[str, Any], engine: str, tmp_path: Path) 
     if case["id"] in DIFFERENCES:
         expected.update(DIFFERENCES[case["id"]].instead)
     result = run_case(case, engine, tmp_path)
-    if case["id"] == "bad-shell" and engine == "embedded":
-        report, _, result["stderr"] = result["stderr"].partition("\n")
-        assert report.endswith("SHELL=/no/such/path does not exist; flux-core needs it to run rc1")
     if case["id"] in ("vX-wrap", "vX-order") and engine == "embedded":
         # See "wrappers get Python" in tests/parity/differences.py.
         expected["stderr"] = expected["stderr"].replace("<BROKER>", f"{sys.executable} <BROKER>")

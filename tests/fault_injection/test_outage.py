@@ -104,7 +104,7 @@ def _start_waiting(stack, flux, commands, uri):
 
 @pytest.mark.slow
 def test_exit_codes_after_the_broker_is_killed(engine):
-    with pytest_flux.start(2, broker=engine, pedantic=True) as flux, ExitStack() as stack:
+    with pytest_flux.start(2, broker=engine) as flux, ExitStack() as stack:
         programs = _start_waiting(stack, flux, [*OVERLOOKING, *FAILING], flux.uri.removesuffix("0") + "1")
         flux.kill(rank=1)
         assert [each.wait(60) for each in programs] == [0] * len(OVERLOOKING) + [1] * len(FAILING)
@@ -113,19 +113,18 @@ def test_exit_codes_after_the_broker_is_killed(engine):
 @produces("wait-cut-short")
 @avoids("wait-cut-short")
 @pytest.mark.slow
-@pytest.mark.parametrize("is_pedantic", [False, True])
-def test_an_outage_is_overlooked_or_reported_but_is_no_rejection(is_pedantic):
+def test_an_outage_is_overlooked_and_explained_but_is_no_rejection():
     with (
         recorded() as found,
-        pytest_flux.start(broker="embedded", pedantic=is_pedantic) as flux,
+        pytest_flux.start(broker="embedded") as flux,
         ExitStack() as stack,
     ):
         programs = _start_waiting(stack, flux, [*OVERLOOKING, *FAILING], flux.uri)
         flux.faults.add(outage(lasts=None))
-        assert [each.wait(60) for each in programs] == [int(not is_pedantic)] * len(OVERLOOKING) + [1] * len(FAILING)
+        assert [each.wait(60) for each in programs] == [0] * len(OVERLOOKING) + [1] * len(FAILING)
         assert flux.rejections == []
     named = {each.fact.split("`")[1] for each in found if each.code == "wait-cut-short"}
-    assert named == (set() if is_pedantic else {f"flux {name}" for name in OVERLOOKING.values()})
+    assert named == {f"flux {name}" for name in OVERLOOKING.values()}
 
 
 @pytest.mark.slow
@@ -139,9 +138,9 @@ def test_an_outage_is_overlooked_or_reported_but_is_no_rejection(is_pedantic):
         ("flux submit --urgency=0 true; sleep 241; flux pkill --wait true", [slow(at="4m", by="13s")], 0),
     ],
 )
-def test_exit_codes_of_an_outage_in_pedantic_mode(script, faults, exit_code):
+def test_exit_codes_of_an_outage(script, faults, exit_code):
     pytest.importorskip("time_machine")
-    with pytest_flux.start(2, broker="embedded", pedantic=True, clock="manual") as flux, flux.clock.follow():
+    with pytest_flux.start(2, broker="embedded", clock="manual") as flux, flux.clock.follow():
         flux.faults.add(outage(at="5m", lasts=None), *faults)
         assert flux.run(script).returncode == exit_code
         assert flux.clock.now().minute == 5

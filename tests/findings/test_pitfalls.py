@@ -23,3 +23,18 @@ def test_only_a_failed_test_shows_the_explanation(pytester, run_pytest):
     result = run_pytest("--flux-broker=embedded", "--flux-findings=default")
     result.assert_outcomes(passed=1, failed=1)
     assert [line for line in result.outlines if line.startswith("[flux-pitfall] it")] == ["[flux-pitfall] it fails"]
+
+
+@pytest.mark.slow
+def test_a_path_of_a_standard_stream_is_explained(pytester, run_pytest):
+    pytester.makepyfile("""
+        def test_job(flux_instance):
+            assert flux_instance.submit(["sh", "-c", "echo >/dev/stderr"]).wait() == "COMPLETED"
+
+        def test_command(flux_instance):
+            flux_instance.run("flux exec cat /dev/stdin", check=True)
+        """)
+    for name in ("job", "command"):
+        result = run_pytest("--flux-broker=embedded", "--flux-findings=default", "-k", f"test_{name}")
+        result.assert_outcomes(failed=1)
+        result.stdout.fnmatch_lines(["*flux-pitfall* the standard streams of a task are sockets*"])

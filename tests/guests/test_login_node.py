@@ -95,9 +95,10 @@ def test_the_site_is_up(guest):
     assert guest.run("flux uptime", check=True).stdout.endswith("size 6\n")
 
 
-def test_commands_are_pedantic_without_flux_uri():
-    with pytest_flux.start(broker="embedded", role="guest", pedantic=True) as flux:
-        assert "pedantic mode" in flux.run("flux job cancel $(flux submit --urgency=hold true)").stderr
+def test_commands_report_without_flux_uri():
+    with pytest_flux.start(broker="embedded", role="guest") as flux:
+        flux.run("flux submit --dry-run --cc=1 --resources-shape=slot/core true", check=True)
+        assert "--resources-shape" in flux.log
 
 
 @pytest.mark.slow

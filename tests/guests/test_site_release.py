@@ -28,11 +28,11 @@ def test_ascii_only_applies_to_the_whole_site_and_to_nothing_else(tmp_path, monk
         assert site.run("flux jobs -ano {id.f58}", check=True).stdout.strip() == str(job) == job.wait().f58
 
 
-@pytest.mark.parametrize(("version", "count"), [("0.88.0", 2), ("0.89.0", 0), ("0.100.0-3-gabc", 0)])
-def test_leniencies_that_the_release_has_adopted_are_not_reported(version, count):
+@pytest.mark.parametrize("version", ["0.89.0", "0.100.0-3-gabc"])
+def test_later_releases_have_virtual_queues_and_follow_logs_to_their_end(version):
     conf = {"queues": {"batch": {}, "quick": {"parent": "batch"}}, "pytest-flux": {"flux-version": version}}
     with pytest_flux.start(broker="embedded", conf=conf) as site:
         site.start_queue()
         job = site.submit(["true"], queue="quick")
         site.run(f"flux job eventlog --follow -p exec {job}", check=True)
-        assert len(find_reports(site.log)) == count
+        assert find_reports(site.log) == []

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from pytest_flux.protocol.idset import decode_idset
 
 LENIENT = "lenient"
-"""A test can pass here and fail on flux-core. Reported by default (``pytest_flux.pedantic``), gone when pedantic."""
+"""A test can pass here and fail on flux-core. Reported, because a correct test may rely on it too."""
 RACE = "race"
 """Lenient because we answer sooner than flux-core. Not reported, but pedantic mode loses the race every time."""
 UNDETECTED = "undetected"
@@ -124,19 +124,6 @@ DIFFERENCES = {
     "modules are built in": Difference(
         STRICT, "C modules need an installed flux-core and cannot run alongside a built-in module of the same name."
     ),
-    "resources change under the scheduler": Difference(
-        LENIENT, "`flux resource reload` works with sched-simple loaded.", "It fails."
-    ),
-    "nodes can be excluded after the start": Difference(
-        LENIENT,
-        "A `resource.exclude` that `flux config load` or `reload` adds takes effect if the instance is still unused.",
-        "It is ignored until the `resource` module is reloaded.",
-    ),
-    "resources may be configured twice": Difference(
-        LENIENT,
-        "Several entries of `resource.config` may assign the same core or GPU to a host.",
-        "The instance does not start.",
-    ),
     "Fluxion has no resource graph": Difference(
         STRICT,
         "With `scheduler=fluxion`, the only resources are nodes, cores and GPUs, and `flux ion-resource` is missing.",
@@ -217,9 +204,6 @@ DIFFERENCES = {
     "JSON is read by Python": Difference(
         COSMETIC, "JSON errors are worded by Python's parser, not by jansson.", varying=(r"(?<=invalid JSON: ).*",)
     ),
-    "jobs may have bytes that are not UTF-8": Difference(
-        LENIENT, "Jobspecs may contain invalid UTF-8.", "They are rejected."
-    ),
     "descriptors are numbered as they come": Difference(
         COSMETIC, "`PMI_FD` has a different value.", varying=(r"(?<=PMI_FD=)\d+",)
     ),
@@ -243,22 +227,11 @@ DIFFERENCES = {
         "2-45,48-52,55-59,62-66,69-73,76-80,83-87,92,94-97; t2609 3; t2614 13-14; t2616 25; t2624 2-25,27-30;"
         " t3001 1-3,5-7",
     ),
-    "tasks end with their shell": Difference(
-        LENIENT,
-        "Killing a job shell kills its tasks.",
-        "They keep running.",
-        # Those of t2406 kill a task that has already ended with its shell.
-        lost="t2406 21,37,39-40,45; t2612 4",
-    ),
-    "signals reach what a task has left": Difference(
-        LENIENT,
-        "Signals reach the background processes of an exited task.",
-        "Signals do not reach those processes, so canceling the job takes 25 s.",
-    ),
     "a step may be as long as its allocation": Difference(
         LENIENT,
-        "On a virtual clock, a job inside an allocation may ask for all the time that the allocation has left.",
-        "That job is rejected, because some of this time passes before the request arrives.",
+        "On a virtual clock, a job inside an allocation may ask for all but a fraction of a second of the time "
+        "that the allocation has left.",
+        "That job may be rejected, because some of this time passes before the request arrives.",
     ),
     "nothing outlives an instance": Difference(
         UNDETECTED, "Background processes are killed when the instance exits.", "They keep running."
@@ -274,19 +247,8 @@ DIFFERENCES = {
     "no debuggers": Difference(STRICT, "Debuggers cannot stop tasks at startup (`stop-tasks-in-exec`)."),
     "an interrupted wait is no success": Difference(STRICT, "^C makes `flux submit --wait` and `flux watch` fail."),
     "a lost answer is an error": Difference(STRICT, "Commands fail if stdout cannot be written."),
-    "output of exec is whole": Difference(LENIENT, "`flux exec` prints NUL bytes.", "It truncates the output."),
     "help is in our words": Difference(
         COSMETIC, "Help texts differ, and `flux kvs --help` exits with 0.", "Exits with 1."
-    ),
-    "the reader of the output has left": Difference(
-        LENIENT,
-        "`flux submit --wait` keeps working if the reader of its stdout closes the pipe.",
-        "It may exit with code 1 or 120.",
-    ),
-    "waits fail without their broker": Difference(
-        LENIENT,
-        "`flux submit`, `bulksubmit`, `watch`, `alloc --bg` and `pkill` fail if they lose their broker.",
-        "They usually exit with 0.",
     ),
     "mapped files are copied": Difference(
         LENIENT,
@@ -295,20 +257,14 @@ DIFFERENCES = {
         lost="t0033 4; t2617 24",
     ),
     "filemap": Difference(STRICT, "The deprecated `flux filemap` is missing."),
-    "pstree counts": Difference(LENIENT, "`flux pstree --count` limits the jobs shown.", "The option is ignored."),
-    "fsck beside the KVS": Difference(
-        LENIENT, "`flux fsck --repair` works with the KVS loaded.", "It fails.", since="0.78"
-    ),
     "no values below values": Difference(STRICT, "`flux config set a.b.c` fails if `a.b` is a string.", since="0.82"),
     "units of cron": Difference(STRICT, "`flux cron` rejects malformed arguments."),
-    "files are read as people save them": Difference(
-        LENIENT, "Files may have a byte order mark or be UTF-16.", "Such files are rejected or misread."
+    "byte order marks are rejected": Difference(
+        STRICT,
+        "Commands and brokers reject files with a byte order mark, which flux-core rejects or silently misreads.",
     ),
     "Spectrum MPI is not preloaded": Difference(
         COSMETIC, "`-o mpi=spectrum` adds IBM's library to `LD_PRELOAD` only if the library is installed."
-    ),
-    "crontabs are read from files": Difference(
-        LENIENT, "`flux cron tab` reads a file and allows comments.", "It reads stdin and rejects comments."
     ),
     "certificates and plugins": Difference(
         STRICT, "`flux keygen` and some `flux config builtin` keys are missing.", lost="t0041 9"
@@ -318,32 +274,22 @@ DIFFERENCES = {
         "URIs of the local host work without ssh.",
         "They need a running sshd, which clusters have but containers often lack.",
     ),
-    "virtual queues": Difference(LENIENT, "A queue may have a `parent`.", "The key is rejected.", until="0.88"),
     "jobs do not notice that job-exec is gone": Difference(
         LENIENT, "Running jobs continue if the broker module job-exec is unloaded.", "They are lost."
     ),
-    "logs are followed to their end": Difference(
-        LENIENT, "`flux job eventlog --follow -p exec` succeeds.", "It fails when the log ends.", until="0.88"
-    ),
-    "ISO dates": Difference(LENIENT, "`--begin-time=2030-01-31T12:00` works.", "The year is read as a time of day."),
-    "features of later releases": Difference(
-        LENIENT,
-        "Submission options and `flux jobs` fields work even if the site's `flux-version` is too old for them.",
-        "That release rejects them.",
+    "ISO dates are rejected": Difference(
+        STRICT, "Commands reject a date with a `T`, such as `2030-01-31T12:00`, which flux-core silently misreads."
     ),
     "arguments that resemble options": Difference(
         LENIENT,
-        "`flux run app --task 1` works with any `flux-version`, also in pedantic mode.",
+        "`flux run app --task 1` works with any `flux-version`.",
         "An older release, unless it runs on a recent Python, rejects `--task` as an ambiguous abbreviation.",
         until="0.86",
     ),
     "local URIs work across nodes": Difference(
         LENIENT,
-        "The `local://` URI of a batch job works on all fake nodes and the login node, also in pedantic mode.",
+        "The `local://` URI of a batch job works on all fake nodes and the login node.",
         "It works only on its own node.",
-    ),
-    "job cancel": Difference(
-        LENIENT, "`flux job cancel` works.", "It has been removed; use `flux cancel`.", since="0.79"
     ),
     "what is missed first": Difference(
         COSMETIC,
@@ -360,26 +306,10 @@ DIFFERENCES = {
     ),
     "input for a job that has ended": Difference(
         LENIENT,
-        "A job may finish before it has received all of its input, as in `yes | flux run true`.",
-        "It often fails.",
+        "A job may finish with up to 4 MiB of its input left. This is reported from 128 KiB, or if the job had "
+        "finished before `flux job attach` started.",
+        "The command often fails, and the more input is left, the more often.",
         lost="t2607 10",
-    ),
-    "hosts of --test-hosts are believed": Difference(
-        LENIENT,
-        "Host names in the resource configuration need not match the machine's real name.",
-        "The rank is drained, unless `resource.noverify` is set.",
-    ),
-    "host names are properties": Difference(
-        LENIENT,
-        "`--requires=NAME` selects the node with that host name, and `--requires=^NAME` avoids it.",
-        "The first is unsatisfiable, and the second has no effect. Write `host:NAME` or `-host:NAME`.",
-        since="0.84",
-    ),
-    "hosts of --test-hosts can be required": Difference(
-        LENIENT,
-        "The names given with `--test-hosts` also work in `--requires=host:NAME` and a fault's `host=`.",
-        "The scheduler knows the nodes only by the machine's name, so the job is"
-        " unsatisfiable or the fault rejected.",
     ),
     "recovery runs anywhere": Difference(
         UNDETECTED,
@@ -396,13 +326,9 @@ DIFFERENCES = {
         "Test instances do not inherit the time limit of a Slurm job, and a restart forgets an earlier limit.",
         "Jobs that would outlast that limit are rejected.",
     ),
-    "recovery shows all jobs": Difference(
-        LENIENT, "In recovery, `flux jobs` lists all users' jobs.", "This requires `-A`."
-    ),
-    "there may be room again": Difference(
-        LENIENT,
-        "After the disk has been full, the KVS can be synced to disk again once there is space.",
-        "Syncing hangs.",
+    "no sync after a full disk": Difference(
+        STRICT,
+        "After the disk has been full, syncing the KVS fails until a restart. On flux-core, it fails or hangs.",
     ),
     "traced one by one": Difference(
         COSMETIC, "`overlay.trace` reports an event once per child.", "Once.", since="0.65"
@@ -411,21 +337,10 @@ DIFFERENCES = {
     "a bad table is named before anything is loaded": Difference(
         COSMETIC, "An invalid configuration table is reported before rc1 runs.", "Reported by rc1.", lost="t0025 9"
     ),
-    "personalities have all services": Difference(
-        LENIENT,
-        "The services that `personality=` leaves out work, so jobs run with `kvs` and `minimal`.",
-        "Requests to them fail with ENOSYS.",
-    ),
     "the job personality reads R from a file": Difference(
         STRICT,
         'With `personality="job"`, reloading the `resource` module discards changes to the key `resource.R`.',
         "The module reads that key again.",
-    ),
-    "modules may stay loaded": Difference(
-        LENIENT, "A custom module may still be loaded at shutdown.", "The broker exits with an error."
-    ),
-    "services are there without rc1": Difference(
-        LENIENT, "A running built-in module can be loaded a second time.", "Loading it again fails.", lost="t2100 32"
     ),
     "resources are known during rc1": Difference(
         UNDETECTED,
@@ -452,19 +367,10 @@ DIFFERENCES = {
         "`flux account` knows only your own user, and no jobs, priority factors or settings. Unless the site's "
         "files contain the output of `flux account list-banks`, each bank has one share and the parent `root`.",
     ),
-    "bank queries need no format": Difference(
-        LENIENT, "`accounting.list_banks`, `view_bank` and `list_users` work without the key `format`.", "They fail."
-    ),
     "the site's scripts are dropped": Difference(
         LENIENT,
         "A site's prolog, epilog and housekeeping are dropped, unless `conf=` gives their commands.",
         "They delay each job, post events and hold its nodes.",
-    ),
-    "Fluxion reads jobspecs strictly": Difference(
-        LENIENT,
-        "With `scheduler=fluxion`, a job runs despite unknown keys in a resource or task, nested task attributes, "
-        "or `exclusive=false` in a slot.",
-        "Fluxion denies it.",
     ),
     "wrappers get Python": Difference(
         COSMETIC,
@@ -491,11 +397,6 @@ DIFFERENCES = {
     "flux in the rundir is a script": Difference(
         COSMETIC, "`RUNDIR/bin/flux` is a script.", "A symbolic link.", lost="t1106 2"
     ),
-    "mock jobs can be killed": Difference(
-        LENIENT,
-        "Signals and node failures terminate mock jobs. (This is not reported with a virtual clock.)",
-        "Mock jobs ignore them.",
-    ),
     "jobspecs have version 1": Difference(STRICT, "Only version 1 jobspecs are accepted.", lost="t2110 13"),
     "jobs are validated in the broker": Difference(
         COSMETIC,
@@ -505,11 +406,8 @@ DIFFERENCES = {
     "the job shell cannot be replaced": Difference(
         STRICT, "Jobs fail if `exec.job-shell` is not flux-shell.", lost="t2417 9,12,17,22-23,27-30"
     ),
-    "J is read after a restart only": Difference(
-        LENIENT,
-        "Overwriting a pending job's signed jobspec (the KVS key `J`) has no effect until a restart.",
-        "The job shell reads the new value.",
-        lost="t2602 3",
+    "J cannot be replaced": Difference(
+        STRICT, "A job's signed jobspec (the KVS key `J`) cannot be overwritten.", lost="t2602 3"
     ),
     "shells have their logs at once": Difference(
         RACE, "`guest.output` can be watched as soon as a job starts.", "ENOENT before `shell.init`."
@@ -523,11 +421,8 @@ DIFFERENCES = {
         "or the content is unchanged.",
         "They fail.",
     ),
-    "system.batch is not read": Difference(
-        LENIENT,
-        "The jobspec attribute `system.batch` is ignored.",
-        "The job shell runs the script in that attribute.",
-        lost="t2613 4",
+    "system.batch is not supported": Difference(
+        STRICT, "A job with the attribute `system.batch` fails when it starts.", lost="t2613 4"
     ),
     "R has what RFC 20 names": Difference(
         STRICT,
@@ -550,26 +445,10 @@ DIFFERENCES = {
         "Submission plugins need the `bindings` extra.",
         since="0.77",
     ),
-    "a start without a shell": Difference(
-        LENIENT,
-        "An instance starts even if `SHELL` names a missing program.",
-        "The broker's startup script (rc1) fails.",
-        lost="t0001 49",
-    ),
     "ambiguous files are rejected": Difference(
         STRICT, "Files that flux-core silently misreads, such as a script with a `-t 2 h` directive, are rejected."
     ),
     "ignored settings": Difference(LENIENT, "The settings listed below are ignored.", "They take effect."),
-    "numbers in the environment": Difference(
-        LENIENT, "A jobspec's environment may contain numbers.", "They become `(null)`."
-    ),
-    "wrong types in a jobspec": Difference(
-        LENIENT,
-        "A job runs even if its jobspec has null, or another value of the wrong type, for `cwd`, `environment`,"
-        " `shell`, `exec` or a field of an entry in `files`. `env-expand` converts values to strings, and a "
-        "null `pty` is ignored.",
-        "The job is accepted and then fails. `env-expand` skips such values, and a null `pty` gives a terminal.",
-    ),
     "size and path of a job's files": Difference(
         UNDETECTED,
         "The `size` and `path` of an entry in a jobspec's `files` are ignored.",
@@ -578,56 +457,21 @@ DIFFERENCES = {
     "booleans are not counts": Difference(
         STRICT, "A jobspec with `true` as its version or as a count is rejected when it is submitted."
     ),
-    "standard streams are pipes": Difference(
-        LENIENT,
-        "Tasks can open `/dev/stderr`. (This is reported only if a command or batch script spells out the path,"
-        " not if the path comes from expanding a shell variable.)",
-        "Opening it fails.",
-    ),
-    "files of a job can be standard streams": Difference(
-        LENIENT, "A job with `--output=/dev/stdout` or `--input=/dev/stdin` runs.", "The job fails."
-    ),
     "jobs share an output file": Difference(
         LENIENT,
-        "Jobs that run at the same time with the same `--output` file keep all their lines. For jobs on several "
-        "nodes, pedantic mode only reports this.",
+        "Jobs that run at the same time with the same `--output` file keep all their lines if they have several "
+        "nodes.",
         "They overwrite each other's lines, unless they have `-o output.mode=append`.",
-    ),
-    "input is not held back": Difference(
-        LENIENT,
-        "`flux run` and `flux job attach` pass on input from a pipe immediately, even without `--unbuffered`.",
-        "They wait for 128 KiB or the end of the input.",
-        since="0.87",
-    ),
-    "a dependency may be repeated": Difference(
-        LENIENT, "A job may name the same dependency on another job twice.", "The job fails or is rejected."
-    ),
-    "paths of initial programs may have spaces": Difference(
-        LENIENT,
-        "`flux alloc '/my work/job.sh'` runs that file.",
-        "A command of one word with white space is split by a shell.",
     ),
     "batch scripts may be in any directory": Difference(
         UNDETECTED,
         "`flux batch` works if the path of the run directory contains white space.",
         "A script without arguments is not found.",
     ),
-    "TMPDIR is always usable": Difference(
-        LENIENT,
-        "The missing parents of a job's `TMPDIR` are created. If `TMPDIR` is a file, the job gets `/tmp`.",
-        "If the parent is missing, the job gets `/tmp`. A file stays the job's `TMPDIR`.",
-    ),
     "bulksubmit accepts more": Difference(
         LENIENT,
-        "`flux bulksubmit` accepts `{0:>3}`, an empty `--sep`, `=` in the code of `--define`, and a file after "
-        "`::::+`. `--resources-shape` and `--resources-json` work with it and with `--cc`, also in pedantic mode.",
-        "It rejects `{0:>3}`, the empty `--sep` and the `=`. After `::::+`, it takes the file's name as the input. "
-        "0.88 ignores `--resources-shape` and `--resources-json` in a bulk submission.",
-    ),
-    "more names of states": Difference(
-        LENIENT,
-        "`--filter` accepts `all`, `new` and abbreviations such as `CD`. `flux cancel --states` accepts `cleanup`.",
-        "They are rejected.",
+        "`--resources-shape` and `--resources-json` work with `flux bulksubmit` and with `--cc`.",
+        "0.88 ignores them in a bulk submission.",
     ),
     "floods of killed tasks are joined": Difference(
         STRICT,
@@ -651,16 +495,6 @@ DIFFERENCES = {
         "After a signal to a batch job, a step's handler has up to two seconds on nodes other than the first. On a "
         "virtual clock, the step is cancelled only after a second.",
         "The handler races the shutdown of the job's brokers, which can take less than a tenth of a second.",
-    ),
-    "-- may precede a batch script": Difference(
-        LENIENT,
-        "`flux batch -- job.sh input` means the same as `flux batch job.sh input`.",
-        "The script gets `job.sh` as its first argument, and the job's default name is `--`.",
-    ),
-    "formats may have doubled braces": Difference(
-        LENIENT,
-        "In an output format, as of `flux jobs -o`, `{{` and `}}` print a single brace.",
-        "The format is parsed more than once, so the command fails or prints other text.",
     ),
     "-- may end a batch command": Difference(
         UNDETECTED, "`flux batch --` reads the script from standard input.", "It fails."

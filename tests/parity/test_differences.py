@@ -5,7 +5,6 @@ If a test fails because it is not, the entry in ``differences.py`` goes, or name
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import json
 import os
@@ -23,7 +22,6 @@ from pytest_flux.embedded.broker.resource.config import decode_config
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58plain, kvs_key
-from tests.leaks import wait_for_end
 from tests.parity.differences import DIFFERENCES, differs
 from tests.postmortem.instances import shell
 
@@ -75,15 +73,6 @@ def _channels(instance: FluxInstance) -> None:
 @_shows("modules are built in")
 def _files_of_modules(instance: FluxInstance) -> None:
     assert _refusal(instance, "module.load", {"path": "/x/kvs.so", "args": []})[0] == errno.ENOTSUP
-
-
-@_shows("resources change under the scheduler")
-def _reload_of_resources(instance: FluxInstance, directory: Path) -> None:
-    assert instance.submit(["true"]).result().success
-    path = directory / "R"
-    path.write_text(json.dumps(instance.rpc("resource.get")["R"]))
-    instance.rpc("resource.reload", {"path": str(path), "xml": False, "force": False})
-    assert instance.submit(["true"]).result().success
 
 
 @_shows("jobtap plugins in C")
@@ -205,14 +194,6 @@ def _mapped_files(instance: FluxInstance, tmp_path: Path) -> None:
     instance.run(["flux", "kvs", "unlink", "-R", "archive"], check=True)
 
 
-@_shows("tasks end with their shell")
-def _orphans(instance: FluxInstance, tmp_path: Path) -> None:
-    file = tmp_path / "pid"
-    assert _status(instance, from_command(["sh", "-c", f"echo $$ >{file}; kill -9 $PPID; exec sleep 1000"])) == 9
-    with contextlib.suppress(psutil.NoSuchProcess):
-        assert not wait_for_end([psutil.Process(int(file.read_text()))], 30)
-
-
 @_shows("certificates and plugins")
 def _path_of_the_shell(instance: FluxInstance) -> None:
     assert _refusal(instance, "broker.conf-builtin", {"keys": ["shell_path"]})[0] == errno.EINVAL
@@ -251,12 +232,6 @@ def _words(instance: FluxInstance) -> None:
     assert "buffer overflow" not in done.stderr
 
 
-@_shows("a start without a shell")
-def _no_shell(instance: FluxInstance) -> None:
-    done = instance.run(["env", "SHELL=/no/such/shell", "flux", "start", "echo", "hi"])
-    assert (done.returncode, done.stdout) == (0, "hi\n")
-
-
 @_shows("the job shell cannot be replaced")
 def _another_shell(instance: FluxInstance) -> None:
     jobspec = from_command(["true"])
@@ -267,20 +242,20 @@ def _another_shell(instance: FluxInstance) -> None:
     assert _status(instance, jobspec) == 0
 
 
-@_shows("J is read after a restart only")
+@_shows("J cannot be replaced")
 def _changed_jobspec(instance: FluxInstance) -> None:
     jobs = instance.client.jobs
     job_id = jobs.submit(from_command(["true"]), urgency=0)
-    instance.kvs.put(kvs_key(job_id, "J"), "x")
-    instance.rpc("job-manager.urgency", {"id": job_id, "urgency": 16})
-    assert jobs.result(job_id, timeout=DEADLINE).waitstatus == 0
+    with pytest.raises(FluxError, match="cannot replace"):
+        instance.kvs.put(kvs_key(job_id, "J"), "x")
+    jobs.cancel(job_id)
 
 
-@_shows("system.batch is not read")
+@_shows("system.batch is not supported")
 def _batch(instance: FluxInstance) -> None:
     jobspec = from_command(["true"])
-    jobspec["attributes"]["system"]["batch"] = {"broker-opts": 5}
-    assert _status(instance, jobspec) == 0
+    jobspec["attributes"]["system"]["batch"] = {"script": "#!/bin/sh\n"}
+    assert _status(instance, jobspec) == 1 << 8
 
 
 @_shows("R has what RFC 20 names")
@@ -294,12 +269,6 @@ def _members_of_r(_: FluxInstance, tmp_path: Path) -> None:
 @_shows("submission plugins")
 def _submission_plugins(instance: FluxInstance) -> None:
     assert instance.run(["flux", "run", "--dry-run", "-o", "verbose=x", "true"]).returncode == 0
-
-
-@_shows("services are there without rc1")
-def _loaded_once() -> None:
-    with pytest_flux.start(broker="embedded") as fresh:
-        fresh.rpc("module.load", {"path": "job-list", "args": []})
 
 
 @_shows("losses are noticed at once")
@@ -338,27 +307,11 @@ def _pieces() -> None:
         job.cancel()
 
 
-@_shows("mock jobs can be killed")
-def _killed_mock_job(instance: FluxInstance) -> None:
-    job = instance.submit_mock("1h")
-    job.wait_event("start")
-    job.kill(9)
-    assert job.wait() == 137
-
-
 @_shows("a lost answer is an error")
 def _full_output(instance: FluxInstance) -> None:
     done = instance.run(["sh", "-c", "flux getattr size >/dev/full"])
     assert done.returncode == 1
     assert done.stderr.endswith(": No space left on device\n")
-
-
-@_shows("crontabs are read from files")
-def _crontab(instance: FluxInstance, tmp_path: Path) -> None:
-    (tmp_path / "crontab").write_text("0 0 1 1 * true\n")
-    done = instance.run(["flux", "cron", "tab", str(tmp_path / "crontab")], input="")
-    assert done.stdout.startswith("tab: cron-1 created")
-    instance.run(["flux", "cron", "delete", "1"], check=True)
 
 
 _UNDETECTED = {
@@ -392,7 +345,7 @@ def test_difference_is_there(instance: FluxInstance, tmp_path: Path, name: str) 
 
 def test_every_lost_test_has_one_cause() -> None:
     lost = [test for difference in DIFFERENCES.values() for test in difference.lost_tests()]
-    assert len(lost) == len(set(lost)) == 288
+    assert len(lost) == len(set(lost)) == 280
 
 
 def test_each_check_belongs_to_a_listed_difference() -> None:

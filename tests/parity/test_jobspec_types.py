@@ -1,4 +1,4 @@
-"""Nulls and other wrong types in a jobspec are reported, and have flux-core's effect in pedantic mode."""
+"""Nulls and other wrong types in a jobspec are accepted, and fail or change the job later."""
 
 from __future__ import annotations
 
@@ -7,28 +7,26 @@ import json
 import pytest
 
 import pytest_flux
-from tests.pedantic.printed import find_reports
 
 FILE = {"mode": 0o100644, "encoding": "utf-8", "data": "text"}
-# The attributes, the key in the report, and how the job ends on flux-core.
+# The attributes, and how the job ends on flux-core.
 CASES = [
-    ({"cwd": None}, "cwd", "finish=256"),
-    ({"cwd": False}, "cwd", "finish=256"),
-    ({"environment": None}, "environment", "finish=256"),
-    ({"shell": []}, "shell", "finish=256"),
-    ({"exec": None}, "exec", "exception"),
-    ({"files": {"a": {"mode": 0o644}}}, "files.a", "exception finish=256"),
-    ({"files": {"a": FILE | {"data": None}}}, "files.a.data", "exception finish=256"),
-    ({"files": {"a": FILE | {"mtime": 1.5}}}, "files.a.mtime", "exception finish=256"),
-    ({"shell": {"options": {"coprocess": None}}}, "shell.options.coprocess", "exception finish=256"),
-    ({"shell": {"options": {"pty": None}}}, "shell.options.pty", "finish=512"),
+    ({"cwd": None}, "finish=256"),
+    ({"cwd": False}, "finish=256"),
+    ({"environment": None}, "finish=256"),
+    ({"shell": []}, "finish=256"),
+    ({"exec": None}, "exception"),
+    ({"files": {"a": {"mode": 0o644}}}, "exception finish=256"),
+    ({"files": {"a": FILE | {"data": None}}}, "exception finish=256"),
+    ({"files": {"a": FILE | {"mtime": 1.5}}}, "exception finish=256"),
+    ({"shell": {"options": {"coprocess": None}}}, "exception finish=256"),
+    ({"shell": {"options": {"pty": None}}}, "finish=512"),
     (
         {"environment": {"A": "3"}, "shell": {"options": {"env-expand": {"A": 0}}}},
-        "shell.options.env-expand.A",
         "finish=768",
     ),
-    ({"job": "name", "files": None, "shell": {"options": None}, "exec": {"job_shell": 1}}, None, "finish=0"),
-    ({"cwd": None, "exec": {"test": {"run_duration": "1ms"}}}, None, "finish=0"),
+    ({"job": "name", "files": None, "shell": {"options": None}, "exec": {"job_shell": 1}}, "finish=0"),
+    ({"cwd": None, "exec": {"test": {"run_duration": "1ms"}}}, "finish=0"),
 ]
 
 
@@ -50,18 +48,9 @@ def run(instance, attributes):
     )
 
 
-def test_reported_by_default():
-    with pytest_flux.start(broker="embedded") as instance:
-        for attributes, key, _ in CASES:
-            before = len(instance.log)
-            assert run(instance, attributes) == "finish=0"
-            reports = find_reports(instance.log[before:])
-            assert [f"attributes.system.{key} " in report for report in reports] == ([True] if key else [])
-
-
 @pytest.mark.slow
-def test_pedantic_mode_does_what_flux_core_does(engine, monkeypatch):
+def test_how_the_jobs_end(engine, monkeypatch):
     monkeypatch.setenv("PATH", engine.environ()["PATH"])
-    with pytest_flux.start(broker=engine.name, pedantic=True) as instance:
-        for attributes, _, ending in CASES:
+    with pytest_flux.start(broker=engine.name) as instance:
+        for attributes, ending in CASES:
             assert run(instance, attributes) == ending, json.dumps(attributes)

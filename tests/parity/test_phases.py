@@ -170,7 +170,7 @@ def test_a_broker_shows_its_rank_in_process_listings(engine: Engine) -> None:
 
 @pytest.mark.parametrize("shell", ["", "/no/such/shell"])
 def test_bad_shell(engine: Engine, shell: str) -> None:
-    outcome = engine.run("-s1", "true && true", environ={"SHELL": shell})
+    outcome = engine.run("-s1", "-Sbroker.rc1_path=", "true && true", environ={"SHELL": shell})
     assert outcome.code == 127
     assert f"broker.err[0]: rc2.0: true && true {NOT_FOUND} <TIME>" in outcome.log
 

@@ -1,11 +1,11 @@
-"""Pedantic mode reads ``--`` and doubled braces as flux-core does, so that their harmless uses still work."""
+"""Commands read ``--`` and doubled braces as flux-core does, so that their harmless uses still work."""
 
 import json
 
 import pytest
 
 import pytest_flux
-from tests.findings.support import avoids, produces, recorded
+from tests.findings.support import recorded
 
 pytestmark = pytest.mark.slow
 
@@ -43,7 +43,7 @@ def _script(tmp_path, monkeypatch):
 
 @pytest.mark.since("0.88", "other releases may read these differently")
 def test_both_brokers_agree(engine):
-    with pytest_flux.start(broker=engine, pedantic=True) as flux:
+    with pytest_flux.start(broker=engine) as flux:
         for words, expected in BATCHES.items():
             jobspec = json.loads(flux.run(f"flux batch -n1 --dry-run {words}", check=True).stdout)
             assert [jobspec["attributes"]["system"]["job"]["name"], *jobspec["tasks"][0]["command"][3:]] == expected
@@ -54,9 +54,7 @@ def test_both_brokers_agree(engine):
             assert "Traceback" not in done.stderr
 
 
-@produces("arguments-not-portable")
-@avoids("arguments-not-portable")
-def test_only_the_differences_are_reported():
+def test_only_the_pitfalls_are_explained():
     with pytest_flux.start(broker="embedded") as flux:
         with recorded() as found:
             for words in ("job.sh -- a", "--wrap -- echo a"):
@@ -65,4 +63,4 @@ def test_only_the_differences_are_reported():
         assert found == []
         with recorded() as found:
             flux.run("flux batch -n1 --dry-run -- job.sh && flux jobs -o '{{{name}}}'", check=True)
-        assert [each.code for each in found] == ["arguments-not-portable"] * 2
+        assert [each.code for each in found] == ["flux-pitfall"] * 2

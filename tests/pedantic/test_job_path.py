@@ -4,7 +4,6 @@ import pytest
 
 import pytest_flux
 from tests.findings.support import avoids, produces, recorded
-from tests.pedantic.leniencies import CASES
 
 pytestmark = pytest.mark.slow
 
@@ -48,26 +47,16 @@ def run(script, directory, **settings):
     return done.stdout, notices(found)
 
 
-@produces("job-not-portable", "input-not-buffered")
-@pytest.mark.parametrize(
-    ("name", "code"), [("filter all", "job-not-portable"), ("piped input", "input-not-buffered")]
-)
-def test_the_code_is_outside_the_preset(tmp_path, name, code):
-    assert run(CASES[name].script, tmp_path)[1] == {code}
+def test_jobs_on_one_node_overwrite_each_other(tmp_path):
+    assert run(_TOGETHER.format(""), tmp_path)[0] in ("1\n", "2\n")
 
 
 @produces("output-file-shared")
-def test_jobs_overwrite_each_other_only_in_pedantic_mode(tmp_path_factory):
-    script = _TOGETHER.format("")
-    assert run(script, tmp_path_factory.mktemp("lenient")) == ("1\n2\n", {"output-file-shared"})
-    assert run(script, tmp_path_factory.mktemp("pedantic"), pedantic=True) in [("1\n", set()), ("2\n", set())]
-
-
 def test_a_file_of_jobs_on_several_nodes_is_only_reported(tmp_path):
     assert run(_TOGETHER.format("-N2 -n2"), tmp_path, pedantic=True) == ("1\n1\n2\n2\n", {"output-file-shared"})
 
 
-@avoids("job-not-portable", "input-not-buffered", "output-file-shared")
+@avoids("job-not-portable", "output-file-shared")
 @pytest.mark.parametrize("is_pedantic", [False, True])
 def test_correct_programs_pass_in_silence(tmp_path, is_pedantic):
     with recorded() as found, pytest_flux.start(2, broker="embedded", cores=2, pedantic=is_pedantic) as flux:
@@ -78,26 +67,27 @@ def test_correct_programs_pass_in_silence(tmp_path, is_pedantic):
     assert notices(found) == set()
 
 
+@produces("job-not-portable")
 def test_a_shape_for_copies_is_only_reported(tmp_path):
     script = "flux submit --cc=2 --quiet --watch --resources-shape=slot={cc}/core echo a"
     assert run(script, tmp_path, pedantic=True) == ("a\na\n", {"job-not-portable"})
 
 
 def test_an_older_site_does_not_hold_input_back(tmp_path):
-    script = "export PYTEST_FLUX_SITE_VERSION=0.86.0\n" + CASES["piped input"].script
-    assert run(script, tmp_path, pedantic=True) == ("hello\n", set())
+    script = "export PYTEST_FLUX_SITE_VERSION=0.86.0\n" + _CORRECT["unbuffered dialogue"][0].replace(" -u ", " ")
+    assert run(script, tmp_path) == ("a\n", set())
 
 
 def test_a_batch_script_runs_below_a_tmpdir_with_a_space(tmp_path):
     (tmp_path / "a b").mkdir()
     script = 'flux job status $(flux batch -n1 --output=log --wrap "echo \\$0"); cat log'
-    stdout, codes = run(script, tmp_path, pedantic=True, rundir=tmp_path / "a b")
+    stdout, codes = run(script, tmp_path, rundir=tmp_path / "a b")
     assert "/a b/" in stdout
     assert codes == set()
 
 
 def test_a_job_with_a_repeated_dependency_never_starts():
-    with pytest_flux.start(broker="embedded", pedantic=True) as flux:
+    with pytest_flux.start(broker="embedded") as flux:
         first = flux.submit(["true"], urgency=0)
         second = flux.submit(["true"], dependency=[f"afterany:{first.id}"] * 3)
         first.cancel()

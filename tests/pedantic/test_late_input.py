@@ -3,51 +3,36 @@
 from __future__ import annotations
 
 import os
-import select
-import socket
 import subprocess
-from unittest import mock
 
 import pytest
 
 import pytest_flux
-from pytest_flux.embedded.commands.jobs import piped_input
+from tests.findings.support import recorded
+
+pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(params=["pipe", "socket"])
-def writer(request, monkeypatch):
-    """The other end of the command's stdin."""
-    reader, writer = os.pipe() if request.param == "pipe" else (end.detach() for end in socket.socketpair())
-    monkeypatch.setattr(piped_input, "_STDIN", reader)
-    with open(reader, "rb"), open(writer, "wb") as file:
-        yield file
-
-
-@pytest.mark.parametrize(("held", "unread"), [(b"id\n", 0), (b"", 3), (b"", 0)])
-def test_a_little_input_is_late_once_the_pipe_is_closed(writer, monkeypatch, held, unread):
-    monkeypatch.setattr(piped_input.pedantic, "is_enabled", lambda: True)
-    piped = piped_input.PipedInput(mock.Mock(), "", mock.Mock())
-    if held:
-        piped.feed(held)
-    assert not piped.has_data_to_send(unread)
-    assert piped.has_data_to_send(select.PIPE_BUF)
-    writer.close()
-    assert piped.has_data_to_send(unread) == bool(held or unread)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("is_closed", [False, True])
-def test_attach_to_a_finished_job(is_closed):
-    with pytest_flux.start(broker="embedded", pedantic=True) as flux:
+@pytest.mark.parametrize("is_pedantic", [False, True])
+@pytest.mark.parametrize("source", ["head -c {} /dev/zero |", "head -c {} /dev/zero >input; <input"])
+def test_only_a_large_input_fails_the_command(tmp_path, source, is_pedantic):
+    with pytest_flux.start(broker="embedded", pedantic=is_pedantic) as flux:
         job = flux.submit(["true"])
         job.wait()
-        # How much the command has read by the end of the job's log varies.
-        for _ in range(10):
-            reader, writer = os.pipe()
-            with open(reader, "rb") as stdin, open(writer, "wb", buffering=0) as pipe, flux.environ():
-                pipe.write(b"the next id\n")
-                if is_closed:
-                    pipe.close()
-                command = ["flux", "job", "attach", str(int(job.id))]
-                done = subprocess.run(command, stdin=stdin, capture_output=True, timeout=60, check=False)
-            assert (done.returncode, b"stdin not accepted by job" in done.stderr) == (is_closed, is_closed)
+        for size, exit_code in ((0, 0), (2, 0), (4_000_000, 0), (5_000_000, 1)):
+            with recorded() as found:
+                done = flux.run(f"{source.format(size)} flux job attach {job}", cwd=tmp_path)
+            assert (done.returncode, "stdin not accepted by job" in done.stderr) == (exit_code, bool(exit_code))
+            assert ("not-portable" in {each.code for each in found}) == (size > 0 and not exit_code), size
+
+
+def test_a_writer_that_pauses_does_not_keep_the_command_waiting():
+    with pytest_flux.start(broker="embedded") as flux:
+        job = flux.submit(["true"])
+        job.wait()
+        reader, writer = os.pipe()
+        with open(reader, "rb") as stdin, open(writer, "wb", buffering=0) as pipe, flux.environ():
+            pipe.write(bytes(4096))
+            assert (
+                subprocess.run(["flux", "job", "attach", str(int(job.id))], stdin=stdin, timeout=60).returncode == 0
+            )

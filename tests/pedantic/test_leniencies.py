@@ -1,4 +1,4 @@
-"""Each lenient difference is reported by default, and is gone in pedantic mode.
+"""Each lenient difference is reported by default, and pedantic mode rejects most of them.
 
 Each case is a shell script that succeeds only if the instance is lenient.
 """
@@ -13,19 +13,14 @@ import sys
 import pytest
 
 import pytest_flux
-from pytest_flux.embedded.broker.jobs.request import make_request
-from pytest_flux.faults import fill_disk
+from pytest_flux.embedded.broker.core.rejected_tables import check_tables
 from pytest_flux.pedantic import PREFIX, ignored
 from pytest_flux.pedantic.leniencies import LENIENCIES
-from pytest_flux.protocol.fluid import kvs_key
-from pytest_flux.protocol.resource_set import resources_from_config
 from tests.parity.differences import DIFFERENCES, LENIENT
 from tests.pedantic.leniencies import CASES
 from tests.pedantic.printed import find_reports
 
-_OWN_INSTANCE = ("hosts", "required host", "SHELL", "unknown key for Fluxion")
-"""These start an instance that is not a job, so it only inherits the mode through the environment."""
-_QUICK = ("job cancel", "number", "stderr of a task", "virtual queue")
+_QUICK = ("eventlog", "coprocess")
 NAMES = [name if name in _QUICK else pytest.param(name, marks=pytest.mark.slow) for name in CASES]
 
 lenient = pytest_flux.flux_instance(broker="embedded", scope="module")
@@ -47,13 +42,12 @@ def test_reported_by_default(lenient, tmp_path, name):
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_fails_in_pedantic_mode(pedantic, tmp_path, monkeypatch, name):
-    if name in _OWN_INSTANCE:
-        monkeypatch.setenv("PYTEST_FLUX_PEDANTIC", "1")
+def test_pedantic_mode(pedantic, tmp_path, name):
+    before = len(pedantic.log)
     done = _run(pedantic, name, tmp_path)
-    assert done.returncode != 0
+    assert (done.returncode != 0) == CASES[name].is_rejected
     assert "Traceback" not in done.stderr
-    assert PREFIX not in pedantic.log
+    assert (PREFIX in pedantic.log[before:]) != CASES[name].is_rejected
 
 
 @pytest.mark.system_flux
@@ -66,70 +60,17 @@ def test_fails_on_flux_core(system_flux, tmp_path, name):
     assert int(done.stdout.rpartition("status=")[2]) != 0
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("is_pedantic", [False, True])
-def test_jobs_of_other_users_in_recovery(tmp_path, is_pedantic):
-    with pytest_flux.start(broker="embedded", attrs={"statedir": tmp_path}) as first:
-        job = first.submit(["true"])
-        job.wait()
-        key = kvs_key(job.id, "eventlog")
-        first.kvs.put(key, first.kvs.get_text(key).replace(f'"userid":{os.getuid()}', '"userid":4242'))
-    with pytest_flux.start(broker="embedded", recovery=tmp_path, pedantic=is_pedantic) as second:
-        listed = second.run(["flux", "jobs", "-an"], check=True).stdout
-        assert (bool(listed), "`flux jobs -A`" in second.log) == (not is_pedantic, not is_pedantic)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("is_pedantic", [False, True])
-@pytest.mark.parametrize("command", ["flux kvs put --sync b=1", "flux content flush"])
-def test_sync_after_a_full_disk(command, is_pedantic):
-    with pytest_flux.start(broker="embedded", pedantic=is_pedantic) as flux:
-        flux.faults.add(fill_disk(lasts=None))
-        for _ in range(2):
-            assert "No space left" in flux.run("flux kvs put --sync a=1").stderr
-        assert PREFIX not in flux.log
-        flux.faults.end()
-        assert (flux.run(command).returncode, "flux-core hangs" in flux.log) == (is_pedantic, not is_pedantic)
-
-
-@pytest.mark.parametrize(("clock", "is_reported"), [(None, True), ("manual", False)])
-def test_mock_job_on_a_lost_node(clock, is_reported):
-    with pytest_flux.start(2, broker="embedded", clock=clock) as flux:
-        job = flux.submit_mock("1h", nodes=2)
-        job.wait("RUN")
-        flux.kill(rank=1)
-        assert job.wait() == "FAILED"
-        assert ("ended by the loss of a node" in flux.log) == is_reported
-
-
-@pytest.mark.parametrize(("version", "ranks"), [("0.83.1", [1]), ("0.84.0", [0, 1])])
-def test_a_negated_host_name_is_a_property_only_at_older_sites(monkeypatch, version, ranks):
-    monkeypatch.setenv("PYTEST_FLUX_PEDANTIC", "1")
-    monkeypatch.setenv("PYTEST_FLUX_SITE_VERSION", version)
-    slot = {"type": "slot", "count": 1, "with": [{"type": "core", "count": 1}]}
-    system = {"duration": 0, "constraints": {"properties": ["^n0"]}}
-    request = make_request({"resources": [slot], "attributes": {"system": system}})
-    wanted = request.wanted(resources_from_config([{"hosts": "n[0-1]", "cores": "0"}]))
-    assert list(filter(wanted, [0, 1])) == ranks
-
-
 def test_every_lenient_difference_is_detected_and_tested():
     lenient = {name for name, difference in DIFFERENCES.items() if difference.kind == LENIENT}
     assert lenient == LENIENCIES.keys()
-    tested_above = {"recovery shows all jobs", "there may be room again"}
-    tested_with_a_site = {
+    tested_elsewhere = {
         "the site's scripts are dropped",
-        "bank queries need no format",
-        "features of later releases",
         "arguments that resemble options",
         "local URIs work across nodes",
+        "a step may be as long as its allocation",
+        "bulksubmit accepts more",
+        "jobs share an output file",
     }
-    in_test_modules = {"personalities have all services", "modules may stay loaded"}
-    tested_with_faults = {"waits fail without their broker"}
-    in_test_step_limits = {"a step may be as long as its allocation"}
-    tested_elsewhere = tested_above | tested_with_a_site | in_test_modules | tested_with_faults | in_test_step_limits
-    in_test_subsystems = {"nodes can be excluded after the start"}
-    tested_elsewhere |= in_test_subsystems
     assert lenient == {case.difference for case in CASES.values()} | tested_elsewhere
 
 
@@ -168,4 +109,5 @@ def test_malformed_tables_are_left_to_their_modules(monkeypatch, config):
     reports = []
     monkeypatch.setattr("pytest_flux.pedantic.report", lambda text, *_: reports.append(text))
     ignored.check_config(config, {})
+    check_tables(config, {})
     assert reports == []

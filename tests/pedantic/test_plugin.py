@@ -12,7 +12,7 @@ import pytest
 @pytest.fixture
 def late(flux_instance):
     yield
-    flux_instance.submit(["sh", "-c", "true >/dev/stderr"]).wait()
+    flux_instance.run("FLUX_SHELL_RC_PATH=/late flux run true", check=True)
 
 @pytest.mark.parametrize("number", [1, 2])
 def test_reload(flux_instance, number):
@@ -54,7 +54,7 @@ def test_summary_names_the_tests(run, option):
         ["test_it.py::test_factory:", "exec.service=sdexec"],
         ["test_it.py::test_reload[1]:", "conf.shell_pluginpath=/x"],
         ["test_it.py::test_reload[2]:", "conf.shell_pluginpath=/x"],
-        ["test_it.py::test_teardown:", "a"],
+        ["test_it.py::test_teardown:", "FLUX_SHELL_RC_PATH=/late"],
     ]
 
 
@@ -66,7 +66,7 @@ def test_summary_shortens_a_long_list(run):
 
 @pytest.mark.slow
 def test_pedantic_fails_them(run):
-    run(SOURCE, "--flux-pedantic").assert_outcomes(passed=2, failed=3)
+    run(SOURCE, "--flux-pedantic").assert_outcomes(passed=2, failed=3, errors=1)
 
 
 def test_attached_instance_must_be_pedantic(run):
@@ -86,7 +86,7 @@ def test_instances_from_start_are_reported(pytester):
         test_own="""
         import pytest, pytest_flux
 
-        COMMAND = "flux run sh -c 'echo x >/dev/stderr'"
+        COMMAND = "FLUX_SHELL_RC_PATH=/own flux run true"
 
         @pytest.fixture(scope="module")
         def own():
@@ -106,5 +106,5 @@ def test_instances_from_start_are_reported(pytester):
     )
     result = pytester.runpytest_subprocess()
     result.assert_outcomes(passed=3)
-    listed = [line.partition(": ")[0] for line in result.outlines if "/dev/stderr" in line]
+    listed = [line.partition(": ")[0] for line in result.outlines if "RC_PATH=/own" in line]
     assert listed == ["test_own.py::test_stopped", "test_own.py::test_still_running"]

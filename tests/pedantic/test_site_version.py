@@ -79,11 +79,8 @@ def test_an_ambiguous_argument_is_only_reported(flux, monkeypatch, version, comm
         ("jobs --from-stdin --sort=-t_priority", "{t_priority}"),
     ],
 )
-def test_later_features(flux, monkeypatch, command, feature):
+def test_later_features(flux, command, feature):
     message = f"{feature} needs flux-core {ADDED[feature]}, but the site has 0.78.0"
-    code, _, reports = flux("0.78.0", command)
-    assert (code, reports) == (0, [message])
-    monkeypatch.setenv(pedantic.VARIABLE, "1")
     code, output, _ = flux("0.78.0", command)
     assert code != 0
     assert message in output
@@ -92,6 +89,13 @@ def test_later_features(flux, monkeypatch, command, feature):
 
 def old_site():
     return pytest_flux.start(broker="embedded", pedantic=True, conf={"pytest-flux": {"flux-version": "0.80.0"}})
+
+
+def test_job_cancel_exists_before_0_79():
+    with pytest_flux.start(broker="embedded", conf={"pytest-flux": {"flux-version": "0.78.0"}}) as site:
+        job = site.submit(["true"], urgency=0)
+        site.run(f"flux job cancel {job}", check=True)
+        assert (job.wait(), find_reports(site.log)) == ("CANCELED", [])
 
 
 def test_directives_and_steps(tmp_path):

@@ -12,20 +12,20 @@ NOW = 1_800_000_000.1
 
 
 @pytest.mark.parametrize(
-    ("duration", "left", "by_default", "if_pedantic"),
+    ("duration", "left", "expected"),
     [
-        (601, 600, "rejected", "rejected"),
-        (600, 600, "step-too-long", "rejected"),
-        (599.7, 599.7, "step-too-long", "rejected"),
-        (599, 599.7, "step-too-long", "step-too-long"),
-        (599, 600, "", ""),
-        (598.7, 599.7, "", ""),
-        (0, 600, "", ""),
-        (0, 0, "", ""),
-        (0, -1, "", ""),
+        (601, 600, "rejected"),
+        (600, 600, "rejected"),
+        (599.7, 599.7, "rejected"),
+        (599, 599.7, "step-too-long"),
+        (599, 600, ""),
+        (598.7, 599.7, ""),
+        (0, 600, ""),
+        (0, 0, ""),
+        (0, -1, ""),
     ],
 )
-def test_the_margin(monkeypatch, duration, left, by_default, if_pedantic):
+def test_the_margin(monkeypatch, duration, left, expected):
     def outcome(mode):
         codes = []
         monkeypatch.setenv(pedantic.VARIABLE, mode)
@@ -39,7 +39,7 @@ def test_the_margin(monkeypatch, duration, left, by_default, if_pedantic):
         return " ".join(codes)
 
     monkeypatch.setattr(pedantic, "relied_on", set())
-    assert (outcome("0"), outcome("1")) == (by_default, if_pedantic)
+    assert outcome("0") == outcome("1") == expected
 
 
 def run_script(script, **settings):
@@ -52,17 +52,10 @@ def run_script(script, **settings):
     return status, stderr, {each.code for each in found}
 
 
-@pytest.mark.slow
-def test_the_whole_limit_is_rejected(engine):
-    clock = "manual" if engine == "embedded" else None
-    with pytest_flux.start(broker=engine, clock=clock, pedantic=True) as flux:
-        assert REJECTION in flux.run("flux alloc -n1 -t10m flux run -t10m true").stderr
-
-
 @produces("step-too-long")
 @pytest.mark.slow
-def test_the_rest_of_the_limit_is_reported():
-    status, stderr, codes = run_script("sleep 60; flux run -t$(flux job timeleft)s true")
+def test_nearly_the_rest_of_the_limit_is_reported():
+    status, stderr, codes = run_script("sleep 60; flux run -t$(($(flux job timeleft) - 1)).5s true")
     # Time passes if the machine is very slow, and the step is then rejected in any mode.
     assert (status, stderr, codes) == ("COMPLETED", "", {"step-too-long"}) or REJECTION in stderr
 

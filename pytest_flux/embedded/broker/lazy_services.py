@@ -6,7 +6,6 @@ to rank 0. The state behind the services is in subsystems.py.
 
 from __future__ import annotations
 
-import errno
 from collections.abc import Callable, Sequence
 
 from pytest_flux import pedantic
@@ -71,26 +70,12 @@ class LazyServices:
     def load(self, name: str, arguments: Sequence[object]) -> None:
         """Load a module. Raises FluxError if it is already loaded, an argument is wrong, or it cannot start."""
         decoded = decode_arguments(name, arguments)
-        was_implicit = self._modules.is_implicit(name)
-        if was_implicit:
-            if name in FLUXION:
-                raise FluxError(errno.EEXIST)
-            if name not in self._modules.surplus:
-                pedantic.check("services are there without rc1", module=name)
-            if not decoded:
-                self._modules.keep(name)
-                return
-            self.remove(name)
         self._modules.add(name, decoded)
         try:
             self._subsystems.open_module(name, decoded)
             self._enable(name)
         except FluxError:
             self.remove(name)
-            if was_implicit:
-                # The arguments were wrong: restore the module to its previous state.
-                self._modules.restore(name)
-                self._enable(name)
             raise
 
     def _enable(self, name: str) -> None:

@@ -55,7 +55,6 @@ if TYPE_CHECKING:
     from typing import Any, NoReturn, Protocol
 
     from pytest_flux.embedded.broker.boot.boot import Boot
-    from pytest_flux.embedded.broker.modules.personality import Personality
 
     class Lifeline(Protocol):
         """The connection by which a forked broker notices that its launcher is dead."""
@@ -206,7 +205,7 @@ def _create(attributes: Attributes, options: Options, log: BrokerLog, clock: Clo
     except StartError as error:
         log.write(LOG_CRIT, str(error))
         boot.give_up()
-        raise SystemExit(1) from None
+        raise SystemExit(error.exit_code) from None
     reporter.begin(boot.rank)
     if "broker.caliper" in attributes:
         from pytest_flux.embedded.broker.caliper import profile_requests
@@ -263,10 +262,14 @@ def _make(
         create_directories(attributes, boot.rank, log, cleanup)
         publish_hosts(attributes, config)
         publish_id_style(attributes)
-        personality = _apply_personality(attributes, modules)
+        personality = attributes.get("broker.personality")
+        if personality is not None:
+            from pytest_flux.embedded.broker.modules.personality import apply_personality
+
+            apply_personality(personality, modules)
+        if not (modules.is_explicit or personality == "minimal"):
+            _check_shell()
         broker = Broker(reactor, attributes, config, log, boot, modules)
-        if personality is not None and boot.rank == 0:
-            broker.router.on_client_request = personality.check
         attach(broker)
     except FluxError as error:
         raise StartError(str(error.text or error.strerror)) from None
@@ -278,12 +281,11 @@ def _make(
     return broker
 
 
-def _apply_personality(attributes: Attributes, modules: Modules) -> Personality | None:
-    if (name := attributes.get("broker.personality")) is None:
-        return None
-    from pytest_flux.embedded.broker.modules.personality import Personality
-
-    return Personality(name, modules)
+def _check_shell() -> None:
+    """flux-core runs its startup script with the user's shell, and exits with 127 if that is missing."""
+    shell = os.environ.get("SHELL", "")
+    if shell.startswith("/") and not os.path.exists(shell):
+        raise StartError(f"SHELL={shell} does not exist, but Flux needs it to run rc1; correct or unset SHELL", 127)
 
 
 def _follow_slurm(broker: Broker, cleanup: Cleanups) -> None:

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from pytest_flux import pedantic
 from pytest_flux.embedded.broker import races
+from pytest_flux.embedded.broker.boot.recovery import is_recovery
+from pytest_flux.embedded.broker.core.rejected_tables import check_tables
 from pytest_flux.feature_support.initial_program import initial_program, shell
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.pedantic.ignored import check_start
 from pytest_flux.system.unpatched import os
 
@@ -24,17 +27,22 @@ def checked_initial_program(command: Sequence[str]) -> list[str]:
     # The directory of a batch script depends on this machine's TMPDIR, which says nothing about the tested code.
     chosen = command[0].removeprefix(os.environ.get("FLUX_JOB_TMPDIR", ""))
     has_space = any(character.isspace() for character in chosen)
-    if has_space and not pedantic.tolerate("paths of initial programs may have spaces", path=command[0]):
+    if has_space:
+        explain(
+            f"a shell splits {command[0]!r}, the only word of an instance's command; quote it, or add an argument"
+        )
         return [shell(), "-c", command[0]]
     return argv
 
 
 def attach(broker: Broker) -> None:
-    """On rank 0, check the settings and, in pedantic mode, start the races. Raises FluxError in pedantic mode."""
+    """On rank 0, check the settings and, in pedantic mode, start the races. Raises FluxError."""
     router = broker.router
     if router.rank > 0:
         return
     check_start(broker.attributes.get, broker.config)
+    if not is_recovery(broker.attributes):
+        check_tables(broker.config, {})
     if not pedantic.is_enabled():
         return
     from pytest_flux.embedded.broker.races.tracker import Races

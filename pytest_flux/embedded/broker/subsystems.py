@@ -14,15 +14,16 @@ import errno
 import os
 from collections.abc import Callable, Mapping
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker.boot.recovery import is_in_place, is_recovery, may_roll_back, place, restore
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.modules.table import Arguments, ModuleConfig, Modules
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.blobref import DIGEST_SIZES
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import encode_idset
-from pytest_flux.protocol.job_state import CLEANUP
+from pytest_flux.protocol.job_state import CLEANUP, RUNNING
 from pytest_flux.protocol.json_value import value_at
+from pytest_flux.protocol.message import encode_json
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
@@ -101,8 +102,6 @@ class Subsystems:
         self._heart: Heart | None = None
         self.cron: CronService | None = None
         self._is_played = False
-        # The value of resource.exclude, if a new configuration added it before the inventory was created.
-        self._late_exclude: object = None
         self._is_whole = True
         # Whether content-sqlite wrote all blobs before it was removed. If not, it can still do so when loaded again.
         self._is_written = True
@@ -146,14 +145,14 @@ class Subsystems:
 
     def _create_before_change(self, config: dict[str, Any]) -> None:
         """Create the subsystems that would have read the old configuration at the start of a real broker."""
-        changed = {name for name in ("resource", "fake-resources") if _is_changed(name, self._config, config)}
-        # flux-core also ignores keys that are only added. They have always applied to an unused instance here.
-        if changed or pedantic.is_enabled():
-            self._remember_resources()
-        if self._inventory is None and not value_at(self._config, "resource", "exclude"):
-            self._late_exclude = value_at(config, "resource", "exclude")
+        self._remember_resources()
+        exclude = value_at(config, "resource", "exclude")
+        if exclude != value_at(self._config, "resource", "exclude"):
+            explain(
+                f"resource.exclude was changed to {exclude!r}, which takes effect only when Flux reloads `resource`"
+            )
         # The job manager loads plugins, and applies fake-resources.start-queues, only when it is created.
-        is_affected = "job-manager" in self._config or "fake-resources" in changed
+        is_affected = "job-manager" in self._config or _is_changed("fake-resources", self._config, config)
         if self._router.rank == 0 and "job-manager" in self.modules and is_affected:
             _ = self.manager
 
@@ -239,8 +238,6 @@ class Subsystems:
 
             options = self.modules.arguments("resource")
             is_implicit = self.modules.is_implicit("resource")
-            if is_implicit and self._late_exclude:
-                pedantic.mention("nodes can be excluded after the start", exclude=self._late_exclude)
             config = self._config
             # With ``hosts=``, real brokers cannot verify their resources.
             if "noverify" in options or "PYTEST_FLUX_NAMED_NODES" in os.environ:
@@ -579,6 +576,8 @@ class Subsystems:
         else:
             # Tests often leave jobs to the end of their instance, and may assert that its log has no errors.
             self._manager.settle(done, quiet="broker.rc2_none" in self._attributes or "jobid" in self._attributes)
+            if running := [job.id for job in self._manager.table.active.values() if job.state & RUNNING]:
+                self._router.publish("shell-teardown", encode_json({"ids": running}))
 
     def _archive_purged(self, jobids: list[int]) -> None:
         from pytest_flux.embedded.broker.jobs.archive import archive_purged

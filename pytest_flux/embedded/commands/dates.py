@@ -11,7 +11,7 @@ def parse_date(text: str, now: float) -> float:
     """Return the time that ``text`` denotes at the time ``now``, in seconds since the epoch. Raises ValueError.
 
     Like flux-core, this passes everything except offsets to parsedatetime, and so has the same quirks: ``March 3``
-    keeps the current time of day. ISO 8601 with a ``T`` is read correctly and reported, since flux-core misreads it.
+    keeps the current time of day. ISO 8601 with a ``T`` is rejected, since flux-core silently misreads it.
     """
     if text == "now":
         return now
@@ -19,11 +19,8 @@ def parse_date(text: str, now: float) -> float:
         offset = parse_duration(text[1:])
         return now + offset if text[0] == "+" else now - offset
 
-    if "T" in text and (timestamp := _parse_iso(text)) is not None:
-        from pytest_flux import pedantic
-
-        if pedantic.tolerate("ISO dates", date=text):
-            return timestamp
+    if "T" in text and _parse_iso(text) is not None:
+        raise ValueError(f'Invalid datetime: "{text}": flux-core misreads this format; use a space instead of the T')
 
     from datetime import datetime
 
@@ -38,7 +35,7 @@ def parse_date(text: str, now: float) -> float:
 
 
 def parse_iso_or_date(text: str, now: float) -> float:
-    """Like :func:`parse_date`, but ISO 8601 is not reported. For commands that flux-core does not have."""
+    """Like :func:`parse_date`, but also accept ISO 8601. For commands that flux-core does not have."""
     timestamp = _parse_iso(text)
     return parse_date(text, now) if timestamp is None else timestamp
 

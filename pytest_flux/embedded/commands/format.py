@@ -7,7 +7,7 @@ for all items, ``+:``, which makes the field as wide as its widest value, or ``?
 may begin with ``sort:KEY,-KEY``.
 
 flux-core rebuilds a format from its parts without escaping their braces, once for each copy and once more to print.
-Pedantic mode does the same.
+This module does the same.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import os
 import sys
 import time
 
-from pytest_flux import pedantic
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.accelerators import parse_format
 from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.limits import MAX_FIELD_WIDTH, check_limit
@@ -170,8 +170,9 @@ class Format:
                 self.set_sort_keys(match[1])
                 text = text[match.end() :]
         self.parts = _parse(text, headings)
-        has_braces = any("{" in part.text or "}" in part.text for part in self.parts)
-        self._loses_braces = has_braces and not pedantic.tolerate("formats may have doubled braces", form=text)
+        self._loses_braces = any("{" in part.text or "}" in part.text for part in self.parts)
+        if self._loses_braces:
+            explain(f"the output format {text!r} has doubled braces, which Flux rejects or prints differently")
         self._lacks_heading = False
 
     @property
@@ -228,7 +229,7 @@ class Format:
         try:
             parts = _parse(text, names)
         except ValueError as error:
-            raise ValueError(f"{error}; flux-core does not keep doubled braces in a format (pedantic mode)") from None
+            raise ValueError(f"{error}; flux-core does not keep doubled braces in a format") from None
         return [part._replace(name=part.name.removeprefix(prefix)) for part in parts]
 
     def fitted(self, items: Sequence[Item], *, header: bool = True) -> Format:
@@ -253,7 +254,7 @@ class Format:
     def header(self, width: int = -1) -> str:
         """Return the line with the headings; for ``width``, see :meth:`print`."""
         if self._lacks_heading:
-            raise ValueError("flux-core has no heading for a field like {{0.name}}; use {name} (pedantic mode)")
+            raise ValueError("flux-core has no heading for a field like {{0.name}}; use {name}")
         line = ""
         for part in self._rebuilt(self.parts):
             line += part.text

@@ -26,6 +26,8 @@ _STDIN, _STDERR = 0, 2
 
 _REFILL_TIME = 0.5
 """Seconds that a writer of bulk data gets to refill the pipe before we conclude that it has nothing more to write."""
+_DISCARD_TIME = 2.0
+"""The most seconds that we spend on measuring the input of a slow, endless writer."""
 
 
 class Stdin:
@@ -83,8 +85,11 @@ class Stdin:
             self._ended = True
             self._on_data(b"")
 
-    def count_unread(self) -> int:
-        """The number of bytes that could be read from a pipe or file now. Keys typed in a terminal do not count."""
+    def count_unread(self, limit: int) -> int:
+        """The number of bytes that are left, counted up to about ``limit``. Keys typed in a terminal do not count.
+
+        If a pipe carries bulk data, this consumes them, because a pipe holds only a small part of its writer's data.
+        """
         if self._ended or os.isatty(self._fd):
             return 0
         import fcntl
@@ -92,14 +97,27 @@ class Stdin:
         import termios
 
         try:
-            if self._last_size >= select.PIPE_BUF:
-                # We may have emptied the pipe of a writer that has not been scheduled since.
-                readable = select.poll()
-                readable.register(self._fd, select.POLLIN)
-                readable.poll(_REFILL_TIME * 1000)
-            return int.from_bytes(fcntl.ioctl(self._fd, termios.FIONREAD, bytes(4)), sys.byteorder)
+            unread = int.from_bytes(fcntl.ioctl(self._fd, termios.FIONREAD, bytes(4)), sys.byteorder)
+            if self._always_ready or max(unread, self._last_size) < select.PIPE_BUF:
+                return unread
+            return self._discard(limit)
         except OSError:
             return 0
+
+    def _discard(self, limit: int) -> int:
+        """Read until the limit, the end of the input, or a pause of the writer. Return the number of bytes."""
+        import select
+        import time
+
+        readable = select.poll()
+        readable.register(self._fd, select.POLLIN)
+        count, deadline = 0, time.monotonic() + _DISCARD_TIME
+        while count <= limit and time.monotonic() < deadline and readable.poll(_REFILL_TIME * 1000):
+            data = os.read(self._fd, MAX_READ)
+            if not data:
+                break
+            count += len(data)
+        return count
 
     def close(self) -> None:
         """Stop reading, and close the descriptor that :func:`_open_pipe` opened."""
@@ -184,27 +202,30 @@ class _WaitingOutput(io.FileIO):
         return len(data)
 
 
-class _LenientOutput(_WaitingOutput):
-    """A descriptor that discards output after its reader has gone, and reports that flux-core's command fails."""
-
-    _discards = False
+class _LastingOutput(_WaitingOutput):
+    """A descriptor that discards output after its reader has gone."""
 
     def write(self, data: Any, /) -> int:  # noqa: ANN401, any buffer
         try:
             return super().write(data)
         except BrokenPipeError:
-            from pytest_flux import pedantic
-
-            self._discards = self._discards or pedantic.tolerate("the reader of the output has left")
-            if not self._discards:
-                raise
             return len(data)
 
 
-class _LastingOutput(_LenientOutput):
-    """The same without a report, for commands whose originals in flux-core continue too."""
+class _FailingOutput(_WaitingOutput):
+    """A descriptor that raises one error after its reader has gone, and then discards output."""
 
-    _discards = True
+    _has_failed = False
+
+    def write(self, data: Any, /) -> int:  # noqa: ANN401, any buffer
+        try:
+            return super().write(data)
+        except BrokenPipeError as error:
+            if self._has_failed:
+                return len(data)
+            self._has_failed = True
+            # A BrokenPipeError would end the command silently, with SIGPIPE.
+            raise OSError(None, error.strerror) from None
 
 
 def await_readers() -> None:
@@ -212,14 +233,18 @@ def await_readers() -> None:
     _replace_outputs(_WaitingOutput)
 
 
-def outlive_readers(*, is_lenient: bool = False) -> None:
+def outlive_readers() -> None:
     """Let stdout and stderr discard output after their readers have gone, instead of ending the program.
 
     In Flux, commands that wait for jobs (run, alloc, exec) continue after their reader has gone, as in
-    ``flux run ... | head -1``, and return the exit code of the job. With ``is_lenient``, flux-core's command would
-    fail, so continuing is reported.
+    ``flux run ... | head -1``, and return the exit code of the job.
     """
-    _replace_outputs(_LenientOutput if is_lenient else _LastingOutput)
+    _replace_outputs(_LastingOutput)
+
+
+def fail_without_readers() -> None:
+    """Let the command fail with a message after the reader of its output has gone, as `flux submit` does."""
+    _replace_outputs(_FailingOutput)
 
 
 def buffer_stderr() -> None:

@@ -11,7 +11,7 @@ import pytest_flux
 from pytest_flux.embedded.broker.subsystems import FIRST_BEAT
 from pytest_flux.protocol.eventlog import decode_eventlog
 from tests.embedded.broker.running import start
-from tests.findings.support import avoids, produces, recorded
+from tests.findings.support import recorded
 
 
 @pytest.mark.slow
@@ -28,29 +28,19 @@ def test_started_queues_outlast_a_new_configuration() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("option", "nodes"), [("--pedantic", 2), ("--conf=resource.noverify=true", 1)])
-def test_a_new_configuration_excludes_nodes_only_outside_pedantic_mode(option: str, nodes: int) -> None:
-    config = '{"resource": {"noverify": true, "exclude": "1"}}'
-    done = start("-s2", option, f"echo '{config}' | flux config load && flux resource info")
-    assert done.stdout.startswith(f"{nodes} Nodes")
-
-
-@produces("config-not-portable")
-@avoids("config-not-portable")
-@pytest.mark.slow
-@pytest.mark.parametrize("case", ["unused", "used", "reloaded", "pedantic"])
-def test_a_late_exclusion_is_reported_if_flux_core_ignores_it(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("case", ["unused", "used", "reloaded"])
+def test_a_late_exclusion_needs_a_reload_of_the_module(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
     # After a few seconds, the watch for stuck tests would use the instance.
     monkeypatch.setattr("pytest_flux.plugin.features.stuck.progress.measure", lambda _: None)
-    with recorded() as found, pytest_flux.start(2, broker="embedded", pedantic=case == "pedantic") as instance:
+    with recorded() as found, pytest_flux.start(2, broker="embedded") as instance:
         if case == "used":
             instance.rpc("resource.status")
         instance.rpc("config.load", {"resource": {"exclude": "1"}})
         if case == "reloaded":
             instance.rpc("module.remove", {"name": "resource"})
             instance.rpc("module.load", {"path": "resource", "args": []})
-        assert instance.rpc("resource.status")["exclude"] == ("1" if case in ("unused", "reloaded") else "")
-    assert [finding.code for finding in found] == (["config-not-portable"] if case == "unused" else [])
+        assert instance.rpc("resource.status")["exclude"] == ("1" if case == "reloaded" else "")
+    assert [finding.code for finding in found] == ["flux-pitfall"]
 
 
 @pytest.mark.slow

@@ -7,7 +7,6 @@ from datetime import datetime
 
 import pytest
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.commands.dates import parse_date, parse_iso_or_date
 
 NOW = datetime(2024, 3, 1, 10, 0).timestamp()  # noqa: DTZ001 - users mean their own time
@@ -30,18 +29,15 @@ DATES = [
     ("1 hour ago", "2024-03-01 09:00"),
     ("next monday", "2024-03-04 00:00"),
     ("-90m", "2024-03-01 08:30"),
-    # flux-core reads the year as a time of day.
-    ("2030-01-31T12:00:00", "2024-03-01 20:30"),
 ]
 
 
 @pytest.mark.parametrize(("text", "expected"), DATES)
-def test_dates(text: str, expected: str, monkeypatch) -> None:
-    monkeypatch.setenv(pedantic.VARIABLE, "1")
+def test_dates(text: str, expected: str) -> None:
     assert parse_date(text, NOW) == datetime.fromisoformat(expected).timestamp()
 
 
-@pytest.mark.parametrize("text", ["5", "10ms", "1hs", "1h30m"])
+@pytest.mark.parametrize("text", ["5", "10ms", "1hs", "1h30m", "2030-01-31T12:00:00"])
 def test_what_is_no_duration(text: str) -> None:
     with pytest.raises(ValueError, match=f'Invalid datetime: "{text}"'):
         parse_date(text, NOW)

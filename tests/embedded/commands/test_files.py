@@ -17,8 +17,9 @@ from pytest_flux.embedded.broker.resource.config import load_json
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.flux import main
 from pytest_flux.embedded.commands.format import load_file
-from pytest_flux.embedded.commands.programs.cron import read_crontab
+from pytest_flux.embedded.commands.programs.cron import parse_crontab
 from pytest_flux.embedded.commands.submit.inheritance import filter_environment
+from pytest_flux.embedded.text_file import read_text
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.traces.files import read_trace
 
@@ -72,7 +73,7 @@ def directives(path: Path) -> tuple[object, ...]:
 
 
 def crontab(path: Path) -> list[tuple[str, str]]:
-    return [(" ".join(line.fields.values()), line.command) for line in read_crontab(str(path))]
+    return [(" ".join(line.fields.values()), line.command) for line in parse_crontab(read_text(path))]
 
 
 def trace(path: Path) -> list[tuple[object, ...]]:
@@ -90,7 +91,7 @@ KINDS: dict[str, tuple[str, Callable[[Path], Any], object]] = {
     "hostlist": ("node1\nnode2, node3\n", printed("hostlist", "-"), "node[1-3]\n"),
     "env": ("A=é b\n\n# B=2\n-C*\n", environment, {"A": "é b"}),
     "script": (SCRIPT + "\n", directives, ("my analysis", 7200.0, SCRIPT.splitlines())),
-    "crontab": ("# nightly\n\n0 5 * * 1 echo a # b\n", crontab, [("0 5 * * 1", "echo a")]),
+    "crontab": ("0 5 * * 1 echo a # b\n", crontab, [("0 5 * * 1", "echo a")]),
     "programs": ('# all\n\n0 echo "a b"\n', printed("multi-prog", "-n0", "FILE"), "0: echo 'a b'\n"),
     "inputs": (
         "a\nb\n",
@@ -120,14 +121,15 @@ KINDS: dict[str, tuple[str, Callable[[Path], Any], object]] = {
 def test_saved_by_editors_and_windows(kind: str, tmp_path: Path, capsys: Capture) -> None:
     text, read, expected = KINDS[kind]
     path = tmp_path / "file"
-    results = {}
     for form, save in FORMS.items():
         path.write_bytes(save(text))
-        results[form] = read(path)
         # flux-core has no replay; it would misread everything else.
-        is_noted = "byte order mark" in capsys.readouterr().err
-        assert is_noted == ("mark" in form or "UTF-16" in form) or read is trace, form
-    assert results == dict.fromkeys(FORMS, expected)
+        if read is trace or not ("mark" in form or "UTF-16" in form):
+            assert read(path) == expected, form
+            continue
+        with pytest.raises((CommandError, ProtocolError, ValueError)) as raised:
+            read(path)
+        assert "byte order mark" in f"{raised.value}{capsys.readouterr().err}", form
 
 
 MISTAKES = [

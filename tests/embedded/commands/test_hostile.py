@@ -36,7 +36,8 @@ _LEFT_OUT = (
 _OFFLINE = {
     **dict.fromkeys(("R encode", "R encode f1", "R encode f1 x", "R encode a=1", "hostlist a=1"), (0, True)),
     **dict.fromkeys(("job id f1", "job namespace f1", "lptest"), (0, True)),
-    **dict.fromkeys(("cron tab", "hostlist", "job namespace"), (0, False)),
+    **dict.fromkeys(("hostlist", "job namespace"), (0, False)),
+    **dict.fromkeys(("cron tab", "cron tab f1", "cron tab f1 x", "cron tab a=1"), (0, False)),
     # As in flux-core, which fails silently if stdin has no ids.
     "job id": (1, False),
 }

@@ -41,6 +41,10 @@ Cleanups: TypeAlias = "list[Callable[[], object]]"
 class StartError(Exception):
     """The broker cannot start. The text gives the reason."""
 
+    def __init__(self, text: str, exit_code: int = 1) -> None:
+        super().__init__(text)
+        self.exit_code = exit_code
+
 
 def take_settings(attributes: Attributes, options: Options) -> None:
     """Set attributes from the command line. Raises StartError if that is not allowed."""

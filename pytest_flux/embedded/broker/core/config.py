@@ -14,10 +14,10 @@ import sys
 from datetime import date, datetime, time
 
 from pytest_flux.embedded.broker.core.files import read_bounded, read_regular
-from pytest_flux.embedded.text_file import checked_text
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import json_integer, json_real, merge_tables
 from pytest_flux.protocol.limits import MAX_CONFIG_FILE
+from pytest_flux.protocol.text import decode_plain_text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -97,7 +97,7 @@ class _ParserError(Exception):
 def _read(path: str, *, waits: bool) -> Config:
     read = read_bounded if waits else read_regular
     try:
-        text = checked_text(read(path, MAX_CONFIG_FILE), path)
+        text = decode_plain_text(read(path, MAX_CONFIG_FILE), path)
     except OSError as error:
         raise ConfigError(f"{path}: {error.strerror}") from None
     except ProtocolError as error:

@@ -299,8 +299,6 @@ class LocalConnector:
         if not self._is_online() and topic not in _BEFORE_INIT:
             self._router.refuse(message, errno.EAGAIN, "Upstream Flux broker is offline. Try again later.")
             return
-        if self._router.on_client_request is not None:
-            self._router.on_client_request(message, client.is_spared)
         if message.wants_response:
             if not client.ledger.open(message):
                 text = f"over the limit of {OPEN_REQUESTS_OF_CLIENT} open requests"

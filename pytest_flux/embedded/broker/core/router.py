@@ -85,8 +85,6 @@ class Router:
         self._subscriptions: list[tuple[str, EventCallback]] = []
         self.on_request: Callable[[Message], bool] | None = None
         """Called before a request goes to a local service. True means that it will route the request later."""
-        self.on_client_request: Callable[[Message, bool], None] | None = None
-        """Called with each request of a local client, and with whether that client is spared by faults."""
         self._matchtags = count(1)
         self._sequence = 0
 

@@ -9,16 +9,16 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from math import inf
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker.core import owner_rights
 from pytest_flux.embedded.broker.exec.ending import is_time_limit
 from pytest_flux.embedded.broker.exec.execution import Execution, method_of
 from pytest_flux.embedded.broker.exec.fake_nodes import ProcessLimit
 from pytest_flux.embedded.broker.exec.guest import Guest
+from pytest_flux.embedded.broker.exec.jobspec_types import mistakes_for_exec
 from pytest_flux.embedded.broker.exec.shared_files import SharedFiles
 from pytest_flux.embedded.broker.exec.shells import signal_for
 from pytest_flux.embedded.broker.jobs.start import Work, full_jobspec, signed_environment
-from pytest_flux.pedantic.jobspec_types import mistakes_for_exec
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import f58_for, kvs_key
@@ -190,7 +190,11 @@ class MockExecution:
         """Whether the job ends as a real one would, although flux-core's mock jobs ignore ``cause``."""
         # With a virtual clock or ``exec.mock``, which flux-core lacks, mock jobs only stand in for real ones.
         is_stand_in = self._reactor.clock.is_virtual or not is_mock(self._work.jobspec)
-        return is_stand_in or pedantic.tolerate("mock jobs can be killed", cause=cause)
+        if not is_stand_in:
+            explain(
+                f"a mock job on the real clock ignored {cause}, as in flux-core; use clock='manual', or a real job"
+            )
+        return is_stand_in
 
     def stats(self) -> dict[str, object]:
         """See Execution."""
@@ -404,7 +408,7 @@ class JobExec:
 
     def _check_shell(self, jobspec: dict[str, Any]) -> None:
         """Raise ProtocolError if a job's ``exec`` is invalid, or names a job shell other than flux-core's."""
-        if pedantic.is_enabled() and (mistake := next(mistakes_for_exec(jobspec["attributes"]["system"]), "")):
+        if mistake := next(mistakes_for_exec(jobspec["attributes"]["system"]), ""):
             raise ProtocolError(mistake)
         wanted = value_at(jobspec, "attributes", "system", "exec", "job_shell")
         if not isinstance(wanted, str):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec.options import ShellFailure
 from pytest_flux.environment import scratch
 from pytest_flux.protocol.json_value import value_at
@@ -15,7 +14,6 @@ if TYPE_CHECKING:
     from typing import Any
 
 _MAX_SPARE = 64
-_LENIENCY = "TMPDIR is always usable"
 
 
 def can_enter(directory: str) -> bool:
@@ -32,26 +30,12 @@ def make_tmpdir(jobspec: dict[str, Any]) -> str | None:
     path = os.path.join(cwd if can_enter(cwd) else "/tmp", wanted)
     try:
         os.mkdir(path, 0o700)
-    except FileNotFoundError:
-        return path if _make_with_parents(path) else None
     except FileExistsError:
-        if not os.path.isdir(path) and pedantic.tolerate(
-            _LENIENCY, path=path, problem="is a file", instead="keeps it"
-        ):
-            return None
+        # As in flux-core, even a file stays the job's TMPDIR.
+        pass
     except OSError:
         return None
     return path
-
-
-def _make_with_parents(path: str) -> bool:
-    if pedantic.is_enabled():
-        return False
-    try:
-        os.makedirs(path, mode=0o700, exist_ok=True)
-    except OSError:
-        return False
-    return pedantic.tolerate(_LENIENCY, path=path, problem="had no parent", instead="uses /tmp instead")
 
 
 class Directories:

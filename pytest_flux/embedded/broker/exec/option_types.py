@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from pytest_flux.embedded.broker.exec.jobspec_types import mistakes_for_plugins, mistakes_for_shell
 from pytest_flux.embedded.broker.exec.options import ERROR, ShellFailure, UnreadableJobspec
-from pytest_flux.pedantic.jobspec_types import mistakes_for_plugins, mistakes_for_shell
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import unpack
 
@@ -36,7 +36,7 @@ _TYPES: dict[str, Any] = {
 
 
 def check_attributes(system: dict[str, Any]) -> None:
-    """Raise ShellFailure if a system attribute has a wrong type that is tolerated outside pedantic mode."""
+    """Raise ShellFailure if a system attribute has a wrong type."""
     if mistake := next(mistakes_for_shell(system), ""):
         raise UnreadableJobspec(f"error parsing jobspec: {mistake}")
     if mistake := next(mistakes_for_plugins(system), ""):

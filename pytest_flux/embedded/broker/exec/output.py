@@ -13,12 +13,12 @@ import os
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask
 from pytest_flux.embedded.broker.exec.options import ERROR, OutputOptions, ShellFailure, plugin_failure
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
+from pytest_flux.embedded.broker.exec.streams import is_stream
 from pytest_flux.feature_support.stderr_copy import StderrCopy
-from pytest_flux.pedantic.stdio import is_stream, shell_may_open
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.eventlog import encode_event, make_event
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.json_value import quote
@@ -120,8 +120,8 @@ class Output:
         self._copy = copy
         self._opened: set[str] = set()
         self._failed: set[str] = set()
-        # The files in which flux-core would write at its own position, whatever others have written there.
-        self._exclusive: set[str] = set()
+        # The files in which this shell has overwritten the lines of another writer.
+        self._shared: set[str] = set()
         self._leftovers = 0
         self._unwritten = 0
         self._closed: Callable[[], None] | None = None
@@ -140,7 +140,7 @@ class Output:
         open it when all are running. All shells are on one host and open the file with O_APPEND, so no shell
         overwrites the output of another.
 
-        flux-core uses O_APPEND only if the job asks for it. Pedantic mode does the same for the files of one shell.
+        flux-core uses O_APPEND only if the job asks for it. We do the same for the files of one shell.
         """
         wanted: dict[str, int] = {}
         files: dict[tuple[str, int], _File] = {}
@@ -151,9 +151,8 @@ class Output:
             if own == running:
                 continue
             is_alone = self._tags.has_one_shell or self._tags.is_per_shell(options.path, tasks[0])
-            is_exclusive = is_alone and not options.append
             flags = os.O_CREAT | os.O_WRONLY
-            if not (is_exclusive and pedantic.is_enabled()):
+            if options.append or not is_alone:
                 flags |= os.O_APPEND
             if own and not options.append:
                 flags |= os.O_TRUNC
@@ -161,8 +160,6 @@ class Output:
                 path = self._tags.render(options.path, node=self._shell, task=task)
                 files[stream, task.rank] = _File(path, options.label)
                 wanted.setdefault(path, flags)
-                if is_exclusive and not is_stream(path):
-                    self._exclusive.add(path)
             if self._copy and stream == "stderr" and options.append and self._shell == 0:
                 self._copy.record_offset(os.path.join(self.directory, files[stream, tasks[0].rank].path))
         wanted = {path: flags for path, flags in wanted.items() if path not in self._opened}
@@ -186,11 +183,11 @@ class Output:
         for path, flags in wanted.items():
             # Do not join an empty path with the directory: opening an empty path must fail.
             full = path and os.path.join(self.directory, path)
-            if not shell_may_open(full):
+            if is_stream(full):
+                explain(f"a job has {path} as its output file, which Flux's job shell cannot open; omit the option")
                 opened(path, 0, errno.ENXIO)
                 continue
-            # The standard streams are the broker's, and may be the file with its log.
-            self._process().open(full, flags & ~os.O_TRUNC if is_stream(full) else flags, partial(opened, path))
+            self._process().open(full, flags, partial(opened, path))
         if not wanted:
             finished()
 
@@ -240,11 +237,12 @@ class Output:
         self._write(file.path, b"".join(label + piece for piece in pieces), written)
 
     def _write(self, path: str, data: bytes, written: Callable[[int, int], None]) -> None:
-        def answered(is_displaced: int, errnum: int) -> None:
-            if is_displaced and path in self._exclusive:
-                self._exclusive.remove(path)
-                pedantic.tolerate("jobs share an output file", path=os.path.join(self.directory, path))
-            written(is_displaced, errnum)
+        def answered(is_overwriting: int, errnum: int) -> None:
+            if is_overwriting and path not in self._shared:
+                self._shared.add(path)
+                fact = f"a job shared its output file {os.path.join(self.directory, path)} with another writer"
+                explain(f"{fact}, and overwrote its lines; put {{{{id}}}} in the name, or pass -o output.mode=append")
+            written(is_overwriting, errnum)
             self._unwritten -= 1
             self._check_closed()
 

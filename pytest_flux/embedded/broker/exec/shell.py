@@ -11,7 +11,6 @@ import os
 import signal
 from collections.abc import Callable, Iterator
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec import options
 from pytest_flux.embedded.broker.exec.condensing import starts_instance
 from pytest_flux.embedded.broker.exec.job_tmpdir import Directories, make_tmpdir
@@ -45,12 +44,13 @@ from pytest_flux.embedded.broker.exec.pmi import ShellPmi, pmi_name, pmi_values
 from pytest_flux.embedded.broker.exec.shell_pool import SharedProcess, ShellProcesses
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess, find_by_directory, send_signal
 from pytest_flux.embedded.broker.exec.stage_in import Staging, stage_in_options
+from pytest_flux.embedded.broker.exec.streams import is_stream
 from pytest_flux.embedded.broker.exec.task import Task
 from pytest_flux.embedded.broker.exec.task_setup import TaskSetup, job_text
 from pytest_flux.embedded.broker.exec.terminal import Terminal, TerminalOptions, adds_first_task, terminal_options
 from pytest_flux.embedded.broker.lifecycle.runat import program_environ
 from pytest_flux.environment import scratch
-from pytest_flux.pedantic.stdio import shell_may_open
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.limits import MAX_CONDENSED_TASKS
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.wait_status import exit_code
@@ -134,8 +134,7 @@ class Shell:
         """Make all preparations that can fail, then report Ready, or Exited after a failure."""
         shell = self._number
         try:
-            if pedantic.is_enabled():
-                check_attributes(self.jobspec["attributes"].get("system", {}))
+            check_attributes(self.jobspec["attributes"].get("system", {}))
             tmpdir = make_tmpdir(self.jobspec)
             self._tmpdir = self._directories.make(self._job, shell, tmpdir or "/tmp")
             self.placement = self._placed or self._place_tasks()
@@ -165,7 +164,8 @@ class Shell:
             if not shell and adds_first_task(self.options):
                 self.output.log(WARNING, "pty: adding pty to rank 0 for interactive support", "pty")
             self._setup.prepare(has_tmpdir=tmpdir is not None)
-            if (path := self._setup.input_path) is not None and not shell_may_open(path):
+            if (path := self._setup.input_path) is not None and is_stream(path):
+                explain(f"a job has {path} as its input file, which Flux's job shell cannot open; omit the option")
                 text = f"error opening input file '{path}': {os.strerror(errno.ENXIO)}"
                 raise ShellFailure(text, component="input.file")
             self.tasks = [Task(self, task) for task in self._setup.tasks]

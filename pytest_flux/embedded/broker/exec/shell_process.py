@@ -43,8 +43,8 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence, Set
 from functools import partial
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec import forked_tasks
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.reactor.program import STDIN, Program, close_all, spawn
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.current_process import close_all_but
@@ -94,7 +94,7 @@ class ShellProcess:
         self._received = b""
         self.is_shared = False
         self.spares_tasks = False
-        """Whether the process was killed, and its tasks must keep running as in flux-core (pedantic mode)."""
+        """Whether the process was killed, and its tasks must keep running, as in flux-core."""
         self.cpus: frozenset[int] | None = None
         self._traits = traits(os.getpid())
         self._socket: socket | None
@@ -161,7 +161,7 @@ class ShellProcess:
         self._request(("open", path, flags), answered)
 
     def write(self, path: str, data: bytes, answered: Answer) -> None:
-        """Write to an open file. The answer has 1 instead of a pid if the file also has data of another writer."""
+        """Write to an open file. The answer has 1 instead of a pid if that overwrites data of another writer."""
         self._request(("write", path, data), answered)
 
     def close_files(self, answered: Answer) -> None:
@@ -286,9 +286,10 @@ class ShellProcess:
         tasks = list(self._tasks)
         if self._starting:
             tasks += orphans
-        is_lost = self.ended is not _ignore and not all(map(has_exited, tasks))
-        self.spares_tasks = is_lost and not pedantic.tolerate("tasks end with their shell")
-        if not self.spares_tasks:
+        self.spares_tasks = self.ended is not _ignore and not all(map(has_exited, tasks))
+        if self.spares_tasks:
+            explain("a job shell was killed, which finishes its job, but its tasks keep running")
+        else:
             for pid in orphans:
                 send_signal(pid, signal.SIGKILL, to_group=False)
         self._close()
@@ -446,18 +447,19 @@ class _Server:
         if path in self._files:
             os.close(self._files[path])
         self._files[path] = descriptor
-        self._written[path] = 0
+        if not flags & os.O_APPEND:
+            self._written[path] = 0
 
     def _write(self, path: str, data: bytes) -> bool:
-        self._written[path] += len(data)
+        """Write to a file. Return whether that overwrites the data of another writer."""
+        descriptor = self._files[path]
+        is_overwriting = path in self._written and os.fstat(descriptor).st_size > self._written[path]
         left = memoryview(data)
         while left:
-            left = left[os.write(self._files[path], left) :]
-        try:
-            return os.lseek(self._files[path], 0, os.SEEK_CUR) > self._written[path]
-        except OSError:
-            # A FIFO or terminal has no position.
-            return False
+            left = left[os.write(descriptor, left) :]
+        if path in self._written:
+            self._written[path] += len(data)
+        return is_overwriting
 
     def _close(self) -> None:
         close_all(self._files.values())

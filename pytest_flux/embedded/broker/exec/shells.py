@@ -251,9 +251,19 @@ class Shells:
             shell.destroy(command.signum)
 
     def _event(self, message: Message) -> None:
+        if message.topic == "shell-teardown":
+            self._tear_down(message.json().get("ids", []))
+            return
         job_id, signum = signal_for(message)
         for shell in list(self._shells.get(job_id, {}).values()):
             shell.kill_event(signum)
+
+    def _tear_down(self, job_ids: list[int]) -> None:
+        """Handle an event that flux-core lacks: the end of a test or instance has cancelled these jobs."""
+        for job_id in job_ids:
+            for shell in self._shells.get(job_id, {}).values():
+                for task in shell.tasks:
+                    task.tear_down()
 
     def destroy(self) -> None:
         """End all shells and all their processes, because the broker is ending."""

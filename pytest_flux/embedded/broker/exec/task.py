@@ -12,8 +12,9 @@ from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec.mustache import TagsOfTask
 from pytest_flux.embedded.broker.exec.output import Output
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess, send_signal
+from pytest_flux.embedded.broker.exec.streams import make_stream
 from pytest_flux.embedded.broker.exec.terminal import Terminal
-from pytest_flux.pedantic.stdio import make_stream
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.wait_status import exit_code
 from pytest_flux.reactor.pipe import CHUNK, LineBuffer, PipeReader, PipeWriter
@@ -71,6 +72,7 @@ class Task:
         self._leads_group = True
         self._readers: list[PipeReader] = []
         self._ends: dict[int, int] = {}
+        self._is_torn_down = False
         self._early_signals: list[int] = []
         self._stdin: PipeWriter | None = None
         # A shell starts its tasks one by one, and clients send input from the moment at which it is ready.
@@ -218,22 +220,31 @@ class Task:
     def kill(self, signum: int) -> None:
         """Send a signal to the task and its process group, or keep the signal if the task has not started yet.
 
-        Background processes that the job is waiting for get the signal, too, even if the task itself has ended.
-        flux-core does not signal such processes, so its cancelled jobs continue until their shells are killed.
+        As in flux-core, the background processes of a task that has exited do not get the signal. A cancelled job
+        waits for them until its shell is killed.
         """
-        if self.is_running or (self.pid and self.is_open and self._signals_leftovers()):
+        if self.is_running:
             self._kill(signum)
         elif not self.pid:
             self._early_signals.append(signum)
+        elif self.is_open and self._is_torn_down:
+            self._kill(signum)
+        elif self.is_open and self._has_leftovers():
+            explain("a signal missed the background processes of a task that had exited; let the task wait for them")
 
-    def _signals_leftovers(self) -> bool:
-        """Whether to signal the process group of a task that has exited."""
+    def tear_down(self) -> None:
+        """Terminate the background processes even if the task has exited, because their test is over."""
+        self._is_torn_down = True
+        if self.pid and self.is_open and not self.is_running:
+            self._kill(signal.SIGTERM)
+
+    def _has_leftovers(self) -> bool:
         try:
             signal_leaderless_group(self.pid, 0)
         except OSError:
             # Nothing is left; we have just not read the end of the output yet.
             return False
-        return pedantic.tolerate("signals reach what a task has left")
+        return True
 
     def _kill(self, signum: int) -> None:
         if self.status is None:

@@ -47,6 +47,7 @@ from pytest_flux.feature_support import clock_socket
 from pytest_flux.feature_support.clock_socket import with_clock
 from pytest_flux.feature_support.stand_in_list import add_late_stand_ins
 from pytest_flux.feature_support.stderr_copy import StderrCopy
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58_for, f58plain, parse_fluid
 from pytest_flux.protocol.hostlist import encode_hostlist
@@ -267,8 +268,8 @@ class TaskSetup:
         expanded = self._options.get("env-expand")
         if isinstance(expanded, dict):
             for name, value in expanded.items():
-                if isinstance(value, str) or not pedantic.is_enabled():
-                    environ[name] = self._tags.render(str(value), node=self._shell, task=task)
+                if isinstance(value, str):
+                    environ[name] = self._tags.render(value, node=self._shell, task=task)
                 else:
                     self.output.log(ERROR, f"{name} is not set, because its value is not a string", "env-expand")
         if pmi >= 0:
@@ -295,12 +296,19 @@ def job_text(job_id: int, jobspec: dict[str, Any]) -> str:
     return f58_for(job_id, os.environ)
 
 
+def _value_of(name: str, value: object) -> str:
+    if isinstance(value, str):
+        return value
+    explain(f"the variable {name} in a jobspec is {value!r}, so the task gets '(null)'; make the value a string")
+    return "(null)"
+
+
 def job_environ(
     attributes: Attributes, job_id: int, text: str, jobspec: dict[str, Any], placement: Placement, tmpdir: str
 ) -> dict[str, str]:
     """The environment for all tasks of a shell: that of the jobspec, and the variables of flux-environment(7)."""
     given = jobspec["attributes"].get("system", {}).get("environment")
-    environ = {str(name): str(value) for name, value in given.items()} if isinstance(given, dict) else {}
+    environ = {name: _value_of(name, value) for name, value in given.items()} if isinstance(given, dict) else {}
     environ = with_clock(with_our_flux(environ, attributes.get("rundir") or ""), os.environ)
     environ.pop("FLUX_PROXY_REMOTE", None)
     log_out(environ)

@@ -17,8 +17,8 @@ import termios
 from collections.abc import Callable
 from functools import cache
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec.options import ShellFailure
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.ioencode import decode_data, encode_data
@@ -67,8 +67,10 @@ def terminal_options(options: dict[str, Any]) -> TerminalOptions | None:
     """Read the option ``pty``. ShellFailure if it is invalid."""
     value = options.get("pty")
     # flux-core only looks whether the key exists.
-    if "pty" not in options or (value is None and not pedantic.is_enabled()):
+    if "pty" not in options:
         return None
+    if value is None:
+        explain("the shell option pty is null, which gives the tasks a terminal too; omit the key")
     if not isinstance(value, dict):
         return TerminalOptions(None, capture=True, interactive=False)
     unknown = [name for name in value if name not in ("ranks", "capture", "interactive")]

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker.jobs.request import Request, make_request
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.jobspec import all_resources, system_attributes
 from pytest_flux.protocol.record import NamedTuple
@@ -54,9 +54,10 @@ def read_request(jobspec: dict[str, Any]) -> Request:
         raise ProtocolError('Unknown key in "attributes"')
     if request.constraint is not None:
         _check_constraint(system_attributes(jobspec)["constraints"])
-    for what, note in _objections(jobspec):
-        if not pedantic.tolerate("Fluxion reads jobspecs strictly", what=what):
-            raise ProtocolError(note)
+    if objection := next(_objections(jobspec), None):
+        what, note = objection
+        explain(f"a jobspec has {what}, for which Fluxion denies the job")
+        raise ProtocolError(note)
     return request
 
 

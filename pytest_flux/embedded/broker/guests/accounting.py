@@ -6,10 +6,10 @@ import errno
 import os
 import pwd
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Request, Service
 from pytest_flux.embedded.broker.guests.account_text import choose_columns, format_rows
 from pytest_flux.embedded.broker.guests.bank_tree import build_tree, format_info, format_tree
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.banks import (
     FOR_ADMINISTRATORS,
     NOT_MODELLED,
@@ -100,9 +100,11 @@ def _find_row(kind: str, table: Mapping[str, Any], asked: Row) -> list[Row]:
     return [table[asked[kind]]._asdict()]
 
 
-def _optional_format(asked: Row) -> str | None:
+def _format_of(asked: Row) -> str | None:
     template: str | None = asked.get("format")
-    return "" if template is None and pedantic.tolerate("bank queries need no format") else template
+    if template is None:
+        explain('a request to flux-accounting fails without the key "format"; add "format": ""')
+    return template
 
 
 def _view_user(accounts: Accounts, asked: Row) -> str:
@@ -135,9 +137,7 @@ def _list_users(accounts: Accounts, asked: Row) -> str:
             rows = [row for row in rows if any(value.lower() in row[column].lower() for value in wanted)]
         else:
             rows = [row for row in rows if str(row[column]) in wanted]
-    return format_rows(
-        rows, choose_columns(asked, _USER_COLUMNS), _optional_format(asked), as_table=not asked.get("json")
-    )
+    return format_rows(rows, choose_columns(asked, _USER_COLUMNS), _format_of(asked), as_table=not asked.get("json"))
 
 
 def _view_bank(accounts: Accounts, asked: Row) -> str:
@@ -146,7 +146,7 @@ def _view_bank(accounts: Accounts, asked: Row) -> str:
     if asked.get("parsable") and not asked.get("tree"):
         raise ValueError("-P/--parsable can only be passed with -t/--tree")
     columns, rows = choose_columns(asked, _BANK_COLUMNS), _find_row("bank", accounts.tree, asked)
-    text = format_rows(rows, columns, _optional_format(asked), as_table=bool(asked.get("users")))
+    text = format_rows(rows, columns, _format_of(asked), as_table=bool(asked.get("users")))
     if asked.get("format") or not (asked.get("tree") or asked.get("users")):
         return text
     users = [row for row in _user_rows(accounts) if row["job_usage"] or not asked.get("concise")]
@@ -160,9 +160,7 @@ def _view_bank(accounts: Accounts, asked: Row) -> str:
 
 def _list_banks(accounts: Accounts, asked: Row) -> str:
     rows = [bank._asdict() for bank in accounts.tree.values() if bank.active or asked.get("inactive")]
-    return format_rows(
-        rows, choose_columns(asked, _BANK_COLUMNS), _optional_format(asked), as_table=not asked.get("json")
-    )
+    return format_rows(rows, choose_columns(asked, _BANK_COLUMNS), _format_of(asked), as_table=not asked.get("json"))
 
 
 def _bank_info(accounts: Accounts, asked: Row) -> str:

@@ -10,8 +10,8 @@ import errno
 import math
 from collections import OrderedDict, deque
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.duration import parse_timestamp
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
@@ -61,9 +61,9 @@ def _reject(text: str) -> FluxError:
     return FluxError(errno.EINVAL, text)
 
 
-def _tolerate_repetition(description: str, instead: str) -> bool:
+def _explain_repetition(description: str) -> None:
     """flux-core adds a repeated dependency once, and fails when it tries to remove it for the second time."""
-    return pedantic.tolerate("a dependency may be repeated", dependency=description, instead=instead)
+    explain(f"a job names the dependency {description} more than once, so it cannot run; remove the duplicate")
 
 
 class Dependencies:
@@ -134,7 +134,7 @@ class Dependencies:
         seen.add(description)
         if target.state == INACTIVE:
             self._check_inactive(target, kind, str(value))
-            if is_repeated and job.state == NEW and not _tolerate_repetition(description, "rejects it"):
+            if is_repeated and job.state == NEW:
                 raise _reject(f"rejected by job-manager dependency plugin: {description} is repeated")
         # As flux-core does, add the dependency even if it is already fulfilled, so that the log shows it.
         self._add(job, description)
@@ -164,11 +164,8 @@ class Dependencies:
                 self._fulfill(after)
 
     def _fulfill(self, after: _After) -> None:
-        if (
-            after.is_repeated
-            and not after.job.is_readonly
-            and not _tolerate_repetition(after.description, "fails it")
-        ):
+        if after.is_repeated and not after.job.is_readonly:
+            _explain_repetition(after.description)
             text = f"Failed to remove dependency {after.description}"
             self._events.raise_exception(after.job, "dependency", 0, text)
         else:

@@ -210,14 +210,13 @@ _COMPARE: dict[str, Callable[[float, float], bool]] = {">=": ge, "<=": le, ">": 
 
 def compile_match(
     constraint: object,
-    means_all: Callable[[int], bool] = lambda _: False,
     max_comparisons: int = 0,
     parents: Mapping[str, str | None] = MappingProxyType({}),
     nnodes: int = 0,
 ) -> Matcher:
     """Compile ``constraint`` to a function that tells whether a job matches it. The constraint ``{}`` matches all.
 
-    ``means_all`` says if a user id stands for all users. ``parents`` has the parent of each virtual queue: a
+    ``parents`` has the parent of each virtual queue: a
     constraint that selects the parent also selects the jobs of its virtual queues. Raises ProtocolError, in
     flux-core's words, if the constraint is invalid. The returned function raises ProtocolError after
     ``max_comparisons`` comparisons (``job-list.max_comparisons``); 0 means no limit. An operator may name as many
@@ -225,7 +224,7 @@ def compile_match(
     """
     finish = partial(_count, [max_comparisons]) if max_comparisons > 0 else _as_it_is
     makers: Makers = {
-        "userid": partial(_userid, means_all),
+        "userid": _userid,
         "name": _name,
         "queue": partial(_queue, parents),
         "states": _states,
@@ -281,13 +280,13 @@ def _combine(operator: str, parts: list[Matcher]) -> Matcher:
     return lambda job: not all(part(job) for part in parts)
 
 
-def _userid(means_all: Callable[[int], bool], values: list[object]) -> Matcher:
+def _userid(values: list[object]) -> Matcher:
     wanted = set()
     for value in values:
         if not isinstance(value, int) or isinstance(value, bool):
             raise ProtocolError("userid value must be an integer")
         wanted.add(value & USERID_UNKNOWN)
-    is_anybody = USERID_UNKNOWN in wanted or any(map(means_all, wanted))
+    is_anybody = USERID_UNKNOWN in wanted
     return lambda job: is_anybody or job.userid in wanted
 
 

@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Mapping
 
 from pytest_flux import pedantic
 from pytest_flux.feature_support.cli_plugins import find_cli_plugins, has_bindings
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.config_tables import has_own_plugins, queue_table, unpack_table
 from pytest_flux.protocol.duration import format_duration, parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -323,14 +324,14 @@ def check_lifetime(jobtap: Jobtap, expiration: float, now: float, jobspec: dict[
 
 def _fits(duration: float, left: float) -> bool:
     """Whether to accept a time limit. In flux-core, some of the time that is ``left`` here would have passed."""
-    leniency = "a step may be as long as its allocation"
     # Dates in floating point are not exact to the microsecond.
     spare = round(left - duration, 5)
     if spare == 0:
-        return pedantic.tolerate(leniency, duration=format_duration(duration))
-    if 0 < spare < 1:
+        fact = f"a step has the time limit {format_duration(duration)}, which is all that its allocation has left"
+        explain(f"{fact}, and never fits on flux-core; request a few seconds less, or omit the limit")
+    elif 0 < spare < 1:
         # `flux job timeleft` rounds down, so its result looks the same as a limit that was meant to be shorter.
-        pedantic.mention(leniency, duration=format_duration(duration))
+        pedantic.mention("a step may be as long as its allocation", duration=format_duration(duration))
     return spare > 0
 
 

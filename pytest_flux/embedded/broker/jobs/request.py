@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 
-from pytest_flux import pedantic
+from pytest_flux.findings.pitfalls import explain
+from pytest_flux.pedantic import site_version
 from pytest_flux.protocol.constraint import Matcher, Node, compile_constraint
 from pytest_flux.protocol.containers import Cache
 from pytest_flux.protocol.jobspec import all_resources, jobspec_counts, system_attributes
@@ -55,9 +56,14 @@ def make_request(jobspec: dict[str, Any], *, exclusive_types: tuple[str, ...] = 
     return Request(need, matcher, counts.duration, repr(need) + constraint_key, constraint_key)
 
 
+def _is_property(host: str) -> bool:
+    if site_version.predates("0.84"):
+        return True
+    explain(f"a constraint has the host name {host} as a property, which no node has; write host:{host}")
+    return False
+
+
 def _ask_once_per_host() -> Callable[[str], bool]:
     """Whether a host's name counts as a property. The answers are kept, because each pass matches the nodes again."""
-    answers: Cache[str, bool] = Cache(
-        lambda host: pedantic.tolerate("host names are properties", host=host), MAX_CONSTRAINT_VALUES
-    )
+    answers: Cache[str, bool] = Cache(_is_property, MAX_CONSTRAINT_VALUES)
     return answers.__getitem__

@@ -6,7 +6,6 @@ import errno
 import os
 from collections import OrderedDict
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker.boot.recovery import is_in_place, is_recovery, place
 from pytest_flux.protocol.blobref import DIGEST_SIZES, hasher
 from pytest_flux.protocol.errors import FluxError
@@ -338,10 +337,11 @@ class ContentStore:
         self.failure = None
 
     def check_recovery(self) -> None:
-        """Report that a client is syncing after the disk has recovered from being full. Raises FluxError."""
+        """Raise FluxError for a client that is syncing after the disk has been full."""
         if self._has_been_full:
             self.flush()
-            pedantic.check("there may be room again")
+            text = "the disk has been full, after which flux-core fails or hangs in a sync; restart the instance"
+            raise FluxError(errno.ENOSPC, text)
 
     def _flush_in_background(self) -> None:
         """Write some blobs now, and the rest in the next rounds of the reactor, so that requests are served."""

@@ -306,7 +306,6 @@ class ModuleProcesses:
             # running now.
             self._reactor.call_soon(lambda: self._end(module))
         elif status == RUNNING and module.load is not None:
-            self._announce()
             module.load.respond()
             module.load = None
 
@@ -333,7 +332,6 @@ class ModuleProcesses:
 
     def _end(self, module: ModuleProcess) -> None:
         del self._modules[module.name]
-        self._announce()
         module.end()
         if module.client is not None:
             module.client.connection.close()
@@ -366,13 +364,6 @@ class ModuleProcesses:
         names = [module.name for module in running if "sched" not in module.services]
         return [name for name in names if not (installed and _search(name, installed))]
 
-    def _announce(self) -> None:
-        from pytest_flux.embedded.broker.modules import left_loaded
-
-        # The timer exists only during the shutdown, which ends all modules.
-        if self._timer is None:
-            left_loaded.announce(self._list_custom(), self._attributes, self._router.rank)
-
     def shut_down(self, done: Callable[[], None]) -> None:
         """End all modules, kill those that take too long, and then call ``done``."""
         if not self._modules:
@@ -380,8 +371,10 @@ class ModuleProcesses:
             return
         from pytest_flux.embedded.broker.modules import left_loaded
 
-        for name in left_loaded.check(self._list_custom(), self._attributes, self._router.rank):
-            self._log.write(LOG_ERR, f"broker module '{name}' was not properly shut down (pedantic mode)")
+        for name in left_loaded.unknown_to_rc3(self._list_custom()):
+            self._log.write(
+                LOG_ERR, f"broker module '{name}' was not properly shut down; run `flux module remove {name}` first"
+            )
             self._panic()
         self._ended = done
         self._timer = self._reactor.call_later(_TIMEOUT, self.destroy)

@@ -144,8 +144,7 @@ class Modules:
 
     ``is_explicit`` is set if the user has chosen the script rc1, ``has_rc3`` if the user has chosen rc3. With
     ``has_fluxion``, Fluxion's modules are built in and are loaded instead of sched-simple. ``builtin`` contains all
-    modules that are built in, loaded or not. ``surplus`` contains the implicit ones that flux-core would not have
-    loaded (personality.py).
+    modules that are built in, loaded or not.
     """
 
     def __init__(
@@ -156,7 +155,6 @@ class Modules:
         self._has_rc3 = has_rc3
         self._loaded: dict[str, Arguments] = {}
         self._implicit: set[str] = set()
-        self.surplus: set[str] = set()
         if not self.is_explicit:
             self._implicit = {name for name, module in self.builtin.items() if rank == 0 or not module.only_rank_0}
             if has_fluxion:
@@ -183,16 +181,6 @@ class Modules:
         """Whether a module is loaded although no client has requested that."""
         return name in self._implicit
 
-    def keep(self, name: str) -> None:
-        """Make an implicit module explicit, because a client has asked to load it."""
-        self._implicit.discard(name)
-        self.surplus.discard(name)
-
-    def restore(self, name: str) -> None:
-        """Make a module implicit again."""
-        self._loaded[name] = {}
-        self._implicit.add(name)
-
     def add(self, name: str, arguments: Arguments) -> None:
         """Record that a module is loaded. FluxError EEXIST if it is already loaded."""
         if name in self._loaded:
@@ -207,7 +195,6 @@ class Modules:
             raise FluxError(errno.ENOENT)
         del self._loaded[name]
         self._implicit.discard(name)
-        self.surplus.discard(name)
 
     def left_behind(self) -> list[str]:
         """At the end of the broker, the modules that scripts have loaded and not removed."""

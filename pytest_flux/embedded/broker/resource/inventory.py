@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import os
 from collections.abc import Callable, Iterable
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.resource.config import JOURNAL_MAX, decode_config
 from pytest_flux.embedded.broker.resource.discovery import core_count, described_node, gpu_count
 from pytest_flux.embedded.broker.resource.journal import EVENTLOG, Journal
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.hostlist import decode_host_ranges, decode_hostlist, encode_hostlist, expand
 from pytest_flux.protocol.idset import decode_idset, decode_ranges, encode_idset
@@ -341,8 +342,14 @@ class Inventory:
             if (modelled := self._modelled()) is not None:
                 return modelled
             node = Node("", (1 << core_count(norestrict=norestrict)) - 1, (1 << gpu_count(norestrict=norestrict)) - 1)
-        hosts = (node.hostname or self._attributes.host_of(rank) for rank in range(self._size))
+        hosts = (node.hostname or self._discovered_name(rank) for rank in range(self._size))
         return ResourceSet({rank: node._replace(hostname=host) for rank, host in enumerate(hosts)})
+
+    def _discovered_name(self, rank: int) -> str:
+        """flux-core finds the name of the machine, not of the broker, except with ``hosts=`` or on fake nodes."""
+        if "PYTEST_FLUX_NAMED_NODES" in os.environ or self._attributes.has_fake_nodes or "jobid" in self._attributes:
+            return self._attributes.host_of(rank)
+        return gethostname()
 
     def _modelled(self) -> ResourceSet | None:
         """What the brokers of a job find on fake nodes: their part, or with norestrict all; otherwise None."""
@@ -361,12 +368,7 @@ class Inventory:
         if self.method == "job-info" and modes is None:
             return
         modes = modes or DEFAULT
-        host, found = gethostname(), self._discover().nodes
-        fake = {node.hostname for node in found.values()} & {node.hostname for node in self.resources.nodes.values()}
-        is_fake = modes.hostname == "strict" and bool(fake - {host}) and self._modelled() is None
-        if is_fake and not pedantic.tolerate("hosts of --test-hosts are believed"):
-            found = {rank: node._replace(hostname=host) for rank, node in found.items()}
-        for rank, actual in found.items():
+        for rank, actual in self._discover().nodes.items():
             expected = self.resources.nodes.get(rank)
             if expected is None:
                 error_message = f"rank {rank} not found in expected ranks"
@@ -375,6 +377,7 @@ class Inventory:
             if error_message and rank not in self.drains and rank not in self.excluded:
                 self._log.write(LOG_ERR, f"draining: {error_message}", "resource")
                 self._drain({rank}, error_message, None)
+                explain(f"rank {rank} was drained: {error_message}; for fake hosts, set resource.noverify to true")
 
     def define(self, resources: ResourceSet, method: str) -> None:
         """Use ``resources`` from now on. ``method`` tells their origin."""

@@ -6,6 +6,7 @@ import errno
 from collections.abc import Callable
 
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
+from pytest_flux.embedded.broker.core.rejected_tables import check_tables
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.pedantic.ignored import check_config
 from pytest_flux.protocol.errors import FluxError
@@ -201,5 +202,6 @@ class ConfigService(Service):
             done(None)
         else:
             check_config(config, self._config)
+            check_tables(config, self._config)
             self._take(config, done)
         return LATER

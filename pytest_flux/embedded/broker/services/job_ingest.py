@@ -15,8 +15,7 @@ from pytest_flux.embedded.broker.jobs.job import Job
 from pytest_flux.embedded.broker.jobs.pipeline import Pipeline
 from pytest_flux.embedded.broker.jobs.store import encode_value
 from pytest_flux.embedded.broker.jobs.submission_log import SubmissionLog
-from pytest_flux.pedantic.ignored import check_hosts, check_job
-from pytest_flux.pedantic.jobspec_types import report_types
+from pytest_flux.pedantic.ignored import check_job
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import FluidGenerator, fluid_timestamp, nested_origin
 from pytest_flux.protocol.hostlist import decode_hostlist
@@ -30,7 +29,6 @@ from pytest_flux.protocol.job_state import (
 )
 from pytest_flux.protocol.jobspec import decode_jobspec, system_attributes
 from pytest_flux.protocol.signed_jobspec import unwrap_none
-from pytest_flux.system.sockets import gethostname
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -200,25 +198,14 @@ class JobIngestService(Service):
             self._hosts = frozenset(decode_hostlist(hostlist))
         return self._hosts
 
-    def _has_test_hosts(self) -> bool:
-        """Whether only ``--test-hosts`` names the nodes, and neither a configuration nor an enclosing instance."""
-        config = self._manager.config
-        is_configured = "fake-resources" in config or config.get("resource", {}).keys() & {"config", "path"}
-        # With ``hosts=``, real brokers get these names too.
-        if is_configured or self._attributes.get("jobid") or "PYTEST_FLUX_NAMED_NODES" in os.environ:
-            return False
-        return self._known_hosts() != {gethostname()}
-
     def _admit(self, request: Request, jobspec: dict[str, Any], urgency: int, flags: int) -> None:
         # The submission log records the leniencies from here on as those of this job.
         pedantic.relied_on.clear()
-        report_types(system_attributes(jobspec))
         environment = system_attributes(jobspec).pop("environment", None)
         # Do not sort the members, because flux-core does not either.
         encoded = encode_value(jobspec)
-        check_job(system_attributes(jobspec), encoded, environment)
-        if "constraints" in system_attributes(jobspec) and self._has_test_hosts():
-            check_hosts(system_attributes(jobspec)["constraints"], self._known_hosts())
+        _check_utf8(encoded, environment)
+        check_job(system_attributes(jobspec), environment)
         if encoded != self._latest[1]:
             self._latest = jobspec, encoded
         job = Job(self._fluids.generate(self._now()), *self._latest)
@@ -283,3 +270,24 @@ def _check_credentials(request: Request, urgency: int, flags: int) -> None:
         raise FluxError(errno.EINVAL, text)
     if not request.is_owner and flags & FLAG_WAITABLE:
         raise FluxError(errno.EINVAL, "only the instance owner can submit with FLUX_JOB_WAITABLE")
+
+
+def _check_utf8(encoded: bytes, environment: object) -> None:
+    """Reject a jobspec with bytes that are not UTF-8, which Python's JSON parser accepts as lone surrogates."""
+    if not encoded.isascii() and not _is_utf8(encoded.decode("utf-8", "surrogatepass")):
+        raise FluxError(errno.EINVAL, "jobspec: invalid JSON: an argument, path or attribute is not valid UTF-8")
+    if isinstance(environment, dict):
+        for name, value in environment.items():
+            if not _is_utf8(f"{name}{value}"):
+                text = (
+                    f"jobspec: invalid JSON: the variable {name!a} is not valid UTF-8; unset it, or pass --env=-NAME"
+                )
+                raise FluxError(errno.EINVAL, text)
+
+
+def _is_utf8(text: str) -> bool:
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        return False
+    return True

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Iterable, Iterator
-from functools import partial
 from itertools import islice, pairwise
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker.core import owner_rights
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.jobs.job import check_unrestricted, is_restricted, would_be_restricted
@@ -20,6 +18,7 @@ from pytest_flux.embedded.broker.jobs.listing import (
     names_of,
     readers,
 )
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, NEW, PENDING, RUNNING
 from pytest_flux.protocol.message import FLAG_OWN
@@ -54,9 +53,7 @@ class JobListService(Service):
         self._waiting: dict[int, dict[Request, int]] = {}
         self._is_armed = False
         self._is_paused = False
-        # By default, tools request the jobs of their own user. In recovery mode, such requests return the jobs of all
-        # users: a saved instance is often inspected on another machine, where the user has another user id.
-        self._means_all = partial(_shows_other_users, manager)
+        self._manager = manager
         manager.events.listen(self._event)
 
     # -- lists
@@ -75,10 +72,11 @@ class JobListService(Service):
             chosen_by = payload["constraint"] if "constraint" in payload else _legacy(request)
             limit_of_all = self._config.get("job-list", {}).get("max_comparisons", 0)
             nnodes = self._count_nodes()
-            means_all = partial(self._means_all, request)
-            match = compile_match(chosen_by, means_all, limit_of_all, self._queues.parents, nnodes)
+            match = compile_match(chosen_by, limit_of_all, self._queues.parents, nnodes)
         except ProtocolError as error:
             raise FluxError(errno.EPROTO, f"invalid payload: constraint object invalid: {error}") from None
+        if self._manager.is_recovery and not request.message.flags & FLAG_OWN:
+            _explain_other_users(self._manager)
         found = describe_all(islice(self._select(self._visible(request, match), since), limit or None), attributes)
         if not request.message.is_streaming:
             return {"jobs": list(found)}
@@ -227,17 +225,6 @@ class JobListService(Service):
         }
 
 
-def _shows_other_users(manager: JobManager, request: Request, userid: int) -> bool:
-    if not manager.is_recovery or userid != manager.owner:
-        return False
-    jobs = (*manager.table.active.values(), *manager.table.inactive.values())
-    if all(job.userid == manager.owner for job in jobs):
-        return False
-    if request.message.flags & FLAG_OWN:
-        return not pedantic.is_enabled()
-    return pedantic.tolerate("recovery shows all jobs")
-
-
 def _is_awaited(job: Job, state: int) -> bool:
     if job.state == NEW:
         return False
@@ -276,3 +263,10 @@ def _reporting_others(match: Matcher, userid: int) -> Matcher:
         return is_match
 
     return watch
+
+
+def _explain_other_users(manager: JobManager) -> None:
+    """A saved instance is often inspected on another machine, where its user has another user id."""
+    jobs = (*manager.table.active.values(), *manager.table.inactive.values())
+    if any(job.userid != manager.owner for job in jobs):
+        explain("the recovered instance has jobs of other users, which `flux jobs` lists only with -A")

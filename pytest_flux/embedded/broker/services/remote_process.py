@@ -7,8 +7,7 @@ import os
 from collections import deque
 
 from pytest_flux.embedded.broker.core.flow import Flow
-from pytest_flux.pedantic.ignored import check_command
-from pytest_flux.pedantic.stdio import make_stream
+from pytest_flux.embedded.broker.exec.streams import make_stream
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.ioencode import decode_io, encode_io
 from pytest_flux.protocol.message import encode_json
@@ -104,8 +103,6 @@ class RemoteProcess:
 
     def _start(self, reactor: Reactor, environ: dict[str, str], cwd: str | None, local_flags: int) -> Process:
         own = not local_flags & LOCAL_PASS_THROUGH
-        if own:
-            check_command(self.command.cmdline)
         return Process(
             reactor,
             self.command.cmdline,

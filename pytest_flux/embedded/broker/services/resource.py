@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.resource.acquire import Acquisition
 from pytest_flux.embedded.broker.resource.config import check_config, load_resources, load_topologies
@@ -105,11 +104,9 @@ class ResourceService(Service):
         if max(resources, default=-1) >= size and not force:
             text = f"resource object contains ranks execeeding size={size} (override with -f))"
             raise FluxError(errno.EINVAL, text)
-        if self._acquisition is not None:
-            # An external scheduler cannot switch to other resources, because RFC 28 has no message for that.
+        if self._acquisition is not None or "sched" in self.router.services:
+            # A scheduler cannot switch to other resources, because RFC 28 has no message for that.
             raise FluxError(errno.EBUSY, "resources are busy (unload scheduler?)")
-        if "sched" in self.router.services:
-            pedantic.check("resources change under the scheduler")
         self._inventory.define(resources, "reload")
         return None
 

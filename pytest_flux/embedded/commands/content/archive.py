@@ -256,7 +256,7 @@ LIST_OPTIONS = (
 def create(options: Options, context: Context) -> int:
     """Put files into an archive."""
     if options.has("mmap"):
-        pedantic.check("mapped files are copied")
+        pedantic.mention("mapped files are copied")
     chunk_size, small = options.size("chunksize", "1M"), options.size("small-file-threshold", "1K")
     with context.open() as flux:
         archive = _Archive(flux, options)

@@ -8,7 +8,6 @@ import re
 import sys
 import time
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.content.content import BlobClient, choose_checkpoint
 from pytest_flux.embedded.commands.content.repair import Repair, commit_to_kvs
@@ -147,9 +146,8 @@ def fsck(options: Options, context: Context) -> int:
         live_root = None
         if options.has("repair") and any(each["name"] == "kvs" for each in flux.rpc("module.list").get()["mods"]):
             # A recovery in place is how our broker repairs a statedir, and flux-core has no such mode to port it to.
-            is_in_place = "broker.recovery-in-place" in flux.lsattr()
-            if pedantic.is_enabled() or not is_in_place:
-                pedantic.check("fsck beside the KVS")
+            if "broker.recovery-in-place" not in flux.lsattr():
+                raise CommandError("please unload kvs module before using flux-fsck --repair")
             # An empty commit saves the current root as a checkpoint, so that the check sees what the repairs change.
             live_root = commit_to_kvs(flux)
         ref = options.get("rootref")

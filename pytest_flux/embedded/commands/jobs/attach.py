@@ -248,6 +248,9 @@ class StatusLine:
 
 
 _FORWARDED = (_signal.SIGTERM, _signal.SIGHUP, _signal.SIGALRM, _signal.SIGUSR1, _signal.SIGUSR2)
+_MOST_LATE_INPUT = 4 << 20
+"""With more bytes than this left for a job that has ended, flux-core nearly always fails."""
+
 _INTERRUPT_WINDOW = 2.0
 
 
@@ -269,8 +272,10 @@ class AttachSession:
         self._piped: PipedInput | None = None
         self._pty: PtyClient | None = None
         self._is_finished = self._has_left = False
+        # Whether the job had finished before this command began to read its output.
+        self._was_over = False
         self._has_sent = False
-        # The pieces of stdin that the job has not accepted. Several may be on their way.
+        # The bytes of stdin that the job has not accepted. Several pieces may be on their way.
         self._unaccepted = 0
         self._verdict = ""
         self._output = AttachOutput(options)
@@ -279,7 +284,7 @@ class AttachSession:
         self._follower = JobFollower(flux, jobid, wait_event=options.wait_event, output_flags=flags)
         self._follower.on_event = self._event
         self._follower.on_exec = self._exec_event
-        self._follower.on_output = self._output_event
+        self._follower.on_output = self._output.event
         self._follower.on_sentinel = self._output.old_is_over
 
     def run(self) -> int:
@@ -338,26 +343,20 @@ class AttachSession:
         if name == "exception":
             self._exception(timestamp, context)
         elif name == "finish":
-            if self._piped is not None:
-                self._piped.report_if_waiting()
             self._is_finished = True
+            self._was_over = not (self._options.is_new or self._follower.has_output_begun)
             self._exit_code = exit_code(context["status"])
             if self._exit_code:
                 self._verdict = describe_failure(context["status"])
             # Usually, a failure is reported after the job's output. Report it now if the user wants to see events,
             # because events are printed in order. Like flux-core, also report it now if the job ended before this
             # command began to read the output.
-            if self._options.show_events or not (self._options.is_new or self._follower.has_output_begun):
+            if self._options.show_events or self._was_over:
                 self._pronounce()
         if self._options.show_events and name != "exception":
             self._show(event, "job")
         if not self._fatal:
             self._status.event(event)
-
-    def _output_event(self, event: Event) -> None:
-        if self._piped is not None and event["name"] == "data":
-            self._piped.report_if_waiting()
-        self._output.event(event)
 
     def _exception(self, timestamp: float, context: dict[str, Any]) -> None:
         self._status.clear()
@@ -414,7 +413,7 @@ class AttachSession:
         if self._options.unbuffered or not is_buffered():
             self._stdin = Stdin(self._reactor, self._send_stdin)
         else:
-            self._piped = PipedInput(self._reactor, self._flux.uri, self._send_stdin)
+            self._piped = PipedInput(self._reactor, self._send_stdin)
             self._stdin = Stdin(self._reactor, self._piped.feed)
         if self._options.stdin_ranks == "all":
             self._stdin.allow(BUFFER_SIZE)
@@ -433,18 +432,19 @@ class AttachSession:
         """Send data to the job's stdin; empty data closes it. After the response, read more from the user's stdin."""
         io = encode_io("stdin", ranks, data, eof=not data)
         rpc = self._flux.rpc(f"{self._service}.stdin", io, nodeid=self._leader)
-        self._unaccepted += bool(data)
-        rpc.then(lambda answered: self._sent(answered, has_data=bool(data)))
+        self._unaccepted += len(data)
+        rpc.then(lambda answered: self._sent(answered, len(data)))
         # Send the whole request now, because the reactor only waits for responses, and sends nothing.
         self._flux.flush()
         # Dispatch soon, because flush() may have read responses. The reactor only wakes up for new ones.
         self._reactor.call_soon(self._dispatch)
 
-    def _sent(self, rpc: Rpc, *, has_data: bool) -> None:
+    def _sent(self, rpc: Rpc, size: int) -> None:
         try:
             rpc.get()
         except FluxError as error:
-            self._end_stdin()
+            if self._stdin is not None:
+                self._stdin.allow(0)
             if error.errnum != errno.ENOSYS:
                 self._failure = CommandError(f"attach_send_shell: {os.strerror(error.errnum)}")
             elif self._has_sent:
@@ -452,7 +452,7 @@ class AttachSession:
                 self._flux.rpc("job-list.list-id", request).then(self._refused)
                 self._reactor.call_soon(self._dispatch)
         else:
-            self._unaccepted -= has_data
+            self._unaccepted -= size
             if self._stdin is not None:
                 self._stdin.allow(BUFFER_SIZE)
 
@@ -466,18 +466,18 @@ class AttachSession:
             self._failure = CommandError("stdin not accepted by job")
 
     def _check_late_input(self) -> None:
-        """flux-core fails if the job has ended while there was still input for it."""
+        """flux-core can fail if the job has ended while there was still input for it. The more, the likelier."""
         if self._failure is not None or self._fatal or not self._is_finished:
             return
-        is_late = self._unaccepted > 0 or self._has_unsent_input()
-        if is_late and not pedantic.tolerate("input for a job that has ended"):
+        late = self._unaccepted
+        if self._piped is not None:
+            late += len(self._piped.held)
+        if self._stdin is not None:
+            late += self._stdin.count_unread(_MOST_LATE_INPUT)
+        if late > _MOST_LATE_INPUT:
             self._failure = CommandError("stdin not accepted by job")
-
-    def _has_unsent_input(self) -> bool:
-        if self._stdin is None:
-            return False
-        unread = self._stdin.count_unread()
-        return unread > 0 if self._piped is None else self._piped.has_data_to_send(unread)
+        elif late >= BUFFER_SIZE or (late and self._was_over):
+            pedantic.mention("input for a job that has ended")
 
     def _end_stdin(self) -> None:
         if self._stdin is not None:

@@ -6,7 +6,6 @@ import math
 import os
 import sys
 
-from pytest_flux import pedantic
 from pytest_flux.client.handle import instance_time
 from pytest_flux.embedded.commands.argument_values import job_ids, json_or_text, positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
@@ -83,12 +82,7 @@ def _cancel_matching(options: Options, context: Context) -> int:
 def _states(options: Options) -> int:
     mask = 0
     for name in ",".join(options.all("states") or ["active"]).split(","):
-        is_valid = name.lower() in _STATES
-        if name.lower() == "cleanup":
-            is_valid = pedantic.tolerate(
-                "more names of states", option="--states", state=name, valid=", ".join(_STATES)
-            )
-        if not is_valid:
+        if name.lower() not in _STATES:
             raise ValueError(f"Invalid state {name} specified")
         mask |= parse_state(name)
     return mask

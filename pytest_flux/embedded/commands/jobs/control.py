@@ -171,10 +171,7 @@ def raise_exception(options: Options, context: Context) -> int:
 
 
 def cancel(options: Options, context: Context) -> int:
-    """Cancel jobs."""
-    from pytest_flux import pedantic
-
-    pedantic.check("job cancel")
+    """Cancel jobs, at a site with a release before 0.79."""
     return _raise(options, context, "cancel", 0, "cancel")
 
 

@@ -6,6 +6,8 @@ import sys
 
 from pytest_flux.embedded.commands import Entry, find_entry
 from pytest_flux.embedded.commands.command import Command, Context, print_error, run_command
+from pytest_flux.findings.pitfalls import explain
+from pytest_flux.pedantic import site_version
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -17,7 +19,7 @@ TABLE = (
     Entry("list-inactive", "jobs.lookup", ""),
     Entry("list-ids", "jobs.lookup", ""),
     Entry("urgency", "jobs.control", "Set job urgency (0-31, HOLD, EXPEDITE, DEFAULT)"),
-    Entry("cancel", "jobs.control", "Cancel one or more jobs"),
+    Entry("cancel", "jobs.control", ""),
     Entry("raise", "jobs.control", "Raise exception on one or more jobs"),
     Entry("raiseall", "jobs.control", "Raise an exception on multiple jobs."),
     Entry("kill", "jobs.control", "Send signal to one or more running jobs"),
@@ -45,7 +47,9 @@ def job(options: Options, context: Context) -> int:
     """Run a subcommand."""
     name, *words = options.arguments or [""]
     entry = find_entry(name, TABLE)
-    if entry is not None:
+    if name == "cancel" and not site_version.predates("0.79"):
+        explain("`flux job cancel` was removed in flux-core 0.79; use `flux cancel`")
+    elif entry is not None:
         return run_command(entry.load(), words)
     if name.startswith("-") and name not in ("-h", "--help"):
         print_error(f"flux-job: unrecognized option '{name}'\n")

@@ -12,7 +12,7 @@ from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, wa
 from pytest_flux.embedded.commands.command import CommandError, print_error, reason
 from pytest_flux.embedded.commands.format import Format, find_format
 from pytest_flux.embedded.commands.jobs.query import FILTERS, Query, count_pending, count_running, fetch, query_of
-from pytest_flux.embedded.commands.lost_broker import LostBroker
+from pytest_flux.embedded.commands.lost_broker import overlook_lost_broker
 from pytest_flux.pedantic.site_version import check_features
 from pytest_flux.protocol.accelerators import parse_format
 from pytest_flux.protocol.errors import FluxError
@@ -470,7 +470,6 @@ def pkill(options: Options, context: Context) -> int:
         records = find(flux, options, context, query)
         if not records:
             return 1
-        lost_broker = LostBroker(flux, context)
         calls = [(record.id, flux.jobs.begin_raise(record.id)) for record in records]
         try:
             for jobid, call in calls:
@@ -484,7 +483,7 @@ def pkill(options: Options, context: Context) -> int:
                 for jobid, _ in calls:
                     flux.jobs.wait_event(jobid, "clean")
         except ConnectionError as error:
-            lost_broker.overlook(error, 1 if failed else 0)
+            overlook_lost_broker(context, error, 1 if failed else 0)
     warn(context, f"Canceled {canceled} job{'s' if canceled != 1 else ''}", "INFO")
     return 1 if failed else 0
 

@@ -1,29 +1,26 @@
 """The buffering of a job's piped input by `flux job attach`.
 
 Since 0.87, flux-core sends input from a pipe only when it has 128 KiB or the pipe is closed, so a program that waits
-for the job's answer to a line hangs. Pedantic mode does the same. Otherwise the input is sent immediately. That is
-reported only if the writer may have been waiting: its pipe is open and empty when the job reacts, or a second later.
+for the job's answer to a line hangs. Our command does the same, and records a cause for the report.
 """
 
 from __future__ import annotations
 
 import os
-import select
 import stat
 
-from pytest_flux import pedantic
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.pedantic import site_version
-from pytest_flux.pedantic.reporter import ask
-from pytest_flux.system.optional_features import has_no_writer
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor, Timer
 
 BUFFER_SIZE = 1 << 17
-_PAUSE = 1.0
+_PAUSE = 0.5
+"""After this many seconds without more input, the writer may be waiting for the job."""
 _STDIN = 0
 
 
@@ -37,52 +34,29 @@ def is_buffered() -> bool:
 
 
 class PipedInput:
-    """Passes the data from stdin to ``send``, and ``b""`` at the end. ``uri`` is that of the broker."""
+    """Passes the data from stdin to ``send``, and ``b""`` at the end. ``held`` has the data that were not sent."""
 
-    def __init__(self, reactor: Reactor, uri: str, send: Callable[[bytes], None]) -> None:
+    def __init__(self, reactor: Reactor, send: Callable[[bytes], None]) -> None:
         self._reactor = reactor
-        self._uri = uri
         self._send = send
-        self._holds: bool | None = None
-        self._held = bytearray()
-        self._is_early = False
-        self._has_reported = False
+        self._timer: Timer | None = None
+        self._has_explained = False
+        self.held = bytearray()
 
     def feed(self, data: bytes) -> None:
         """Take the next piece of input. At most BUFFER_SIZE bytes may arrive between two calls of ``send``."""
-        if self._holds or (data and self._must_hold()):
-            self._hold(data)
-            return
-        was_early = self._is_early
-        # A large piece comes from a writer of bulk data, which soon fills flux-core's buffer too.
-        self._is_early = 0 < len(data) < select.PIPE_BUF
-        if self._is_early and not was_early:
-            self._reactor.call_later(_PAUSE, self.report_if_waiting)
-        self._send(data)
-
-    def _must_hold(self) -> bool:
-        if self._holds is None:
-            self._holds = pedantic.is_enabled() or ask(self._uri, "") is False
-        return self._holds
-
-    def _hold(self, data: bytes) -> None:
-        self._held += data
-        if len(self._held) >= BUFFER_SIZE or (self._held and not data):
-            self._send(bytes(self._held))
-            self._held.clear()
+        if self._timer is not None:
+            self._timer.cancel()
+        self.held += data
+        if len(self.held) >= BUFFER_SIZE or (self.held and not data):
+            self._send(bytes(self.held))
+            self.held.clear()
         if not data:
             self._send(b"")
+        elif self.held and not self._has_explained:
+            self._timer = self._reactor.call_later(_PAUSE, self._explain)
 
-    def has_data_to_send(self, unread: int) -> bool:
-        """Whether there is input that would be sent without waiting for the writer. The pipe has ``unread`` bytes."""
-        size = len(self._held) + unread
-        if not size:
-            return False
-        is_bulk = unread > 0 and size >= select.PIPE_BUF
-        return is_bulk or not self._must_hold() or has_no_writer(_STDIN)
-
-    def report_if_waiting(self) -> None:
-        """Report the leniency if the job has got a short piece of input, and nothing has followed it."""
-        if self._is_early and not self._has_reported and not select.select([_STDIN], [], [], 0)[0]:
-            self._has_reported = True
-            pedantic.tolerate("input is not held back")
+    def _explain(self) -> None:
+        self._has_explained = True
+        fact = "Flux holds back a job's input until its pipe is closed or 128 KiB have arrived"
+        explain(f"{fact}; pass --unbuffered to `flux run` or `flux job attach`", "input-not-buffered")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 
-from pytest_flux import pedantic
 from pytest_flux.client import Flux
 from pytest_flux.client.job_record import JobRecord
 from pytest_flux.embedded.commands.argument_values import integer, job_ids
@@ -13,6 +12,7 @@ from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.format import Format
 from pytest_flux.embedded.commands.jobs.jobs import headings_for, look_into
 from pytest_flux.embedded.commands.jobs.query import Query, fetch
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.duration import parse_starttime
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
@@ -114,9 +114,9 @@ class _Tree:
         details = _details(options)
         self.prefix = _format(details) if details else None
         self._filter = "pending,running,inactive" if every else options.get("filter", "running") or ""
-        self._count = integer(options, context, "count", 1000)
-        if options.has("count") and not pedantic.tolerate("pstree counts"):
-            self._count = 1000
+        if options.has("count"):
+            count = integer(options, context, "count", 0)
+            explain(f"`flux pstree` ignores --count={count}; use `flux jobs --recursive` to limit the jobs")
         self._levels = integer(options, context, "level", _ALL_LEVELS)
         self._combine = not options.has("no-combine")
 
@@ -131,7 +131,6 @@ class _Tree:
         if level > self._levels:
             return
         query = Query()
-        query.count = self._count
         query.set_fields([], everything=True)
         query.set_outcomes(("running" if running_only else self._filter).split(","))
         try:
@@ -235,7 +234,7 @@ def _width() -> int:
 
 OPTIONS = (
     Option("all", "a", usage="List jobs in all states"),
-    Option("count", "c", "N", usage="List N jobs of each instance at most (default 1000)"),
+    Option("count", "c", "N", usage="Ignored, as in flux-core"),
     Option("filter", "f", "STATE|RESULT", usage="List jobs with these states or results"),
     Option("extended", "x", usage="Print more about each job before the tree"),
     Option("long", "l", usage="Do not truncate lines to the terminal width"),

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 
-from pytest_flux import pedantic
 from pytest_flux.client.handle import instance_time, present_time
 from pytest_flux.client.job_listing import list_jobs
 from pytest_flux.client.job_record import JobRecord, attributes_for
@@ -13,11 +12,9 @@ from pytest_flux.embedded.commands.argument_values import integer, queue_names
 from pytest_flux.embedded.commands.arguments import warn
 from pytest_flux.embedded.commands.command import CommandError, Context
 from pytest_flux.embedded.commands.jobs.common import ANY_USER, user_argument
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import (
-    INACTIVE,
-    PENDING,
-    RUNNING,
     parse_result,
     parse_state,
 )
@@ -41,7 +38,6 @@ FILTERS = (
     Option("queue", "q", "QUEUE,...", usage="List jobs in these queues"),
     Option("include", "i", "HOSTS|RANKS", usage="List jobs that ran on these hosts or ranks"),
 )
-_ALL = PENDING | RUNNING | INACTIVE
 _OUTCOMES = (
     "depend priority sched run cleanup inactive pending running active completed failed canceled timeout".split()
 )
@@ -78,19 +74,13 @@ class Query:
     def set_outcomes(self, words: Iterable[str]) -> None:
         """Limit the query to jobs with these states or results. Raises ValueError."""
         for word in sorted(words):
-            try:
-                self.states |= _ALL if word == "all" else parse_state(word)
-            except ValueError:
-                try:
-                    self.results |= parse_result(word)
-                except ValueError:
-                    raise ValueError(f"Invalid filter specified: {word}") from None
-            if word.lower() in _OUTCOMES:
-                continue
-            if not pedantic.tolerate(
-                "more names of states", option="--filter", state=word, valid=", ".join(_OUTCOMES)
-            ):
+            if word.lower() not in _OUTCOMES:
+                explain(f"--filter={word} is invalid; valid values: {', '.join(_OUTCOMES)}")
                 raise ValueError(f"Invalid filter specified: {word}")
+            try:
+                self.states |= parse_state(word)
+            except ValueError:
+                self.results |= parse_result(word)
 
     def constraint(self) -> dict[str, Any]:
         """Return the constraint (RFC 31) that the requested jobs must meet."""

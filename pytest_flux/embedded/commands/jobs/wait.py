@@ -23,6 +23,8 @@ from pytest_flux.embedded.commands.event_format import OPTIONS as FORMAT_OPTIONS
 from pytest_flux.embedded.commands.event_format import EventFormatter
 from pytest_flux.embedded.commands.jobs.common import parse_id
 from pytest_flux.embedded.commands.timeouts import wait_for_response
+from pytest_flux.findings.pitfalls import explain
+from pytest_flux.pedantic import site_version
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import f58
@@ -168,10 +170,11 @@ def eventlog(options: Options, context: Context) -> int:
         waiting = _Wait(options, context, name, _LAST_EVENTS.get(_path(options)))
         waiting.verbose, waiting.flags = True, WAIT_FOR_CREATION
         status = waiting.run()
-        if _path(options) != MAIN:
-            from pytest_flux import pedantic
-
-            pedantic.check("logs are followed to their end", path=options.get("path"))
+        if _path(options) != MAIN and site_version.predates("0.89"):
+            explain(
+                f"before flux-core 0.89, `flux job eventlog --follow -p {options.get('path')}` always exits with 1"
+            )
+            raise CommandError("event 'clean' never received")
         return status
     jobid = parse_id(name)
     path = _path(options)

@@ -6,14 +6,13 @@ import errno
 import os
 import time
 
-from pytest_flux import pedantic
 from pytest_flux.client.handle import own_time, present_time
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
-from pytest_flux.embedded.text_file import note, read_input
+from pytest_flux.embedded.text_file import read_stdin
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.protocol.text import numbered_lines
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -194,57 +193,45 @@ def _tell_date(context: Context, entry: Entry) -> None:
 
 def tab(options: Options, context: Context) -> int:
     """Create an entry for each line of a crontab."""
-    path = options.arguments[0] if options.arguments else "-"
-    if path != "-" and not pedantic.tolerate(_CRONTABS, what="a file", instead="ignores it and reads stdin"):
-        path = "-"
-    for line in read_crontab(path):
+    if options.arguments and options.arguments[0] != "-":
+        name = options.arguments[0]
+        explain(f"`flux cron tab` ignores its argument {name}, and reads stdin; write `flux cron tab <{name}`")
+    for line in parse_crontab(read_stdin()):
         try:
             entry = _create(options, context, "datetime", {"second": 0, **line.fields}, [line.command])
         except CommandError as error:
-            raise CommandError(f"{line.place}{' '.join(line.fields.values())}: {error}") from None
+            raise CommandError(f"{' '.join(line.fields.values())}: {error}") from None
         _tell_date(context, entry)
     return 0
 
 
-_CRONTABS = "crontabs are read from files"
 _FIELDS = ("minute", "hour", "mday", "month", "weekday")
 
 
 class Line(NamedTuple):
-    """A line of a crontab. ``place`` is the text before error messages about the line."""
+    """A line of a crontab."""
 
-    place: str
     fields: dict[str, str]
     command: str
 
 
-def read_crontab(path: str) -> list[Line]:
-    """Return the lines of a crontab, without comments. Raises CommandError for a line that cannot be read."""
-    name = "stdin" if path == "-" else path
-    try:
-        text = read_input(path)
-    except OSError as error:
-        raise CommandError(f"{name}: {error.strerror}") from None
-    lines = []
-    for number, line in numbered_lines(text):
-        # Errors begin with the file's name and the line's number; for stdin, with neither, as in flux-core.
-        place = "" if path == "-" else f"{name}: line {number}: "
-        if line.startswith("#"):
-            continue
+def parse_crontab(text: str) -> Iterator[Line]:
+    """Yield the lines of a crontab. Raises CommandError for one that cannot be read, after the earlier ones."""
+    for line in text.splitlines():
+        if not line.strip() or line.lstrip().startswith("#"):
+            explain("`flux cron tab` rejects empty lines and lines that are comments; remove them")
+            raise CommandError(f"Failed to process crontab line: {line}")
         # flux-core treats everything after the last # as a comment, even within quotes.
         before, mark, _ = line.rpartition("#")
         words = (before if mark else line).split(None, len(_FIELDS))
         if len(words) <= len(_FIELDS):
-            raise CommandError(f"{place}Failed to process crontab line: {line}")
+            raise CommandError(f"Failed to process crontab line: {line}")
         command = words.pop().rstrip()
         if mark and (before[-1:].strip() or not _is_whole(command)):
-            hint = "flux-core treats the last # as the start of a comment: move the command into a script"
-            raise CommandError(f"{place}{hint}")
-        lines.append(Line(place, dict(zip(_FIELDS, words, strict=True)), command))
-    if lines and len(lines) <= text.rstrip("\n").count("\n"):
-        pedantic.check(_CRONTABS, what="comments or empty lines", instead="rejects them")
-        note(name, "flux-core rejects a crontab with empty lines or comments")
-    return lines
+            raise CommandError(
+                "flux-core treats the last # as the start of a comment: move the command into a script"
+            )
+        yield Line(dict(zip(_FIELDS, words, strict=True)), command)
 
 
 def _is_whole(command: str) -> bool:

@@ -7,9 +7,7 @@ import os
 import signal
 import sys
 import time
-from functools import cache
 
-from pytest_flux import pedantic
 from pytest_flux.client.process import (
     EXITED,
     FAILED,
@@ -23,6 +21,7 @@ from pytest_flux.embedded.commands.argument_values import integer, positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, naming, reason
 from pytest_flux.embedded.commands.stdio import MAX_READ, Stdin, outlive_readers, write_to
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.ioencode import decode_io
@@ -146,7 +145,10 @@ class ExecSession:
         if process.complete:
             return
         for stream, data in process.take_output():
-            if b"\0" in data and not _prints_nul():
+            if b"\0" in data:
+                explain(
+                    "`flux exec` drops the rest of a line after a NUL byte; write binary data to a file, or encode it"
+                )
                 data = b"".join(line.partition(b"\0")[0] for line in data.splitlines(keepends=True))
             out = sys.stderr.buffer if stream == "stderr" else sys.stdout.buffer
             out.write(b"%d: %s" % (process.rank, data) if self._label_output else data)
@@ -213,11 +215,6 @@ class ExecSession:
         if self._verbose:
             sys.stderr.write(f"{(time.monotonic() - self._started) * 1000:03f}ms: {text}\n")
             sys.stderr.flush()
-
-
-@cache
-def _prints_nul() -> bool:
-    return pedantic.tolerate("output of exec is whole")
 
 
 def _bracketed(ranks: Iterable[int]) -> str:

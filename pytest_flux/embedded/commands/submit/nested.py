@@ -6,12 +6,11 @@ import os
 import sys
 import time
 
-from pytest_flux import pedantic
 from pytest_flux.client import jobspec as make
 from pytest_flux.embedded.commands.argument_values import integer, json_or_text, set_dotted
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError
-from pytest_flux.embedded.commands.lost_broker import LostBroker
+from pytest_flux.embedded.commands.lost_broker import overlook_lost_broker
 from pytest_flux.embedded.commands.submit.request import (
     COMMON,
     NEST,
@@ -22,6 +21,7 @@ from pytest_flux.embedded.commands.submit.request import (
 )
 from pytest_flux.embedded.commands.submit.submit import attach, print_jobspec, submit_one
 from pytest_flux.embedded.text_file import read_stdin, read_text
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.json_value import merge_tables
@@ -172,7 +172,8 @@ def batch(options: Options, context: Context) -> int:
         name = request.command[0] if request.command else "stdin"
         script = read_text(name) if request.command else read_stdin()
         request = _with_directives(script, name, request, context)
-        if words and options.has_separator and not pedantic.tolerate("-- may precede a batch script", script=name):
+        if words and options.has_separator:
+            explain(f"`flux batch` has -- before {name}, so the script gets its own name as $1; remove the --")
             # flux-core parses its command line again after the directives, and then keeps the separator.
             words = ["--", *words]
     if request.has("wrap"):
@@ -252,11 +253,11 @@ def alloc(options: Options, context: Context) -> int:
     with connect() as flux:
         jobid = submit_one(flux, request, jobspec, context)
         if background:
-            return _wait_until_ready(flux, jobid, request, LostBroker(flux, context))
+            return _wait_until_ready(flux, jobid, request, context)
         return attach(flux, jobid, request)
 
 
-def _wait_until_ready(flux: Flux, jobid: int, request: Request, lost_broker: LostBroker) -> int:
+def _wait_until_ready(flux: Flux, jobid: int, request: Request, context: Context) -> int:
     name, verbose, zero = f58(jobid), request.has("verbose"), 0.0
     if verbose:
         _log(name, 0.0, "waiting for resources")
@@ -285,7 +286,7 @@ def _wait_until_ready(flux: Flux, jobid: int, request: Request, lost_broker: Los
     except ConnectionError as error:
         if error.filename != flux.uri:
             raise
-        lost_broker.overlook(error)
+        overlook_lost_broker(context, error)
         print(name)
         return 0
     # The job ended before the instance was ready. Print the job's output to stderr, because it explains the error.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from functools import cache
 
 from pytest_flux import pedantic
 from pytest_flux.client import jobspec as make
@@ -257,9 +258,9 @@ class Input:
         return self.string
 
     def __format__(self, spec: str) -> str:
-        if spec and not tolerate_in_bulk(f"the format spec :{spec}", f"rejects it for an input; write !s:{spec}"):
+        if spec:
             raise CommandError(f"unsupported format string for an input: write !s:{spec} instead of :{spec}")
-        return format(self.string, spec)
+        return self.string
 
     def __getattr__(self, name: str) -> object:
         if name == "%":
@@ -278,16 +279,6 @@ class Input:
         except Exception as error:  # noqa: BLE001, whatever that code raises
             raise CommandError(f"--define: {name}: {error} (x is '{self.string}')") from None
         return _LIST_SEPARATOR.join(result) if isinstance(result, list) else result
-
-
-_tolerated: set[str] = set()
-
-
-def tolerate_in_bulk(what: str, instead: str) -> bool:
-    """Report a form that flux-core's bulk submission lacks, once for all jobs. Return False in pedantic mode."""
-    if what not in _tolerated and pedantic.tolerate("bulksubmit accepts more", what=what, instead=instead):
-        _tolerated.add(what)
-    return what in _tolerated
 
 
 def _refusal(text: str) -> OptionExit:
@@ -317,13 +308,14 @@ def _fill_option(name: str, text: str, inputs: Sequence[Input], names: Mapping[s
         raise _refusal(f"Replacement key {error} not found in '{shown}{text}'") from None
 
 
+@cache
+def _report_resources(name: str) -> None:
+    """Report an option once for all jobs. Ignoring it is a bug of one release, so we do not imitate that."""
+    pedantic.mention("bulksubmit accepts more", option=f"--{name}")
+
+
 def _fill_resources(name: str, text: str, inputs: Sequence[Input], names: Mapping[str, object]) -> str:
-    if name not in _tolerated:
-        # Pedantic mode continues too: this is evidently a bug of that release, and others may not have it.
-        _tolerated.add(name)
-        pedantic.mention(
-            "bulksubmit accepts more", what=f"--{name}", instead="0.88 ignores it, and requests one node"
-        )
+    _report_resources(name)
     try:
         return _fill(text, inputs, names)
     except (IndexError, KeyError, ValueError):

@@ -10,8 +10,8 @@ from pytest_flux import pedantic
 from pytest_flux.client.jobs import signed_request, submit_again
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError, note_error, print_error, reason
-from pytest_flux.embedded.commands.lost_broker import LostBroker
-from pytest_flux.embedded.commands.stdio import buffer_stderr, outlive_readers
+from pytest_flux.embedded.commands.lost_broker import overlook_lost_broker
+from pytest_flux.embedded.commands.stdio import buffer_stderr, fail_without_readers, outlive_readers
 from pytest_flux.embedded.commands.submit.request import (
     BULK,
     COMMON,
@@ -20,10 +20,10 @@ from pytest_flux.embedded.commands.submit.request import (
     Request,
     is_idset,
     make_jobspec,
-    tolerate_in_bulk,
 )
 from pytest_flux.embedded.commands.submit.watch import Destination, Progress, WatchSession
 from pytest_flux.embedded.text_file import read_input
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.idset import decode_idset
@@ -103,7 +103,6 @@ class SubmitSession:
 
     def __init__(self, request: Request, total: int, context: Context) -> None:
         self._context = context
-        self._lost_broker: LostBroker | None = None
         self._flux: Flux | None = None
         self._logs: dict[str, TextIO] = {}
         self._watch: WatchSession | None = None
@@ -119,7 +118,7 @@ class SubmitSession:
         self._total = total
         self._request = request
         if not request.has("dry-run"):
-            outlive_readers(is_lenient=True)
+            fail_without_readers()
             buffer_stderr()
 
     def submit(self, request: Request) -> None:
@@ -153,7 +152,6 @@ class SubmitSession:
     def _connect(self) -> Flux:
         if self._flux is None:
             self._flux = connect()
-            self._lost_broker = LostBroker(self._flux, self._context)
             progress = Progress(
                 self._total,
                 shown=self._progress,
@@ -206,7 +204,7 @@ class SubmitSession:
 
     def finish(self) -> int:
         """Wait for all responses and, if the options say so, for all jobs. Return the exit code."""
-        if self._flux is None or self._watch is None or self._lost_broker is None:
+        if self._flux is None or self._watch is None:
             return 0
         self._context.has_submitted = True
         with self._flux:
@@ -214,9 +212,9 @@ class SubmitSession:
                 while self._outstanding:
                     self._flux.dispatch(None)
             except ConnectionError as error:
-                self._lost_broker.overlook(error, self._watch.exit_code)
+                overlook_lost_broker(self._context, error, self._watch.exit_code)
             else:
-                self._watch.run(self._lost_broker)
+                self._watch.run(self._context)
         for log in self._logs.values():
             log.close()
         return self._watch.exit_code
@@ -286,7 +284,7 @@ def _method(text: str) -> tuple[str, str]:
     name, equals, code = text.partition("=")
     if not equals:
         raise ValueError(f"--define: '{text}' is not NAME=CODE")
-    if "=" in code and not tolerate_in_bulk(f"a second = in --define={text}", "rejects it"):
+    if "=" in code:
         raise ValueError(f"--define: the code in '{text}' must not contain =")
     try:
         compile(code, name, "eval")
@@ -310,7 +308,9 @@ def split_inputs(
     for place, start in enumerate(starts):
         end = starts[place + 1] if place + 1 < len(starts) else len(words)
         mark, inputs = words[start], words[start + 1 : end]
-        if _names_file(mark):
+        if mark == _MARK + ":+":
+            explain(f"`flux bulksubmit` takes the words after {mark} as inputs, not as a file; use :::+ $(cat FILE)")
+        elif mark.startswith(_MARK + ":"):
             if not inputs:
                 raise ValueError(f"{mark}: missing file name")
             if len(inputs) > 1:
@@ -327,15 +327,7 @@ def split_inputs(
     return command, lists, links
 
 
-def _names_file(mark: str) -> bool:
-    if mark == _MARK + ":+":
-        return tolerate_in_bulk(f"a file after {mark}", "takes the name of the file as the input")
-    return mark.startswith(_MARK + ":")
-
-
 def _read_inputs(path: str, separator: str | None) -> list[str]:
-    if separator == "" and tolerate_in_bulk("an empty --sep", "rejects it"):
-        separator = "\n"
     if separator is None or "\0" not in separator:
         text = read_input(path)
     elif path == "-":

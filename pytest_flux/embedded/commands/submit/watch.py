@@ -12,7 +12,7 @@ from pytest_flux.embedded.commands.argument_values import integer, job_ids
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.jobs.common import format_shell_log
-from pytest_flux.embedded.commands.lost_broker import LostBroker
+from pytest_flux.embedded.commands.lost_broker import overlook_lost_broker
 from pytest_flux.embedded.commands.stdio import honour_pythonunbuffered
 from pytest_flux.protocol.duration import parse_starttime
 from pytest_flux.protocol.fluid import f58
@@ -199,7 +199,7 @@ class WatchSession:
         self.progress.begin(jobid)
         _WatchedJob(self, jobid, destination, wait_event).start(self._flux)
 
-    def run(self, lost_broker: LostBroker) -> int:
+    def run(self, context: Context) -> int:
         """Wait for all jobs, and return the highest exit code."""
         self.progress.draw()
         try:
@@ -210,7 +210,7 @@ class WatchSession:
             if self._has_just_ended:
                 # flux-core fails too, by accident: the end of a job's stream has left errno set.
                 raise
-            lost_broker.overlook(error, self.exit_code)
+            overlook_lost_broker(context, error, self.exit_code)
         self.progress.end()
         return self.exit_code
 
@@ -344,7 +344,7 @@ def watch(options: Options, context: Context) -> int:
         sys.stderr.write("Try 'flux watch --help' for more information.\n")
         return 1
     with connect() as flux:
-        lost_broker, started = LostBroker(flux, context), None
+        started = None
         if every or options.has("since"):
             # The instance may have its own clock: convert its start time to the system's clock.
             started = time.time() - instance_time(flux) + parse_starttime(flux.getattr("broker.starttime"))
@@ -372,7 +372,7 @@ def watch(options: Options, context: Context) -> int:
         honour_pythonunbuffered()
         for record in records:
             session.add(record.id, Destination(), "clean")
-        return session.run(lost_broker)
+        return session.run(context)
 
 
 def _query_of(options: Options, context: Context) -> tuple[Query, bool]:

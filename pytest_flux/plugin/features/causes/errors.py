@@ -53,6 +53,12 @@ _BLOCKED_BINDINGS = Finding(
     "if a program has found them before ours, keep the first entries of the PYTHONPATH that the instance has set",
     is_guess=True,
 )
+_STREAM_PATH = r"(/dev/std(in|out|err)|(/dev|/proc/self)/fd/[012])\b"
+_STREAM_IS_SOCKET = Finding(
+    "flux-pitfall",
+    "the standard streams of a task are sockets, so it cannot open a path such as /dev/stderr; use the descriptor "
+    "itself, as in `>&2`",
+)
 _OF_AN_INSTANCE = r".*/((local|owner)-\d+|flux-proxy-[^/]*/local)"
 """The socket of a rank or a proxy. If that is missing, the code had an instance, which has since exited."""
 _OF_MESSAGES = {
@@ -65,6 +71,7 @@ _OF_MESSAGES = {
     r"^KeyError: 'FLUX_URI'$": _NO_URI,
     r": flux: (command )?not found$|: command not found: flux$": _OUTSIDE,
     r"^(ModuleNotFoundError: No module named 'flux'|ImportError: libflux-core\.so)": _NO_BINDINGS_IN_PROGRAM,
+    rf"{_STREAM_PATH}.*No such device or address|No such device or address.*{_STREAM_PATH}": _STREAM_IS_SOCKET,
 }
 _NOT_FOUND = 127
 _LONGEST = 300
@@ -176,6 +183,11 @@ def of_program(command: object, code: int, stderr: str | bytes, *, in_full: bool
 
 def _recognize(text: str) -> Finding | None:
     return next((each for pattern, each in _OF_MESSAGES.items() if re.search(pattern, text, re.MULTILINE)), None)
+
+
+def find_pitfall(text: str) -> Finding | None:
+    """Explain a job's error message if it is due to the way in which Flux runs tasks."""
+    return _STREAM_IS_SOCKET if _recognize(text) is _STREAM_IS_SOCKET else None
 
 
 def remedy_for_rejection(message: str) -> str:

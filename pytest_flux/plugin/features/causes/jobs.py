@@ -204,6 +204,8 @@ def _problems(instance: FluxInstance, job: Job, retries: _Retries, records: Reco
             finding = _with_error_line(finding, steps[finding.job])
         # A dependency fails after whatever has caused that.
         yield finding._replace(when=0.0) if exception == "dependency" else finding
+        if pitfall := errors.find_pitfall(finding.fact):
+            yield pitfall
 
 
 def _with_error_line(finding: Finding, job: Job) -> Finding:

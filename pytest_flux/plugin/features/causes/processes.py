@@ -57,7 +57,7 @@ def of_programs(pids: Sequence[int]) -> Iterator[Finding]:
 
 
 def _reads_stdin(pid: int) -> bool:
-    # The streams of tasks are sockets on flux-core, and in pedantic mode.
+    # The streams of tasks are sockets.
     function = process_table.read_file(pid, "wchan")
     return (b"pipe_read" in function or b"unix_stream" in function) and file_in_use(pid) == open_files(pid, "0")
 

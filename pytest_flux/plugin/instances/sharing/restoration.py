@@ -77,6 +77,9 @@ class Restoration:
         self._leaks += describe_active(self._now.jobs[jobid] for jobid in jobs)
         for job in in_order_of_cancellation(self._now.jobs[jobid] for jobid in jobs):
             self._rpc("job-manager.raise", cancellation(job))
+        if jobs:
+            # Otherwise an embedded broker would wait for the background processes of tasks that have exited.
+            self._client.publish("shell-teardown", {"ids": jobs})
         # Only now start the queues, in which the test may have held jobs back.
         self._restore_queues()
         self._skip_scripts(jobs)

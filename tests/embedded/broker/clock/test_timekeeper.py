@@ -128,6 +128,7 @@ def test_log_timestamps_on_all_ranks_follow_the_advanced_clock(four: FluxInstanc
     four.clock.advance("90m")
     now = four.clock.now()
     for rank in range(4):
+        four.rpc("module.remove", {"name": "heartbeat"}, rank=rank)
         four.rpc("module.load", {"path": "heartbeat", "args": []}, rank=rank)
         rpc = four.client.rpc("log.dmesg", {"follow": False, "nobacklog": False}, nodeid=rank, streaming=True)
         while b"insmod heartbeat" not in (line := rpc.get_message().payload or b""):

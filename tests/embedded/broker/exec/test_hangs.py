@@ -45,12 +45,14 @@ def test_a_shell_that_cannot_write(runner: Runner, tmp_path: Path) -> None:
     assert ended.status == 1 << 8
 
 
-def test_the_leading_shell_is_killed(runner: Runner) -> None:
+def test_the_leading_shell_is_killed(runner: Runner, tmp_path: Path) -> None:
     # By then, the other task has begun, too.
     started = "flux job wait-event -qp exec $FLUX_JOB_ID shell.start"
     # The other task goes on for ever.
-    script = f"test $FLUX_TASK_RANK = 0 && {started} && kill -9 $PPID; exec sleep inf"
+    script = f"test $FLUX_TASK_RANK = 0 && {started} && echo $$ >{tmp_path}/pid && kill -9 $PPID; exec sleep inf"
     ended = runner.run("sh", "-c", script, options={"exit-timeout": "none"}, tasks=2, nodes=2)
+    # The task has outlived its shell.
+    os.kill(int((tmp_path / "pid").read_text()), signal.SIGKILL)
     host = runner.instance.getattr("hostname")
     assert [each["note"] for each in ended.exceptions] == [f"shell rank 0 (on {host}): Killed"]
     gone = next(event["context"] for event in ended.exec if event["name"] == "shell-exit")

@@ -328,7 +328,7 @@ def test_a_shell_that_is_killed_does_not_end_the_others(runner: Runner) -> None:
 @pytest.mark.slow
 def test_a_shell_that_is_lost_after_a_task_has_ended(runner: Runner) -> None:
     ended = "flux job wait-event -qp exec $FLUX_JOB_ID shell.task-exit"
-    script = f"case $FLUX_TASK_RANK in 0) exit 0;; 2) {ended}; kill -9 $PPID;; esac; sleep 1000"
+    script = f"case $FLUX_TASK_RANK in 0) exit 0;; 2) {ended}; kill -9 $PPID; exit;; esac; sleep 1000"
     doomed = runner.run("sh", "-c", script, tasks=3, nodes=2, options={"exit-on-error": 1})
     where = f"shell rank 1 on host {runner.instance.getattr('hostname')}"
     assert [each["note"] for each in doomed.exceptions] == [f"sh: {where} failed (Exit 0) and exit-on-error is set"]
@@ -422,7 +422,7 @@ def test_a_shell_that_is_killed_before_all_are_ready(runner: Runner, tmp_path: P
 @pytest.mark.parametrize("place", ["made", "none"])
 def test_the_tmpdir_of_a_job(runner: Runner, tmp_path: Path, place: str) -> None:
     (tmp_path / "file").touch()
-    tmpdir = str(tmp_path / ("a/b" if place == "made" else "file/b"))
+    tmpdir = str(tmp_path / ("a" if place == "made" else "file/b"))
     ended = runner.run("sh", "-c", "test -d $TMPDIR && echo $TMPDIR", environment={**os.environ, "TMPDIR": tmpdir})
     assert ended.text() == f"{tmpdir if place == 'made' else '/tmp'}\n"
     warning = f"Unable to create TMPDIR={tmpdir}, resetting TMPDIR=/tmp"

@@ -12,7 +12,6 @@ from pytest_flux.client.jobspec import from_command
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.scheduler import has_fluxion
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER, RESOURCE
-from tests.pedantic.printed import find_reports
 
 NODES = {"fake-resources": {"nnodes": 3, "cores-per-node": 4, "gpus-per-node": 2}}
 UNSATISFIABLE = 'alloc denied due to type="unsatisfiable"'
@@ -219,18 +218,11 @@ OBJECTIONS = [
 
 
 def test_jobspecs_are_read_strictly(broker):
-    with pytest_flux.start(broker=broker, scheduler="fluxion", conf=NODES, pedantic=True) as flux:
+    with pytest_flux.start(broker=broker, scheduler="fluxion", conf=NODES) as flux:
         for part, values, note in OBJECTIONS:
             exception = flux.job(flux.client.jobs.submit(jobspec_with(part, values))).wait().exception
             assert exception[0] == "alloc"
             assert note in exception[2]
-
-
-def test_jobspecs_that_fluxion_denies_are_only_reported_by_default():
-    with pytest_flux.start(broker="embedded", scheduler="fluxion", conf=NODES) as flux:
-        for part, values, _ in OBJECTIONS:
-            assert flux.job(flux.client.jobs.submit(jobspec_with(part, values))).wait()
-        assert len(find_reports(flux.log)) == len(OBJECTIONS)
 
 
 @pytest.mark.parametrize(("scheduler", "cores"), [("simple", "0-3"), ("fluxion", "3")])

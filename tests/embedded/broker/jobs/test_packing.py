@@ -22,7 +22,7 @@ def test_packed_strings_round_trip(texts: list[bytes]) -> None:
 
 def test_everything_can_be_asked_of_an_old_job(tmp_path: Path) -> None:
     with played_instance(tmp_path) as flux:
-        first = flux.submit(jobspec("true", "\udcff\u2028"))
+        first = flux.submit(jobspec("true", "\xff\u2028"))
         flux.run_until(lambda: not flux.manager.table.active)
         journal = {"full": True}
         wanted = {"id": first, "attrs": ["all"]}

@@ -303,7 +303,11 @@ def _still(flux: PlayedInstance, job_id: int) -> bool:
     return flux.job(job_id).state == SCHED
 
 
-def test_named_queues_are_initially_stopped_and_only_pending_jobs_can_change_queue(tmp_path: Path) -> None:
+def test_named_queues_are_initially_stopped_and_only_pending_jobs_can_change_queue(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # These nodes have no properties, and only older releases take the name of a host for one.
+    monkeypatch.setenv("PYTEST_FLUX_SITE_VERSION", "0.83.0")
     config = {"queues": {"a": {}, "b": {"requires": ["node1"]}}}
     with played_instance(tmp_path, config) as flux:
         assert flux.rpc("job-manager.queue-list")["queues"] == ["a", "b"]

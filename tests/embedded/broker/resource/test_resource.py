@@ -233,6 +233,7 @@ def test_resources_can_be_loaded_from_hwloc_xml(start: Starter, tmp_path: Path) 
     assert (everything := _sets(instance)["all"]).summary() == "rank[0-2]/core[0-2],gpu[0-2]"
     assert everything.nodelist == "n[0-2]"
     request = {"path": str(tmp_path), "xml": True, "force": False}
+    instance.rpc("module.remove", {"name": "sched-simple"})
     instance.rpc("resource.reload", request)
     assert _sets(instance)["all"].nodelist == "somewhere"
     (tmp_path / "0.xml").rename(tmp_path / "0.txt")
@@ -291,6 +292,7 @@ def test_other_resources_while_it_runs(start: Starter, tmp_path: Path) -> None:
     path = _write(tmp_path / "R", ResourceSet({0: Node("a", 0xFF, 0), 1: Node("b", 1, 0)}))
     with pytest.raises(FluxError, match="execeeding size=1"):
         instance.rpc("resource.reload", {"path": path, "xml": False, "force": False})
+    instance.rpc("module.remove", {"name": "sched-simple"})
     instance.rpc("resource.reload", {"path": path, "xml": False, "force": True})
     assert _sets(instance)["all"].summary() == "rank0/core[0-7] rank1/core0"
     with pytest.raises(FluxError, match="No such file"):

@@ -54,9 +54,8 @@ def test_service_comes_and_goes_with_its_module(instance: FluxInstance) -> None:
     instance.kvs.unlink("a")
 
 
-def test_module_that_nobody_has_loaded_yet_is_loaded_once() -> None:
+def test_module_that_nobody_has_used_yet_counts_as_loaded() -> None:
     with pytest_flux.start(size=1, broker="embedded") as instance:
-        _load(instance, "job-list")
         assert _refusal(lambda: _load(instance, "job-list"))[0] == errno.EEXIST
 
 

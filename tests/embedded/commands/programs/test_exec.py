@@ -117,11 +117,11 @@ def run_exec(*words: str, stdin: bytes | BinaryIO | None = None) -> tuple[bytes,
 
 
 def test_output_of_all_ranks(processes: Processes, capsysbinary: pytest.CaptureFixture[bytes]) -> None:
-    processes.output = [("stdout", b"out\n"), ("stderr", b"err\xff\0\n"), ("stdout", b"no end")]
+    processes.output = [("stdout", b"out\n"), ("stderr", b"err\xff\n"), ("stdout", b"no end")]
     assert main(["exec", "-n", "program", "--option"]) == 0
     shown = capsysbinary.readouterr()
     assert shown.out == b"out\nno end" * 4
-    assert shown.err == b"err\xff\0\n" * 4
+    assert shown.err == b"err\xff\n" * 4
     assert processes.commands[0]["cmd"]["cmdline"] == ["program", "--option"]
     assert processes.commands[0]["cmd"]["cwd"] == os.getcwd()
     assert (processes.commands[0]["flags"], len(processes.commands)) == (11, 4)
@@ -174,7 +174,7 @@ def test_verbose(processes: Processes, capsys: Capture) -> None:
 def test_stdin_goes_to_all_within_their_credit(processes: Processes, size: int) -> None:
     processes.status = None
     processes.credit = 4096
-    data = os.urandom(size)
+    data = os.urandom(size).replace(b"\0", b"x")
     output, errors, code = run_exec("-r0-1", "cat", stdin=data)
     assert (errors, code) == ("", 0)
     assert len(output) == 2 * size

@@ -1,13 +1,11 @@
-"""Find the system attributes whose JSON type passes flux-core's validator, but fails or changes the job later.
+"""Find the system attributes whose JSON type passes flux-core's validator, but fails the job later.
 
-The usual cause is an unset value that a tool has serialized as null. Such a jobspec is reported when it is submitted.
-In pedantic mode it is accepted too, and the job fails at the same stage as in flux-core. The shell options that fail
-the job in every mode are in ``embedded/broker/exec/option_types.py``.
+The usual cause is an unset value that a tool has serialized as null. Such a jobspec is accepted, and the job fails at
+the same stage as in flux-core. ``option_types.py`` checks the shell options.
 """
 
 from __future__ import annotations
 
-from pytest_flux import pedantic
 from pytest_flux.protocol.json_value import kind_of, value_at
 
 TYPE_CHECKING = False
@@ -18,25 +16,6 @@ if TYPE_CHECKING:
 _NAMES = {str: "a string", int: "an integer", dict: "an object"}
 _FILE_TYPE = 0o170000
 _FILE = {"mode": int, "size": int, "mtime": int, "ctime": int, "path": str, "encoding": str}
-
-
-def report_types(system: Mapping[str, Any]) -> None:
-    """Report the wrong types in the system attributes of a job that is being submitted."""
-    if value_at(system, "exec", "test") is not None:
-        # A mock job has no shell that would read them.
-        return
-    for mistake in (*mistakes_for_exec(system), *mistakes_for_shell(system), *mistakes_for_plugins(system)):
-        _report(mistake, "fails the job")
-    options = value_at(system, "shell", "options")
-    if isinstance(variables := value_at(options, "env-expand"), dict):
-        for mistake in _mistakes("shell.options.env-expand.", variables, dict.fromkeys(variables, str)):
-            _report(mistake, "does not set the variable")
-    if isinstance(options, dict) and options.get("pty", 0) is None:
-        _report("attributes.system.shell.options.pty is null", "gives the tasks a terminal")
-
-
-def _report(mistake: str, effect: str) -> None:
-    pedantic.tolerate("wrong types in a jobspec", mistake=mistake, effect=effect)
 
 
 def mistakes_for_exec(system: Mapping[str, Any]) -> Iterator[str]:
@@ -52,6 +31,8 @@ def mistakes_for_shell(system: Mapping[str, Any]) -> Iterator[str]:
 
 def mistakes_for_plugins(system: Mapping[str, Any]) -> Iterator[str]:
     """Describe the values that keep a plugin of the job shell from starting."""
+    if "batch" in system:
+        yield "embedded brokers do not support attributes.system.batch; submit the script with `flux batch`"
     options = value_at(system, "shell", "options")
     # Any other value is reported as an ignored setting.
     if isinstance(options, dict) and not options.get("coprocess", True):
