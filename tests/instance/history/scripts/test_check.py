@@ -1,5 +1,6 @@
 """The verdicts of Job.check() about scripts, on both engines."""
 
+import asyncio
 import os
 import re
 import shutil
@@ -67,6 +68,21 @@ def test_a_program_that_is_missing_or_ends_the_script_counts_once(site):
         job = run_script(site, text)
         assert len(problems_of(job)) == 1
         job.check(ignore=problem)
+
+
+def test_async_check_reports_a_failed_program(site):
+    job = run_script(site, "cp absent b\ntrue")
+
+    async def check(**keywords):
+        wrapper = pytest_flux.AsyncFluxInstance(site)
+        try:
+            await wrapper.job(job).check(**keywords)
+        finally:
+            wrapper.close()
+
+    asyncio.run(check(strict=False))
+    with pytest.raises(pytest_flux.JobFailed, match="cp absent b"):
+        asyncio.run(check())
 
 
 def test_watching_can_be_turned_off(engine, tmp_path, monkeypatch):
