@@ -1,4 +1,4 @@
-"""The errors of a ``recovery=`` that leads to no state, and the notice of state that is damaged."""
+"""The errors of a ``recovery=`` that leads to no state, or to damaged state."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.client.releases import ask
 from pytest_flux.instance.old_releases import report_or_print
-from pytest_flux.launcher.saved_state import damage_finding, find_damage
+from pytest_flux.launcher.saved_state import check_state, judge_damage
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
 from pytest_flux.system.unpatched import os
@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 
 
 def report_damage(spec: LaunchSpec) -> None:
-    """Report an empty or truncated dump or database. Call this before the launch."""
-    if finding := find_damage(spec, is_thorough=True):
+    """Raise LaunchError for a damaged dump or statedir, or report it if that is allowed. Call before the launch."""
+    if finding := check_state(spec):
         report_or_print(finding)
 
 
@@ -28,7 +28,7 @@ def check_restored(settings: Settings, flux: Flux) -> None:
     """Raise LaunchError if a running instance has failed to restore a file that is no archive.
 
     In recovery mode, flux-core continues after an error of rc1, so that damaged state can be inspected. If the file
-    is an archive that :func:`report_damage` could not examine, report the damage now.
+    is an archive that :func:`report_damage` could not examine, judge the damage now.
     """
     if not (path := _recovered_file(settings)):
         return
@@ -41,7 +41,9 @@ def check_restored(settings: Settings, flux: Flux) -> None:
             return
         if is_other_file:
             raise LaunchError("nothing was restored")
-        report_or_print(damage_finding(path, "Flux has not restored it; see the instance's log"))
+        damage = "Flux has not restored it; see the instance's log"
+        if finding := judge_damage(path, damage, is_allowed=settings.allow_damaged):
+            report_or_print(finding)
 
 
 def _recovered_file(settings: Settings) -> str:

@@ -126,6 +126,7 @@ OPTIONS = (
         group=3,
         usage="With --recovery-in-place, return permanently to an older checkpoint if the newest is damaged",
     ),
+    Option("allow-damaged", exact=True, group=3, usage="Open what is left of an empty or truncated dump or database"),
     Option(
         "caliper-profile",
         argument="PROFILE",
@@ -277,8 +278,8 @@ def run(argv: Sequence[str], *, is_lenient: bool = False) -> int:
             spec = _allow_rollback(spec)
         if engine.kind != "embedded":
             _warn_of_real_brokers(spec, engine)
-        if spec.recovery and not spec.noexec:
-            _warn_of_damage(spec)
+        if not spec.noexec:
+            _check_saved_state(spec, is_lenient=is_lenient)
         if spec.size is None:
             return _become_broker(spec, engine)
         if spec.noexec:
@@ -349,11 +350,15 @@ def _warn_of_scripts(spec: LaunchSpec, engine: Engine) -> None:
         report(f"Warning: {risk}")
 
 
-def _warn_of_damage(spec: LaunchSpec) -> None:
-    from pytest_flux.launcher.saved_state import find_damage
+def _check_saved_state(spec: LaunchSpec, *, is_lenient: bool) -> None:
+    """Reject a damaged dump or database. Our `flux start` only warns in a recovery, which flux-core's would start."""
+    if not is_lenient:
+        spec = spec._replace(allow_damaged=True)
+    if spec.recovery or (is_lenient and spec.setattrs + spec.broker_opts):
+        from pytest_flux.launcher.saved_state import check_state
 
-    if finding := find_damage(spec, is_thorough=False):
-        report(f"Warning: {finding}")
+        if finding := check_state(spec):
+            report(f"Warning: {finding}")
 
 
 def _choose_engine(spec: LaunchSpec) -> Engine:
@@ -406,6 +411,7 @@ def _make_spec(options: Options) -> LaunchSpec:
         conf=tuple(options.all("conf")),
         recovery=options.has("recovery"),
         recovery_target=options.get("recovery"),
+        allow_damaged=options.has("allow-damaged"),
         sysconfig=options.has("sysconfig"),
         wrap=tuple(options.all("wrap")),
         hosts=options.get("test-hosts"),

@@ -1,9 +1,10 @@
-"""Find the dump or database that a launch will open, and report damage to it."""
+"""Find the dump or database that a launch will open, and reject it if it is damaged."""
 
 from __future__ import annotations
 
 from pytest_flux.findings import Finding
-from pytest_flux.launcher.broker_options import all_attributes, parse_attributes
+from pytest_flux.launcher.broker_options import all_attributes
+from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
 from pytest_flux.system.unpatched import os
 
@@ -14,43 +15,48 @@ if TYPE_CHECKING:
 
 def is_restart(spec: LaunchSpec) -> bool:
     """Whether the instance continues from a statedir or a dump. Call this before the launch."""
-    if spec.recovery:
-        return False
+    return not spec.recovery and any(map(os.path.exists, _saved_files(spec)))
+
+
+def _saved_files(spec: LaunchSpec) -> tuple[str, str]:
+    """The paths of the dump and the database that a launch would open. Each may be empty, or not exist."""
     attributes = all_attributes(spec)
-    statedir, archive = attributes.get("statedir"), attributes.get("content.restore")
-    if archive == "auto":
-        archive = f"{statedir or '.'}/dump/RESTORE"
-    return bool((archive and os.path.exists(archive)) or (statedir and os.path.exists(f"{statedir}/content.sqlite")))
-
-
-def find_damage(spec: LaunchSpec, *, is_thorough: bool) -> Finding | None:
-    """Examine the saved state. Call this before the launch: flux-core rewrites an empty database.
-
-    Unless ``is_thorough``, look only for the two mistakes in copying a statedir, after which it opens empty. The
-    other checks can take a second, and brokers report a truncated file themselves.
-    """
-    attributes = parse_attributes(spec.setattrs)
-    archive, statedir = attributes.get("content.restore"), attributes.get("statedir")
+    archive, statedir = attributes.get("content.restore", ""), attributes.get("statedir")
     if spec.recovery:
         target = spec.recovery_target or SYSTEM_STATEDIR
         if os.path.isdir(target):
             statedir = find_statedir(target)
         else:
             archive = target
-    if archive and archive != "auto":
-        from pytest_flux.storage.damage import find_archive_damage, find_packed_statedir
+    if archive == "auto":
+        archive = f"{statedir or '.'}/dump/RESTORE"
+    return archive, f"{statedir}/content.sqlite" if statedir else ""
 
-        path, examine = archive, find_archive_damage if is_thorough else find_packed_statedir
-    elif statedir and os.path.exists(f"{statedir}/content.sqlite"):
-        from pytest_flux.storage.damage import find_database_damage, find_missing_log
 
-        path, examine = f"{statedir}/content.sqlite", find_database_damage if is_thorough else find_missing_log
-    else:
+def check_state(spec: LaunchSpec) -> Finding | None:
+    """Raise LaunchError if the saved state is damaged, or return a finding if it may be opened anyway.
+
+    Call this before the launch: flux-core rewrites an empty database.
+    """
+    archive, database = _saved_files(spec)
+    if os.path.exists(archive):
+        from pytest_flux.storage.damage import NO_KEYS, find_archive_damage
+
+        damage = find_archive_damage(archive)
+        return judge_damage(archive, damage, is_allowed=spec.allow_damaged or damage == NO_KEYS)
+    # Under a parallel launcher, another rank may be creating the database right now.
+    if os.path.exists(database) and (spec.recovery or spec.size is not None):
+        from pytest_flux.storage.damage import find_database_damage
+
+        return judge_damage(database, find_database_damage(database), is_allowed=spec.allow_damaged)
+    return None
+
+
+def judge_damage(path: str, damage: str, *, is_allowed: bool) -> Finding | None:
+    """Raise LaunchError if a dump or database has damage, or return a finding if that is allowed."""
+    if not damage:
         return None
-    damage = examine(path)
-    return damage_finding(path, damage) if damage else None
-
-
-def damage_finding(path: str, damage: str) -> Finding:
-    """The finding about a dump or database with this damage."""
-    return Finding("state-damaged", f"jobs and keys may be missing from {path}: {damage}")
+    fact = f"jobs and keys may be missing from {path}: {damage}"
+    if not is_allowed:
+        raise LaunchError(f"{fact}. To open what is left, pass allow_damaged=True, or --allow-damaged to flux-start")
+    return Finding("state-damaged", fact)

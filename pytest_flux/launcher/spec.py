@@ -102,6 +102,7 @@ class LaunchSpec(NamedTuple):
     modelled_hosts: str = ""
     count_notes: tuple[str, ...] = ()
     may_generate_table: bool = False
+    allow_damaged: bool = False
 
     @property
     def has_custom_socket(self) -> bool:

@@ -62,12 +62,14 @@ class SettingsFields:
       original stays unchanged. It implies a sandbox, even with ``sandbox=False``.
     * ``restore``: whether an instance that several tests use is restored after each test. With False, the tests build
       on each other: the state stays for the scope of the fixture, and the instance is never replaced.
-    * ``watch_scripts``: record the failed commands of bash scripts in jobs, which ``check(strict=True)`` needs. With
-      False, scripts get neither an ERR trap nor ``set -E``.
+    * ``watch_scripts``: record the failed commands of bash scripts in jobs, which ``check()`` reports. With False,
+      scripts get neither an ERR trap nor ``set -E``.
     * ``cores``: the number of cores that each broker offers, whatever the machine has; at most 1024. Tasks are not
       bound to them. Without ``gpus``, there are no GPUs.
     * ``gpus``: the number of GPUs that each broker offers, whatever the machine has; at most 64. Tasks are not bound.
       Without ``cores``, the number of cores is unchanged.
+    * ``allow_damaged``: open what is left of an empty or truncated dump or database, instead of raising
+      ``InstanceError``.
     """
 
     size: int = 1
@@ -97,6 +99,7 @@ class SettingsFields:
     watch_scripts: bool = True
     cores: int | None = None
     gpus: int | None = None
+    allow_damaged: bool = False
 
 
 class SettingsKeywords(TypedDict, total=False):
@@ -129,6 +132,7 @@ class SettingsKeywords(TypedDict, total=False):
     watch_scripts: bool
     cores: int | None
     gpus: int | None
+    allow_damaged: bool
 
 
 class MarkerKeywords(TypedDict, total=False):
@@ -161,6 +165,7 @@ class MarkerKeywords(TypedDict, total=False):
     watch_scripts: bool | list[bool]
     cores: int | None | Sequence[int | None]
     gpus: int | None | Sequence[int | None]
+    allow_damaged: bool | list[bool]
     fresh: bool | list[bool]
     stall_timeout: Timeout | None
     findings: str | Sequence[str]
@@ -196,3 +201,4 @@ class FixtureKeywords(TypedDict, total=False):
     watch_scripts: bool | list[bool] | Callable[[Any], bool]
     cores: int | None | Sequence[int | None] | Callable[[Any], int | None]
     gpus: int | None | Sequence[int | None] | Callable[[Any], int | None]
+    allow_damaged: bool | list[bool] | Callable[[Any], bool]

@@ -240,8 +240,8 @@ OF_INSTANCE = (
         kinds.Switch(),
         True,
         "site",
-        "record the failed commands of bash scripts in jobs, for check(strict=True)",
-        doc="record the failed commands of bash scripts in jobs, which ``check(strict=True)`` needs. With False, "
+        "record the failed commands of bash scripts in jobs, for check()",
+        doc="record the failed commands of bash scripts in jobs, which ``check()`` reports. With False, "
         "scripts get neither an ERR trap nor ``set -E``",
         is_defining=False,
     ),
@@ -262,6 +262,15 @@ OF_INSTANCE = (
         "number of GPUs that each broker offers, whatever the machine has",
         doc=f"the number of GPUs that each broker offers, whatever the machine has; at most {MAX_TEST_GPUS}. "
         "Tasks are not bound. Without ``cores``, the number of cores is unchanged",
+    ),
+    Setting(
+        "allow_damaged",
+        kinds.Switch(),
+        False,
+        "brokers",
+        "open what is left of an empty or truncated dump or database",
+        doc="open what is left of an empty or truncated dump or database, instead of raising ``InstanceError``",
+        is_defining=False,
     ),
 )
 

@@ -7,6 +7,7 @@ the broker, which reports them when it starts.
 from __future__ import annotations
 
 import io
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import IO
 
@@ -18,8 +19,13 @@ from pytest_flux.system.current_process import open_descriptors
 from pytest_flux.system.unpatched import open, os
 
 EXAMINED_MAX = 32 << 20
-"""The largest archive that is read completely, in bytes after decompression. The broker has to read it again."""
+"""The largest archive that is examined completely, in bytes after decompression. The broker has to read it again."""
 
+NO_KEYS = "the archive has no keys"
+"""A dump of an empty KVS looks like a small one that a crash has filled with zeros, so this may be no damage."""
+
+_SIZES_WITHOUT_KEYS = (2 * BLOCK, 20 * BLOCK)
+"""The end marker alone, and padded to tar's default record."""
 _TAR_SIGNATURE, _TAR_SIGNATURE_OFFSET = b"ustar", 257
 _OTHER_SIGNATURES = (b"0707", b"\x50\x2a\x4d\x18", b"\x02\x21\x4c\x18", b"\x89LZO")
 """cpio, pzstd, `lz4 -l` and lzop. Only an installed Flux reads these, but a tar header may be legible in them."""
@@ -30,7 +36,7 @@ _NO_TABLES = "the database has no tables; if it is a copy, also copy the file co
 
 
 def find_archive_damage(path: str) -> str:
-    """Examine a dump. Beyond EXAMINED_MAX, look for damage only at its end, and only if it is not compressed."""
+    """Examine a dump. Beyond EXAMINED_MAX, check only its compression and its end."""
     # Reading a pipe would take the data away from the broker.
     if not os.path.isfile(path):
         return ""
@@ -38,14 +44,21 @@ def find_archive_damage(path: str) -> str:
         return packed
     # Python may have been built without the module for a compression that an installed Flux can read.
     with suppress(OSError, ImportError, UnsupportedFormat), open(path, "rb") as file:
-        if os.fstat(file.fileno()).st_size <= EXAMINED_MAX:
-            return _examine_members(file)
-        if file.read(BLOCK).startswith(_TAR_SIGNATURE, _TAR_SIGNATURE_OFFSET):
+        if os.fstat(file.fileno()).st_size > EXAMINED_MAX and _is_tar(file.read(BLOCK)):
             file.seek(-PIECE, os.SEEK_END)
-            # Padding or a checksum may follow the end marker.
-            if bytes(2 * BLOCK) not in file.read():
-                return "the archive is truncated: it has no end marker"
+            return _examine_end(file.read())
+        file.seek(0)
+        return _examine_members(file)
     return ""
+
+
+def _is_tar(start: bytes | bytearray) -> bool:
+    return start.startswith(_TAR_SIGNATURE, _TAR_SIGNATURE_OFFSET)
+
+
+def _examine_end(end: bytes | bytearray) -> str:
+    # Padding or a checksum may follow the end marker.
+    return "" if bytes(2 * BLOCK) in end else "the archive is truncated: it has no end marker"
 
 
 def has_other_format(path: str) -> bool:
@@ -76,12 +89,12 @@ def find_packed_statedir(path: str) -> str:
 
 
 def _examine_members(file: IO[bytes]) -> str:
-    content = bytearray()
+    content, pieces = bytearray(), iter(Pieces(file))
     try:
-        for piece in Pieces(file):
+        for piece in pieces:
             content += piece
             if len(content) > EXAMINED_MAX:
-                return ""
+                return _examine_end(_read_end(content, pieces)) if _is_tar(content) else ""
     except UnsupportedFormat:
         raise
     except ProtocolError as error:
@@ -90,7 +103,7 @@ def _examine_members(file: IO[bytes]) -> str:
             return str(error)
     # A crash can leave a file that has its size, but only zeros.
     if not content.strip(b"\0"):
-        return "the archive is empty"
+        return NO_KEYS if len(content) in _SIZES_WITHOUT_KEYS else "the archive is empty"
     if _TAR_SIGNATURE not in content[:PIECE] or content.startswith(_OTHER_SIGNATURES):
         return ""
     try:
@@ -99,6 +112,16 @@ def _examine_members(file: IO[bytes]) -> str:
     except ProtocolError as error:
         return str(error)
     return ""
+
+
+def _read_end(start: bytearray, rest: Iterator[bytes]) -> bytearray:
+    """The last bytes of a compressed archive that can be decompressed. Text may follow a complete one."""
+    end = start[-PIECE:]
+    with suppress(ProtocolError):
+        for piece in rest:
+            end += piece
+            del end[:-PIECE]
+    return end
 
 
 def find_database_damage(path: str) -> str:
@@ -131,11 +154,6 @@ def find_database_damage(path: str) -> str:
     if pages == 1:
         return _NO_TABLES
     return ""
-
-
-def find_missing_log(path: str) -> str:
-    """Like :func:`find_database_damage`, but only for the one kind of damage that no broker reports."""
-    return _NO_TABLES if find_database_damage(path) == _NO_TABLES else ""
 
 
 def _is_open_here(status: os.stat_result) -> bool:

@@ -59,6 +59,7 @@ EXEMPT = {
     "start_mode": "the test itself must start the other brokers",
     "exit_timeout": "applies only after a broker has died",
     "wrap": "its effect is that of the user's program",
+    "allow_damaged": "applies only to damaged state, and only before the start",
     "timeout": "every row sets it",
     "restore": "scenarios expect a clean instance; tests/lifetimes combines it with fixtures and options",
     "fresh": "--flux-bad-days sets it",

@@ -65,7 +65,7 @@ def test_support_depends_on_the_version_of_a_real_broker(monkeypatch, version, i
     conf = {"pytest-flux": {"flux-version": version}}
     with recorded() as found, pytest_flux.start(broker="embedded", conf=conf) as flux:
         assert {each.code for each in found} == (set() if is_supported else {"unsupported-flux"})
-        flux.lifecycle.history.is_foreign = False
+        flux.lifecycle.history.own_jobs = None
         if has_journal:
             assert flux.jobs == []
         else:
@@ -101,14 +101,15 @@ def test_the_warning_precedes_the_recovery(install, tmp_path):
     command = [
         Path(sys.executable).with_name("flux-start"),
         f"--recovery={dump}",
+        "--allow-damaged",
         f"--config-path={tmp_path}",
         "true",
     ]
-    warning, started = subprocess.run(command, capture_output=True, text=True).stderr.splitlines()
+    warning, _, started = subprocess.run(command, capture_output=True, text=True).stderr.splitlines()
     assert warning.startswith("flux-start: Warning: in recovery mode, flux-core 0.78.0 may run the prolog")
     assert started == "broker started"
     with recorded() as found, pytest.raises(pytest_flux.InstanceError, match="broker started"):
-        pytest_flux.start(recovery=dump, attrs={"cron.directory": str(tmp_path)})
+        pytest_flux.start(recovery=dump, allow_damaged=True, attrs={"cron.directory": str(tmp_path)})
     assert [each.code for each in found] == ["recovery-runs-scripts", "state-damaged"]
 
 
@@ -125,7 +126,7 @@ def test_pytest_shows_the_warning_before_the_recovery(install, pytester, option,
         def test_it(flux_instance_factory, tmp_path):
             broker_run.DetachedSession = lambda *arguments, **keywords: os._exit(42)
             (dump := tmp_path / "dump.tar").touch()
-            flux_instance_factory(recovery=dump, attrs={"cron.directory": str(tmp_path)})
+            flux_instance_factory(recovery=dump, allow_damaged=True, attrs={"cron.directory": str(tmp_path)})
     """)
     result = pytester.runpytest_subprocess(option)
     assert result.ret == 42

@@ -42,6 +42,13 @@ def test_a_file_that_is_no_archive(engine, tmp_path):
 
 
 def damage_reported(**settings):
+    """The state is rejected by default. Return the notices with which it opens on request."""
+    with pytest.raises(pytest_flux.InstanceError, match=r"may be missing from .*allow_damaged=True"):
+        pytest_flux.start(**settings).kill()
+    return notices(allow_damaged=True, **settings)
+
+
+def notices(**settings):
     with recorded() as found:
         flux = pytest_flux.start(**settings)
         try:
@@ -53,7 +60,7 @@ def damage_reported(**settings):
 
 @produces("state-damaged")
 @pytest.mark.parametrize("length", [0, len(DUMP) // 2 + 77])
-def test_a_truncated_archive_opens_with_a_notice(engine, tmp_path, length):
+def test_a_truncated_archive_opens_only_on_request(engine, tmp_path, length):
     (dump := tmp_path / "dump.tar").write_bytes(DUMP[:length])
     [fact] = damage_reported(broker=engine, recovery=dump)
     assert fact.startswith(f"jobs and keys may be missing from {dump}: the archive is ")
@@ -71,7 +78,7 @@ def test_formats_that_only_flux_reads(system_flux, tmp_path, compressor):
         flux.kvs.put("blob", os.urandom(700_000))
         flux.dump(tmp_path / "dump.tar")
     subprocess.run(f"{compressor} -c <dump.tar >packed", shell=True, cwd=tmp_path, check=True)
-    assert damage_reported(broker=system_flux, recovery=tmp_path / "packed") == []
+    assert notices(broker=system_flux, recovery=tmp_path / "packed") == []
     os.truncate(tmp_path / "packed", 350_000)
     [fact] = damage_reported(broker=system_flux, recovery=tmp_path / "packed")
     assert "Flux has not restored it" in fact
@@ -83,10 +90,26 @@ def test_a_restart_from_an_empty_archive(tmp_path):
 
 
 @pytest.mark.parametrize("setting", ["recovery", "statedir"])
-def test_an_empty_database_opens_with_a_notice(engine, tmp_path, setting):
+def test_an_empty_database_opens_only_on_request(engine, tmp_path, setting):
     (database := tmp_path / "content.sqlite").touch()
     expected = f"jobs and keys may be missing from {database}: the database is empty"
     assert damage_reported(broker=engine, **{setting: tmp_path}) == [expected]
+
+
+def test_the_automatic_archive_is_examined(tmp_path):
+    (tmp_path / "dump").mkdir()
+    (tmp_path / "dump" / "RESTORE").touch()
+    assert damage_reported(broker="embedded", statedir=tmp_path, attrs={"content.restore": "auto"})
+
+
+@pytest.mark.slow
+def test_a_dump_without_keys_opens(engine, tmp_path):
+    with pytest_flux.start(broker=engine, personality="kvs") as flux:
+        for key in flux.kvs.ls():
+            flux.kvs.unlink(key)
+        flux.run(["flux", "dump", tmp_path / "dump.tar"], check=True)
+    [fact] = notices(broker=engine, recovery=tmp_path / "dump.tar")
+    assert fact.endswith("has no keys")
 
 
 @avoids("state-damaged")
@@ -95,7 +118,7 @@ def test_intact_state_gets_no_notice(engine, tmp_path):
     with pytest_flux.start(broker=engine, statedir=tmp_path / "state") as flux:
         flux.dump(tmp_path / "dump.tgz")
     for name in ("state", "dump.tgz"):
-        assert damage_reported(broker=engine, recovery=tmp_path / name) == []
+        assert notices(broker=engine, recovery=tmp_path / name) == []
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""`flux-start` and ``open_dump()`` say why a badly copied statedir opens empty, and open a linked one whole."""
+"""`flux-start` and ``open_dump()`` say why a badly copied statedir is empty, and open a linked one whole."""
 
 import shutil
 import subprocess
@@ -37,19 +37,33 @@ def recover(broker, path, *options):
 
 @pytest.mark.parametrize("mode", [["-s1"], []], ids=["test mode", "normal mode"])
 @pytest.mark.parametrize(("name", "remedy"), [("packed.tgz", "unpack it"), ("without-log", "content.sqlite-wal")])
-def test_flux_start_warns_once(engine, copies, mode, name, remedy):
+def test_flux_start_opens_a_bad_copy_only_on_request(engine, copies, mode, name, remedy):
     assert recover(engine, copies / name, "-X", *mode) == (0, [])
-    status, [warning] = recover(engine, copies / name, *mode)
+    status, [error] = recover(engine, copies / name, *mode)
+    assert (status, "--allow-damaged" in error) == (1, True)
+    status, [warning] = recover(engine, copies / name, "--allow-damaged", *mode)
     assert status == 7
     assert warning.startswith(f"flux-start: Warning: jobs and keys may be missing from {copies / name}")
     assert remedy in warning
 
 
-def test_flux_start_makes_no_other_check(copies):
+def test_flux_start_rejects_truncated_and_empty_files(copies):
     (copies / "truncated.tar").write_bytes(RECORDED.read_bytes()[:5000])
     (copies / "state" / "content.sqlite").write_bytes(b"")
-    for name in ("whole", "truncated.tar", "state"):
-        assert recover("embedded", copies / name, "-s1")[1] == []
+    assert recover("embedded", copies / "whole", "-s1") == (7, [])
+    for name, damage in (("truncated.tar", "truncated"), ("state", "empty")):
+        status, [error] = recover("embedded", copies / name, "-s1")
+        assert (status, f"is {damage}" in error) == (1, True)
+    command = [sys.executable, "-m", "pytest_flux", "--broker=embedded", "-s1", "-Sstatedir=state", "true"]
+    done = subprocess.run(command, cwd=copies, capture_output=True, text=True, timeout=90)
+    assert (done.returncode, "the database is empty" in done.stderr) == (1, True)
+
+
+def test_the_flux_command_only_warns(copies):
+    (copies / "empty.tar").touch()
+    with pytest_flux.start(broker="embedded") as flux:
+        done = flux.run("flux start -s1 --recovery=empty.tar true", cwd=copies)
+    assert (done.returncode, "the archive is empty" in done.stderr) == (0, True)
 
 
 def test_open_dump_names_the_packed_statedir(copies):

@@ -279,7 +279,7 @@ def test_recovery_from_a_damaged_file_works_or_reports_it_and_never_modifies_it(
         path.write_bytes(damage(bytearray((RECORDED / kind).read_bytes()), dice))
         before = path.read_bytes()
         target = path if kind == "dump.tar" else tmp_path
-        done = shell("-s1", f"--recovery={target}", script="flux jobs -a --json", cwd=tmp_path)
+        done = shell("-s1", "--allow-damaged", f"--recovery={target}", script="flux jobs -a --json", cwd=tmp_path)
         if done.code:
             assert any(
                 word in done.stderr for word in ("content.restore", "content.sqlite", "the KVS cannot be read")

@@ -69,7 +69,10 @@ def test_archives_over_the_limit(tmp_path, monkeypatch):
     members = DUMP[:BETWEEN] * (2 * PIECE // BETWEEN)
     assert "no end marker" in examine(tmp_path, members)
     assert examine(tmp_path, members + bytes(1024) + b"checksum\n") == ""
-    assert examine(tmp_path, gzip.compress(members)) == ""
+    assert "no end marker" in examine(tmp_path, gzip.compress(members))
+    whole = gzip.compress(members * 2 + bytes(1024))
+    assert examine(tmp_path, whole) == examine(tmp_path, whole + b"checksum\n") == ""
+    assert "no end marker" in examine(tmp_path, whole[: len(whole) * 9 // 10])
 
 
 def pack(names, mode="w", size=10):
