@@ -52,7 +52,7 @@ _CAN_BE_RETRIED = ("rejected-submission", "job-failed", "unsatisfiable", "time-l
 
 def some_jobs(instance: FluxInstance) -> list[Job]:
     """The test's jobs. Of very many, the first and the last ones, and a few of each name and ending between them."""
-    jobs = list(instance.jobs)
+    jobs = list(instance._new_jobs)
     if len(jobs) <= _MOST_JOBS:
         return jobs
     listed = instance.lifecycle.client.jobs.list([*_ENDING, "name"], constraint={"userid": [os.getuid()]})
@@ -75,7 +75,7 @@ def unjudged_jobs(instance: FluxInstance) -> list[Job]:
     judged = instance.lifecycle.history.judged
     # After a restart of rank 0, the same ids may belong to other jobs.
     is_current = judged.leader_restarts == instance.lifecycle.run.leader_restarts
-    return [job for job in instance.jobs if not (is_current and job.id in judged.jobs)]
+    return [job for job in instance._new_jobs if not (is_current and job.id in judged.jobs)]
 
 
 def started(instance: FluxInstance, jobs: list[Job], codes: frozenset[str]) -> Iterator[Job | Unknown]:
