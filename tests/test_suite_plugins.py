@@ -7,7 +7,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.launcher.role import BESIDE_SYSTEM
-from tests.isolation.conftest import with_system_socket
+from tests.login_node import with_system_socket
 
 HANGING = """
 import signal, pytest, tests.time_limit

@@ -82,9 +82,9 @@ RUNS = {
 }
 """The arguments of pytest."""
 
-ENVIRONS = {"outside": [], "entered": ["--flux-environ=test"], "enclosed": ["--flux-environ=session"]}
+ENVIRONS = {"outside": ["--flux-environ=no"], "entered": [], "enclosed": ["--flux-environ=session"]}
 
-ISOLATIONS = {"exposed": [], "isolated": ["--flux-isolate"]}
+ISOLATIONS = {"exposed": ["-oflux_isolate=false"], "isolated": []}
 
 AXES = {
     # The classes of clients.py.
@@ -97,7 +97,7 @@ AXES = {
     "isolation": list(ISOLATIONS),
 }
 
-BYSTANDERS = ("fork", "spawn", "forkserver", "server", "on_demand", "instance", "enclosing", "neighbour")
+BYSTANDERS = ("fork", "spawn", "forkserver", "server", "on_demand", "instance", "enclosing", "cluster", "neighbour")
 """The axis ``bystander``: the functions of bystanders.py. They are costly, so most default rows have ``nobody``."""
 
 FAILURES = {
@@ -120,6 +120,9 @@ def is_meaningful(row):
         return False
     if has(row, scenario="leftovers", bystander="on_demand"):
         # The program would be kept, and so would its lock.
+        return False
+    if has(row, bystander="cluster", isolation="exposed"):
+        # Guests would be refused.
         return False
     if has(row, scenario="outage", client="executor"):
         # An executor does not reconnect.

@@ -77,6 +77,11 @@ def enclosing():
     yield lambda: None
 
 
+def cluster():
+    """The system instance of the machine. The outer test checks it."""
+    yield lambda: None
+
+
 def neighbour(environ=os.environ.copy()):  # noqa: B008 - from before any environ()
     """Another pytest run, which is in the middle of ``test_neighbour``."""
 

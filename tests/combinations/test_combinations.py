@@ -20,6 +20,7 @@ from pytest_flux.instance.settings import MarkerKeywords
 from tests.capabilities import require
 from tests.combinations import axes, rows
 from tests.conftest import find_system_flux
+from tests.login_node import with_system_socket
 from tests.sampling import sample
 
 WITH_FLUX = [pytest.mark.system_flux, pytest.mark.since("0.86", "fake nodes")]
@@ -126,6 +127,17 @@ def run_as_job(arguments):
         return pytest.RunResult(job.returncode, stdout, stderr, 0)
 
 
+def run_on_login_node(arguments):
+    """Run pytest beside a system instance, which must keep its job and receive no more."""
+    require("bubblewrap")
+    with pytest_flux.start(broker="embedded") as cluster:
+        other = cluster.submit(["sleep", "1000"])
+        command = [*with_system_socket(cluster.uri), sys.executable, "-m", "pytest", *arguments]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=200)
+        assert (other.state, len(cluster.jobs)) == ("RUN", 1)
+        return pytest.RunResult(done.returncode, done.stdout.splitlines(), done.stderr.splitlines(), 0)
+
+
 @pytest.mark.slow
 @pytest.mark.usefixtures("machine", "project")
 @pytest.mark.parametrize("row", list(parameters()))
@@ -138,6 +150,8 @@ def test_a_combination_of_features_has_the_expected_outcome(row, pytester, run_p
         arguments.append("--flux-keep-programs")
     if row["bystander"] == "enclosing":
         result = run_as_job([*arguments, f"--basetemp={pytester.path}/tmp"])
+    elif row["bystander"] == "cluster":
+        result = run_on_login_node([*arguments, f"--basetemp={pytester.path}/tmp"])
     # Which bindings get loaded, and what coverage measures, depends on how the interpreter starts.
     elif row["machine"] == "flux-bindings" or row["run"] == "coverage":
         result = pytester.runpytest_subprocess(*arguments, timeout=200)

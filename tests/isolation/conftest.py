@@ -1,6 +1,5 @@
 """A stand-in for the user's own Flux, with jobs that a suite can cancel."""
 
-import os
 import subprocess
 import sys
 import textwrap
@@ -8,6 +7,7 @@ import textwrap
 import pytest
 
 import pytest_flux
+from tests.login_node import with_system_socket
 
 PROBE = """
 import os, subprocess
@@ -58,15 +58,6 @@ class Cluster:
         done = subprocess.run(argv, env=environ, cwd=self._pytester.path, capture_output=True, text=True, timeout=200)
         print(done.stdout, done.stderr)
         return pytest.RunResult(done.returncode, done.stdout.splitlines(), done.stderr.splitlines(), 0)
-
-
-def with_system_socket(uri):
-    """A command prefix under which the instance at ``uri`` is the system instance, in a private mount namespace."""
-    others = [f"/run/{name}" for name in os.listdir("/run") if name != "flux"]
-    # Python or TMPDIR may be below /run.
-    kept = [word for path in others if os.path.isdir(path) for word in ("--dev-bind-try", path, path)]
-    link = ["--symlink", uri.removeprefix("local://"), "/run/flux/local"]
-    return ["bwrap", "--dev-bind", "/", "/", "--tmpfs", "/run", *kept, *link]
 
 
 @pytest.fixture(params=["allocation", pytest.param("login", marks=pytest.mark.needs("bubblewrap"))])
