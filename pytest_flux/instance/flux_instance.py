@@ -728,7 +728,7 @@ class FluxInstance(Hinting):
         In a reused instance, this omits the jobs of class, module, package and session fixtures. To check those, read
         the list inside the fixture. After a restart, :attr:`rejections` covers only the new run.
         """
-        jobs = JobList(self.lifecycle.history.jobs(self._own_job))
+        jobs = JobList(self.lifecycle.history.jobs(self._own_job, with_saved=True))
         if not jobs:
             self.lifecycle.host.no_jobs_listed(self.lifecycle)
         return jobs

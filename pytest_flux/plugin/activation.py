@@ -50,7 +50,6 @@ WITH_INSTANCES = (
     "features.environ.open_blocks",
     "features.fake_nodes",
     "features.own_requests",
-    "features.saved_jobs",
     "features.stale_handles",
     "features.stuck.hooks",
     "features.unused_instance",

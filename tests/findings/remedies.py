@@ -445,15 +445,6 @@ def test_stand_in_bypassed(flux, follow):
     flux.submit(["./solver"]).check()
 
 
-def test_saved_jobs_omitted(flux, flux_instance_factory, follow):
-    """`client.jobs.list()`, and pass an id to `job()`"""
-    flux.submit(["true"]).wait()
-    flux.dump("dump.tar")
-    saved = flux_instance_factory(recovery=os.path.abspath("dump.tar"))
-    jobs = [saved.job(each["id"]) for each in saved.client.jobs.list()] if follow else saved.jobs
-    assert len(jobs) == follow
-
-
 def test_site_setting(flux_instance_factory, tmp_path, follow):
     """name it in cluster="""
     (tmp_path / "conf.d").mkdir()
