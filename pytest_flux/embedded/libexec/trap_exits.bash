@@ -74,18 +74,30 @@ is_set_before_traps() {
     ((${#numbers_at_traps[@]}))
 }
 
+# Whether an action runs code that we have not read: a file that it sources, or an inherited function that exits.
+runs_other_code() {
+    local each IFS=$newline
+    [[ $actions =~ [\'\"](source|[.])$blank ]] && return
+    for each in $function_names; do
+        [[ $actions$newline =~ $start"$each"$start && $functions =~ ${start}exit$start ]] && return
+    done
+    return 1
+}
+
 may_lack_status() {
-    [[ $code =~ $computes_status ]] || return
     local actions pieces piece argument name blocks= doubtful=' ' numbers=(' ') numbers_at_traps=() used=() unset_names=()
     find_actions
+    runs_other_code && return
+    [[ $code =~ $computes_status ]] || return
     split_code
     for piece in "${pieces[@]}"; do
         piece=${piece#"${piece%%[![:blank:]]*}"}
         read_piece "$piece"
         [[ $piece =~ $computes_status ]] || continue
         argument=${BASH_REMATCH[4]}
-        # No trap reaches a command outside functions and actions.
-        [[ $argument =~ ^$number || ($blocks != *f* && $actions != *"${argument%%[\'\"[:blank:]]*}"*) ]] && continue
+        [[ $argument =~ ^$number ]] && continue
+        # No trap reaches a command outside functions, actions and sourced files.
+        [[ $files == 1 && $blocks != *f* && $actions != *"${argument%%[\'\"[:blank:]]*}"* ]] && continue
         [[ $argument =~ $plain_variable ]] || return 0
         name=${BASH_REMATCH[1]//[\{\}]/}
         used+=("$name")

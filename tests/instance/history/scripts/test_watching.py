@@ -93,13 +93,16 @@ CLEANUP = "cleanup() {\nrm absent 2>/dev/null\nexit $status\n}\ntrap cleanup EXI
         'trap "false; exit $status" EXIT',
         "function end {\nfalse\n[ -d / ] && exit $status\n}\ntrap end EXIT",
         "f() { false; return $status; }; trap 'f || exit 3' USR1; kill -USR1 $$",
-        ". ./lib",
+        "trap '. ./lib' EXIT",
+        "end() { . ./lib; }; trap end EXIT",
+        "trap inherited EXIT",
     ],
 )
 def test_an_empty_status_in_a_trap_keeps_the_exit_code(run, text):
-    lib = CLEANUP if text == ". ./lib" else ""
-    expected = run(text, lib, is_watched=False)[0]
-    results, scripts = run(text, lib)
+    lib = "false; exit $status" if ". ./lib" in text else ""
+    variables = {"BASH_FUNC_inherited%%": "() { false; exit $status; }"}
+    expected = run(text, lib, is_watched=False, **variables)[0]
+    results, scripts = run(text, lib, **variables)
     assert results == expected
     assert ["may be empty" in gap for gap in scripts.gaps()] == [True]
 
