@@ -7,6 +7,8 @@ import sys
 
 import pytest
 
+from tests.parity.differences import differs
+
 pytestmark = pytest.mark.slow
 
 AFTER_ANOTHER = """
@@ -62,7 +64,9 @@ def run_in_closed_directory(tmp_path):
 def test_flux_start_in_a_closed_directory(engine, run_in_closed_directory):
     script = "flux run --cwd=/ --env=PATH=bin pwd && flux exec --dir=/ bin/pwd && flux run pwd"
     output = run_in_closed_directory("-m", "pytest_flux", f"--broker={engine}", "-s1", "sh", "-c", script)
-    assert output.split() == ["/", "/", os.path.realpath("/tmp")]
+    *chosen, fallback = output.split()
+    assert chosen == ["/", "/"]
+    assert (fallback == os.path.realpath("/tmp")) != differs(engine, "nothing runs in /tmp by accident")
 
 
 def test_the_library_in_a_closed_directory(run_in_closed_directory):

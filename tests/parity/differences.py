@@ -236,6 +236,11 @@ DIFFERENCES = {
     "nothing outlives an instance": Difference(
         UNDETECTED, "Background processes are killed when the instance exits.", "They keep running."
     ),
+    "nothing runs in /tmp by accident": Difference(
+        STRICT,
+        "A job or `flux exec` that cannot enter its directory gets an empty one, which is removed when it ends.",
+        "It runs in `/tmp`. In a test, jobs on real brokers also get an empty directory.",
+    ),
     "directories in /tmp have random names": Difference(
         COSMETIC, "`FLUX_JOB_TMPDIR` has a random name when it is outside the rundir."
     ),

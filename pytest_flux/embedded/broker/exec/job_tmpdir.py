@@ -17,17 +17,22 @@ _MAX_SPARE = 64
 
 
 def can_enter(directory: str) -> bool:
-    """Whether a job can run in a directory. If not, it runs in /tmp."""
+    """Whether a job can run in a directory. If not, it gets a private one."""
     return os.path.isdir(directory) and os.access(directory, os.X_OK)
 
 
-def make_tmpdir(jobspec: dict[str, Any]) -> str | None:
-    """Create the TMPDIR of a job if necessary, and return its path; None if it is unset or cannot be created."""
+def make_tmpdir(jobspec: dict[str, Any], cwd: str | None = None) -> str | None:
+    """Create the TMPDIR of a job if necessary, and return its path; None if it is unset or cannot be created.
+
+    ``cwd`` replaces the job's directory. If that is missing, a relative TMPDIR needs a second call, with ``cwd``.
+    """
     wanted = value_at(jobspec, "attributes", "system", "environment", "TMPDIR")
     if not wanted or not isinstance(wanted, str):
         return None
-    cwd = str(value_at(jobspec, "attributes", "system", "cwd") or os.curdir)
-    path = os.path.join(cwd if can_enter(cwd) else "/tmp", wanted)
+    cwd = cwd or str(value_at(jobspec, "attributes", "system", "cwd") or os.curdir)
+    path = os.path.join(cwd, wanted)
+    if not os.path.isabs(wanted) and not can_enter(cwd):
+        return path
     try:
         os.mkdir(path, 0o700)
     except FileExistsError:

@@ -24,7 +24,7 @@ from pytest_flux.embedded.broker.exec.affinity import (
 )
 from pytest_flux.embedded.broker.exec.condensing import starts_instance
 from pytest_flux.embedded.broker.exec.job_path import keep_in_login_shells, prefer_stand_ins, with_our_flux
-from pytest_flux.embedded.broker.exec.job_tmpdir import can_enter
+from pytest_flux.embedded.broker.exec.job_tmpdir import can_enter, make_tmpdir
 from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask, job_name
 from pytest_flux.embedded.broker.exec.options import (
     DEBUG,
@@ -191,7 +191,16 @@ class TaskSetup:
         self.output.log(ERROR, text)
         if self._shell == 0:
             report_lost_directory(self._job_id, self._cwd, os.strerror(number))
-        self._cwd = self.output.directory = "/tmp"
+        # flux-core goes to /tmp, where the job could delete the user's files. The message above is flux-core's.
+        private = f"{self._tmpdir}/cwd"
+        try:
+            os.mkdir(private, 0o700)
+        except OSError as error:
+            raise options.ShellFailure(f"cannot create {private}: {error.strerror}") from None
+        self.output.log(NOTICE, f"pytest-flux replaces /tmp with the empty directory {private}")
+        self._cwd = self.output.directory = private
+        # make_tmpdir() could not create a relative TMPDIR, because this directory did not exist yet.
+        make_tmpdir(self._jobspec, private)
 
     def _bind(self) -> None:
         ntasks = self._local_size

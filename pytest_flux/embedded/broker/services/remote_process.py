@@ -8,6 +8,8 @@ from collections import deque
 
 from pytest_flux.embedded.broker.core.flow import Flow
 from pytest_flux.embedded.broker.exec.streams import make_stream
+from pytest_flux.environment import scratch
+from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.ioencode import decode_io, encode_io
 from pytest_flux.protocol.message import encode_json
@@ -23,6 +25,7 @@ from pytest_flux.protocol.rexec import (
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 from pytest_flux.reactor.pipe import LineBuffer
 from pytest_flux.reactor.program import Process
+from pytest_flux.system.directories import discard_tree
 from pytest_flux.system.optional_features import O_PATH
 
 TYPE_CHECKING = False
@@ -90,7 +93,13 @@ class RemoteProcess:
             for stream in ("stdout", "stderr")
         }
         lost = 0 if command.cwd is None else _cannot_enter(command.cwd)
-        self._process = self._start(reactor, environ, "/tmp" if lost else command.cwd, local_flags)
+        # flux-core goes to /tmp, where the command could delete the user's files. The message below is flux-core's.
+        self._private_cwd = _make_private_directory(environ["FLUX_URI"]) if lost else None
+        try:
+            self._process = self._start(reactor, environ, self._private_cwd or command.cwd, local_flags)
+        except (OSError, ValueError):
+            self._remove_private_cwd()
+            raise
         self.pid = self._process.pid
         request.respond({"type": "started", "pid": self.pid})
         if lost:
@@ -168,6 +177,11 @@ class RemoteProcess:
     def destroy(self) -> None:
         """Kill the process without notifying the client."""
         self._process.destroy()
+        self._remove_private_cwd()
+
+    def _remove_private_cwd(self) -> None:
+        if self._private_cwd is not None:
+            discard_tree(self._private_cwd)
 
     # -- progress
 
@@ -240,6 +254,7 @@ class RemoteProcess:
 
     def _ended(self, _: int) -> None:
         self._has_ended = True
+        self._remove_private_cwd()
         self._end()
 
     def _end(self) -> None:
@@ -262,6 +277,11 @@ class RemoteProcess:
         if self.listener is not None:
             self.listener.finish()
         self._owner.settle(self)
+
+
+def _make_private_directory(uri: str) -> str:
+    """Create an empty directory among the scratch files of the broker at ``uri``. Raises OSError."""
+    return make_temporary_directory(scratch.directory_of(os.path.dirname(uri.removeprefix("local://"))))
 
 
 def _cannot_enter(directory: str) -> int:

@@ -43,12 +43,17 @@ def test_the_environment_of_tasks(runner: Runner) -> None:
         assert environ["CUDA_VISIBLE_DEVICES"] == "-1"
 
 
+@pytest.mark.flux(findings="ignore:ran-in-tmp")
 def test_directory_and_its_loss(runner: Runner, tmp_path: Path) -> None:
     assert runner.run("pwd", cwd=str(tmp_path)).text() == f"{tmp_path}\n"
     ended = runner.run("pwd", cwd="/no-such-path")
-    assert ended.text() == "/tmp\n"
+    private = ended.text().strip()
+    assert private.endswith("/cwd")
     problem = "Could not change dir to /no-such-path: No such file or directory. Going to /tmp instead"
-    assert ended.messages == [f"host {runner.instance.getattr('hostname')}: {problem}"]
+    assert ended.messages == [
+        f"host {runner.instance.getattr('hostname')}: {problem}",
+        f"pytest-flux replaces /tmp with the empty directory {private}",
+    ]
 
 
 def test_relative_directories_begin_at_that_of_the_broker(runner: Runner, tmp_path: Path) -> None:
