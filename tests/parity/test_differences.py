@@ -315,13 +315,7 @@ def _full_output(instance: FluxInstance) -> None:
 
 
 _UNDETECTED = {
-    "-- may end a batch command": "echo '#!/bin/sh' | flux batch -n1 --dry-run --",
-    "events may contain NaN": """flux kvs eventlog append log event '{"a": NaN}'""",
-    "archives hold any file": r"printf 'a\0b' >a && flux archive create a && rm a && flux archive extract",
-    "--force may be given three times": "flux resource drain 1 old && flux resource drain -fff 1 new",
-    "any job can list its available hosts": "flux run --requires=rank:1 flux hostlist avail",
     "tasks start with few descriptors": "flux run --rlimit=nofile=16 true",
-    "pgrep and pkill select by queue": "flux pgrep -q batch sleep; test $? = 1",
 }
 
 

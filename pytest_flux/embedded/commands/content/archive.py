@@ -45,6 +45,10 @@ _TYPE_LETTERS = {stat.S_IFREG: "f", stat.S_IFLNK: "l", stat.S_IFDIR: "d"}
 
 def describe_file(path: str, *, chunk_size: int, small: int, store: StoreChunk) -> FileObject:
     """Return the file system object of a file. Large files are passed to ``store``. Raises OSError, ValueError."""
+    try:
+        os.fsencode(path).decode()
+    except UnicodeDecodeError:
+        raise ValueError(f"{path}: flux-core cannot archive a file whose name is not UTF-8") from None
     status = os.lstat(path)
     mode = status.st_mode
     file: FileObject = {"path": path.lstrip("/") or "."}
@@ -89,6 +93,8 @@ class Extraction:
     def extract(self, file: FileObject) -> None:
         """Create one file, and its missing parent directories. Raises ValueError, OSError."""
         path, mode, data = file["path"], file["mode"], file.get("data")
+        if isinstance(data, str) and "\0" in data:
+            raise ValueError("flux-core cannot extract a small text file with a NUL; use --small-file-threshold=0")
         if not (stat.S_ISREG(mode) or stat.S_ISDIR(mode) or stat.S_ISLNK(mode)):
             raise ValueError(f"{path}: unknown file type (mode=0{mode:o})")
         if stat.S_ISLNK(mode) and not isinstance(data, str):

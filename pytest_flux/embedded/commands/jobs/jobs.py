@@ -7,7 +7,7 @@ import sys
 
 from pytest_flux.client import Flux
 from pytest_flux.client.job_record import JobRecord
-from pytest_flux.embedded.commands.argument_values import color_is_on, integer, job_ids, positional, queue_names
+from pytest_flux.embedded.commands.argument_values import color_is_on, integer, job_ids, positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError, print_error, reason
 from pytest_flux.embedded.commands.format import Format, find_format
@@ -362,7 +362,8 @@ class _Listing:
 CHOICE = (
     Option("a", "a", usage="Search jobs in all states"),
     Option("A", "A", usage="Search jobs of all users"),
-    *(option for option in FILTERS if option.name in ("filter", "user", "queue")),
+    *(option for option in FILTERS if option.name in ("filter", "user")),
+    Option("queue", "q", "QUEUE,...", hidden=True),
     Option("count", "c", "N", usage="Limit the output to N matches"),
     Option("max-entries", argument="N", usage="Search N jobs at most (default 1000)"),
 )
@@ -434,9 +435,11 @@ def find(flux: Flux, options: Options, context: Context, query: Query) -> list[J
 
 def _query_of(options: Options, context: Context, fields: Sequence[str]) -> Query:
     positional(options, context, "EXPRESSION")
+    if options.has("queue"):
+        message = "argument -q/--queue: flux-core rejects every value of this option; use `flux jobs -q`"
+        raise context.command.parser().usage_error(message)
     query = Query()
     query.set_user(options)
-    query.queues = queue_names(options)
     words = {word for text in options.all("filter") for word in text.split(",")}
     if options.has("a"):
         words |= {"pending", "running", "inactive"}

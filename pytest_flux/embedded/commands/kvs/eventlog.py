@@ -80,6 +80,8 @@ def _make(name: str, words: list[str], timestamp: float) -> dict[str, Any]:
     found = json.loads(" ".join(words)) if words else None
     if not name or timestamp < 0 or (words and not isinstance(found, dict)):
         raise ValueError
+    # Python reads and writes NaN and Infinity, but they are not JSON, and flux-core rejects them.
+    json.dumps([found, timestamp], allow_nan=False)
     return make_event(name, found, timestamp=timestamp)
 
 

@@ -107,11 +107,14 @@ class _Sources:
         gone = {rank for name in ("offline", "exclude", "torpid") for rank in decode_idset(status.get(name, ""))}
         gone |= {rank for ranks in status["drain"] for rank in decode_idset(ranks)}
         hosts = self.read("local")
-        ranks = list(range(len(hosts)))
-        if (job := os.environ.get("FLUX_JOB_ID")) is not None:
-            answer = self.flux.rpc("job-list.list-id", {"id": parse_fluid(job), "attrs": ["ranks"]}).get()
-            ranks = decode_idset(answer["job"].get("ranks", ""))
-        return [host for rank, host in zip(ranks, hosts, strict=False) if rank not in gone]
+        # Like flux-core, take the instance's ranks for positions, even among the hosts of a job.
+        ranks = [rank for rank in range(len(self.read("instance"))) if rank not in gone]
+        if ranks and ranks[-1] >= len(hosts):
+            raise CommandError(
+                "Hostlist index out of range: in a job that lacks some nodes, flux-core cannot list the available "
+                "hosts; use `flux hostlist local`"
+            )
+        return [hosts[rank] for rank in ranks]
 
 
 def _without(hosts: list[str], others: list[str]) -> list[str]:

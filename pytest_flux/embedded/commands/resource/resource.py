@@ -478,7 +478,8 @@ def _mode(options: Options) -> str | None:
         raise CommandError("Only one of --force and --update may be specified")
     if options.has("update"):
         return "update"
-    return {0: None, 1: "overwrite"}.get(options.count("force"), "force-overwrite")
+    # Like flux-core, ignore the option if it is given more than twice.
+    return {1: "overwrite", 2: "force-overwrite"}.get(options.count("force"))
 
 
 def _targets_and_reason(words: list[str]) -> tuple[str, str]:

@@ -166,6 +166,8 @@ def batch(options: Options, context: Context) -> int:
     """Submit a script. Options on the command line override those in the script."""
     request = _request(options, context, BATCH_OPTIONS)
     words = request.command
+    if options.has_separator and not words and not request.has("wrap"):
+        raise CommandError("no script follows `--`; to read the script from standard input, omit `--`")
     if request.command and request.has("wrap"):
         script, name = " ".join(request.command) + "\n", request.command[0]
     else:

@@ -181,8 +181,10 @@ def test_available_hosts(bed: ScriptedBroker, capsys: Capture, monkeypatch: pyte
     monkeypatch.delenv("FLUX_JOB_ID", raising=False)
     assert _run(["hostlist", "avail"], "", monkeypatch) == 0
     monkeypatch.setenv("FLUX_JOB_ID", "7")
-    assert _run(["hostlist", "avail"], "", monkeypatch) == 0
-    assert capsys.readouterr().out == "node[1-2]\nnode2\n"
+    assert _run(["hostlist", "avail"], "", monkeypatch) == 1
+    output = capsys.readouterr()
+    assert output.out == "node[1-2]\n"
+    assert "Hostlist index out of range" in output.err
 
 
 def test_an_empty_list_to_find_is_ignored(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
