@@ -65,6 +65,16 @@ def test_a_quick_handler_finishes_on_each_node(flux, tmp_path, name):
 
 
 @pytest.mark.parametrize("clock", [None])
+def test_a_slow_handler_is_cut_short_on_the_second_node(flux, tmp_path):
+    handler = 'trap "" TERM; sleep 1.5; : >saved.$FLUX_TASK_RANK; exit 0'
+    (tmp_path / "task.sh").write_text(f"trap '{handler}' TERM\necho up\nsleep inf &\nwait\n")
+    job = start(flux, tmp_path, "flux run -N2 bash task.sh", 2)
+    job.kill("TERM")
+    job.wait()
+    assert not (tmp_path / "saved.1").exists()
+
+
+@pytest.mark.parametrize("clock", [None])
 @pytest.mark.parametrize(
     ("command", "name"),
     [(f"flux job attach --read-only $(flux submit -N2 {TASK})", "TERM"), (f"flux run -N2 {TASK}", "INT")],

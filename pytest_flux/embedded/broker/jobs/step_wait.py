@@ -27,10 +27,13 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.manager import JobManager
     from pytest_flux.reactor.reactor import Reactor
 
-_LIMIT_OF_RANK_0 = 1.0
+_LIMIT_OF_RANK_0 = 0.6
 
-_LIMIT_OF_OTHERS = 2.0
-"""This is longer, so that rank 0 cancels a step that ignores the signal before the step loses a node."""
+_LIMIT_OF_OTHERS = 0.8
+"""This is longer, so that rank 0 cancels a step that ignores the signal before the step loses a node.
+
+It is still short: on flux-core, a handler on such a node often fails to finish in 0.5 s, and never finishes in 1.5 s.
+"""
 
 
 class StepWait:
