@@ -210,7 +210,7 @@ print(name)
     [("", "1"), ("flux run -N2", "23"), ("flux run --env=-PYT*", "2"), ("flux alloc -N2 flux exec -r1", "3")],
 )
 def test_python_has_the_name_of_its_node(start, prefix, hosts):
-    done = start().run([*prefix.split(), sys.executable, "-c", NAMES], check=True)
+    done = start(pedantic=False).run([*prefix.split(), sys.executable, "-c", NAMES], check=True)
     assert sorted(done.stdout.split()) == [f"peak{number}.invalid" for number in hosts]
 
 
@@ -234,9 +234,9 @@ def test_name_in_nested_blocks(start):
         assert platform.node() == outer
 
 
-@pytest.mark.parametrize("settings", [{"pedantic": False}, {"text": "[pytest-flux]\nhost-names = false"}])
-def test_real_name(start, settings):
-    job = start(**settings).submit([sys.executable, "-c", "import socket; print(socket.gethostname())"])
+def test_real_name(start):
+    site = start("[pytest-flux]\nhost-names = false")
+    job = site.submit([sys.executable, "-c", "import socket; print(socket.gethostname())"])
     assert job.output(text=True).stdout == f"{gethostname()}\n"
 
 

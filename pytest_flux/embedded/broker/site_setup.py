@@ -71,12 +71,8 @@ def publish_id_style(attributes: Attributes) -> None:
 
 
 def publish_hosts(attributes: Attributes, config: dict[str, Any]) -> None:
-    """In pedantic mode, let Python programs use the names of the fake nodes. Needs the rundir."""
-    if (
-        "fake-resources" not in config
-        or not pedantic.is_enabled()
-        or not config.get(_TABLE, {}).get("host-names", True)
-    ):
+    """Let Python programs use the names of the fake nodes. Needs the rundir."""
+    if "fake-resources" not in config or not config.get(_TABLE, {}).get("host-names", True):
         return
     from pytest_flux.embedded.broker.resource.config import decode_config
 
