@@ -19,7 +19,7 @@ def connect(uri: str, timeout: float | None = None, *, as_owner: bool = True, is
     """Connect to a broker. ``timeout`` is the limit of each wait for a response. Raises OSError.
 
     With ``as_owner``, use the owner's socket if the broker has one. The connection's ``uri`` is still ``uri``.
-    If it ``is_observer``, it runs beside the test, and its requests do not end the delays of pedantic mode.
+    If it ``is_observer``, it runs beside the test, and its requests do not end the delays of races.
     """
     from pytest_flux.client import Flux
 

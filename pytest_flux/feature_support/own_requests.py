@@ -1,7 +1,7 @@
 """Mark the requests that we send for reports, filters and bookkeeping, so that no finding blames the user for them.
 
 We share connections with the test, so each request carries the mark. It changes no answer. In particular, our
-repeated reads still end the delays of pedantic mode, or a report would lack the latest output of a job.
+repeated reads still end the delays of races, or a report would lack the latest output of a job.
 """
 
 from __future__ import annotations

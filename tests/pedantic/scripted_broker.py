@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from pytest_flux.embedded.broker.races import clients, tracker, windows
+from pytest_flux.embedded.broker.races import clients, pedantic_tracker, windows
 from pytest_flux.protocol.message import REQUEST, Message, encode_json
 
 CLIENT, OTHER, QUICK, THIRD = range(1 << 30, (1 << 30) + 4)
@@ -30,8 +30,10 @@ class ScriptedBroker:
         monkeypatch.setattr(clients, "has_exited", lambda pid: False)
         monkeypatch.setattr(clients, "parent_of", lambda pid: 1)
         monkeypatch.setattr(clients, "children_finder", lambda: lambda pid: [])
-        monkeypatch.setattr(tracker, "starts_quickly", lambda pid: pid == QUICK)
-        self.races = tracker.Races(self, self, lambda: self.held, lambda message: int(message.routes[0]))
+        monkeypatch.setattr(pedantic_tracker, "starts_quickly", lambda pid: pid == QUICK)
+        self.races = pedantic_tracker.PedanticRaces(
+            self, self, lambda: self.held, lambda message: int(message.routes[0])
+        )
         self.races.state_changed("run")
 
     # -- the reactor
@@ -85,7 +87,6 @@ class ScriptedBroker:
         self.races.delay(step, job_id, lambda: self.taken.append(step), time_limit)
 
     def submit(self, job_id):
-        self.send("job-ingest.submit")
-        self.races.submitted(job_id)
+        self.races.submitted(job_id, self.send("job-ingest.submit"))
         self.hold("schedule")
         self.served.clear()

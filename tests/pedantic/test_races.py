@@ -309,6 +309,35 @@ def test_only_the_correct_snippet_passes(pedantic, tmp_path, name, runs):
     assert _outcomes(pedantic, tmp_path, name, correct=True, runs=runs) == [True] * runs
 
 
+DEFAULT_RACES = (
+    "jobs are scheduled at once",
+    "eventlogs are committed at once",
+    "tasks start at once",
+    "shells have their logs at once",
+    "output is committed at once",
+    "groups are known at once",
+)
+DEFAULT_SNIPPETS = [name for name, (difference, _) in SNIPPETS.items() if difference in DEFAULT_RACES]
+default = pytest_flux.flux_instance(size=2, broker="embedded", clock=[None, "manual", "auto"], scope="module")
+
+
+@pytest.mark.parametrize("name", DEFAULT_SNIPPETS)
+@pytest.mark.slow
+def test_the_requester_loses_the_common_races_by_default(default, tmp_path, name):
+    # A process that the machine does not run for a while can win, as on flux-core.
+    assert _outcomes(default, tmp_path, name, correct=False, runs=5).count(False) >= 3
+    assert _outcomes(default, tmp_path, name, correct=True, runs=5) == [True] * 5
+
+
+@pytest.mark.parametrize("name", DEFAULT_SNIPPETS)
+@pytest.mark.slow
+def test_the_requester_loses_them_under_follow(tmp_path, name):
+    pytest.importorskip("time_machine")
+    with pytest_flux.start(broker="embedded", clock="manual") as own, own.clock.follow():
+        assert _outcomes(own, tmp_path, name, correct=False, runs=5).count(False) >= 3
+        assert _outcomes(own, tmp_path, name, correct=True, runs=5) == [True] * 5
+
+
 @contextmanager
 def _time_running(instance):
     """Hold the clock with a wait that it cannot see, until time runs at real speed."""

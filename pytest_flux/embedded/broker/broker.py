@@ -198,6 +198,12 @@ class Broker:
         """Return the process id of a request's sender, or 0 if it is not a client of this broker."""
         return 0 if self._local is None else self._local.pid_of(request)
 
+    def requester_of(self, request: Message) -> int:
+        """Like :meth:`pid_of`, but 0 for the connections of the fixture and the plugin."""
+        if self._local is None or self._local.is_from_spared(request):
+            return 0
+        return self._local.pid_of(request)
+
     def is_from_observer(self, request: Message) -> bool:
         """Whether the sender of a request only watches a test in the background."""
         return self._local is not None and self._local.is_from_observer(request)

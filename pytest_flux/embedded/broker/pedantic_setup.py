@@ -1,4 +1,4 @@
-"""Connect a new broker with the checks and races of pedantic mode."""
+"""Connect a new broker with the checks of its settings, and with the races."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from pytest_flux import pedantic
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.core.rejected_tables import check_tables
+from pytest_flux.embedded.broker.races.default_tracker import DefaultRaces
 from pytest_flux.feature_support.initial_program import initial_program, shell
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.pedantic.ignored import check_start
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from pytest_flux.embedded.broker.broker import Broker
+    from pytest_flux.embedded.broker.races.tracker import Races
     from pytest_flux.protocol.message import Message
 
 
@@ -36,18 +38,25 @@ def checked_initial_program(command: Sequence[str]) -> list[str]:
 
 
 def attach(broker: Broker) -> None:
-    """On rank 0, check the settings and, in pedantic mode, start the races. Raises FluxError."""
+    """On rank 0, check the settings and start the races. Raises FluxError."""
     router = broker.router
     if router.rank > 0:
         return
     check_start(broker.attributes.get, broker.config)
     if not is_recovery(broker.attributes):
         check_tables(broker.config, {})
-    if not pedantic.is_enabled():
-        return
-    from pytest_flux.embedded.broker.races.tracker import Races
+    tracker: Races
+    if pedantic.is_enabled():
+        from pytest_flux.embedded.broker.races.pedantic_tracker import PedanticRaces
 
-    tracker = races.active = Races(broker.reactor, router, broker.open_requests, broker.pid_of)
+        tracker = PedanticRaces(broker.reactor, router, broker.open_requests, broker.pid_of)
+        broker.overlay.tracers.append(tracker.kvs.sent)
+    elif broker.attributes.get("instance-level") == "0":
+        tracker = DefaultRaces(broker.reactor, router, broker.open_requests, broker.requester_of)
+    else:
+        # Every step of every batch job would pay for the races.
+        return
+    races.active = tracker
     postpones = router.on_request
 
     def on_request(message: Message) -> bool:
@@ -58,4 +67,3 @@ def attach(broker: Broker) -> None:
         return tracker.refuse_if_early(message) if broker.is_from_observer(message) else tracker.intercept(message)
 
     router.on_request = on_request
-    broker.overlay.tracers.append(tracker.kvs.sent)

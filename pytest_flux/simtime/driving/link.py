@@ -45,7 +45,7 @@ class Link:
         self.has_jobs = False
         """Whether the last look has found active jobs."""
         self.is_delaying = False
-        """Whether the last look has found that pedantic mode is holding something back."""
+        """Whether the last look has found that a race is holding something back."""
         self.last_event = now
         """The time of the last shared event (``stretch.py``). Each look sends it to rank 0, and updates it."""
         self.poller = self.poll_length = 0
@@ -73,7 +73,7 @@ class Link:
         """Move the instance to ``goal``. Return its next timer, and the holds of its processes and the programs.
 
         ``is_deadline`` means that a thread wakes at the goal. The instance stops early if a fault happens on the way.
-        With ``wakes``, the next process that is due takes its turn first. The delays of pedantic mode end first,
+        With ``wakes``, the next process that is due takes its turn first. The delays of races end first,
         unless the look ``keeps_delays``. Those of nested instances end only if it ``hurries``.
         """
         # This comes first: a member that blocks later may have started a program that the lists lack.

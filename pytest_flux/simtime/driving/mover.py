@@ -8,7 +8,7 @@ that are due. The instance's events come first. Then the test's threads wake one
 were started, so that their order does not depend on the OS. Processes that sleep on the instance follow
 (``embedded/broker/clock/turns.py``), and members come last. Nothing must hold time before each of these steps.
 
-A step that pedantic mode holds back is due before all of these. Until then, racy code has its chance to fail.
+A step that a race holds back is due before all of these. Until then, racy code has its chance to fail.
 """
 
 from __future__ import annotations
@@ -233,7 +233,7 @@ class Mover:
         return self.arbiter.pause
 
     def _is_nothing_racing(self, holds: list[Hold]) -> bool:
-        """Whether the delays of pedantic mode must end, because nothing is on its way to a racy request."""
+        """Whether the delays of races must end, because nothing is on its way to a racy request."""
         # The result of a FluxExecutor's future reaches the thread that waits for it only when that thread is woken.
         if any(wait.is_released for wait in self.driver.open_waits()):
             return False

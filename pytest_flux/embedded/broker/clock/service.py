@@ -127,7 +127,7 @@ class ClockService(Service):
         a request with ``wake`` begins the next turn.
         If it has just seen the process ``blocked`` with the CPU seconds ``cpu``, that saves a second look.
         With ``quiet``, only the clock moves, and the answer does not describe the processes.
-        The answer's ``delaying`` says that pedantic mode is holding something back. A look ends these delays, unless
+        The answer's ``delaying`` says that a race is holding something back. A look ends these delays, unless
         it has ``keep_delays``. With ``step``, the client goes on moving time until it sends ``clock.rest``.
         ``hurry`` says that the client waits for nothing but nested instances, which then end their delays.
         ``event`` and the answer's ``polling`` exchange the time of the last event for ``polling.py``.

@@ -153,7 +153,7 @@ class Timekeeper:
         return list(self._overlay.online)
 
     def _is_unsettled(self) -> bool:
-        """Whether a job is being started or killed, or pedantic mode is holding back a step."""
+        """Whether a job is being started or killed, or a race is holding back a step."""
         return self._workload.unsettled() or races.holds_steps()
 
     # -- the time

@@ -222,6 +222,11 @@ class LocalConnector:
         client = self._clients.get((request.routes or [""])[0])
         return 0 if client is None else client.connection.pid
 
+    def is_from_spared(self, request: Message) -> bool:
+        """Whether the sender of a request is the fixture or the plugin."""
+        client = self._clients.get((request.routes or [""])[0])
+        return client is not None and client.is_spared
+
     def is_from_observer(self, request: Message) -> bool:
         """Whether the sender of a request only watches a test in the background."""
         client = self._clients.get((request.routes or [""])[0])

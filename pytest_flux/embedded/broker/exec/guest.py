@@ -199,7 +199,7 @@ class Streams:
             self._log(WARNING, f"{stream} will be truncated, {self._limit_text} limit exceeded", "output.kvs")
             text = cut(text, self._limit - before)
         if races.active is not None and self._is_batched:
-            races.active.delay(races.steps.OUTPUT, self._guest.job_id, lambda: self._guest.append("output", text))
+            races.active.store_output(self._guest.job_id, text, lambda: self._guest.append("output", text))
         else:
             self._guest.append("output", text)
 

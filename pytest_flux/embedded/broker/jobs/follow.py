@@ -6,7 +6,6 @@ import errno
 from collections import deque
 from collections.abc import Callable
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.core.flow import WIDE, Flow
 from pytest_flux.embedded.broker.kvs.namespace import PRIMARY
@@ -143,6 +142,8 @@ class Follower:
             self._is_held = self._is_held or races.active.holds_watcher(self.job.id, self._end_hold)
             if self._is_held:
                 return
+        if races.active is not None and self.path == "guest.output" and self._lines:
+            races.active.output_sent(self.job.id)
         while self._lines and self.flow.is_open:
             line = self._lines.popleft().decode("utf-8", "surrogatepass")
             self.flow.send(encode_json({"event": line}, long=True))
@@ -188,9 +189,10 @@ class GuestFollower(Follower):
     _is_complete = False
 
     def _look(self, namespace: str, key: str, flags: int) -> None:
-        # Job shells create this log a moment after the start of the job, so wait until the log exists. flux-core
-        # does not.
-        if self.path in _OF_SHELLS and not self._is_complete and not pedantic.is_enabled():
+        # Job shells create this log a moment after the start of the job. flux-core does not wait for it, but a client
+        # that is not racing would find it there.
+        is_racing = races.active is not None and races.active.lacks_shell_logs(self.request.message, self.job.id)
+        if self.path in _OF_SHELLS and not self._is_complete and not is_racing:
             flags |= WAITCREATE
         super()._look(namespace, key, flags)
 

@@ -138,7 +138,7 @@ class Update:
             self._events.post(job, "jobspec-update", updates)
             if expiration is not None:
                 self._events.post(job, "resource-update", {"expiration": expiration})
-            races.hide_event(job.id, "jobspec-update")
+            races.hide_event(job.id, "jobspec-update", request.message)
             request.respond()
 
         if feasibility:

@@ -49,14 +49,16 @@ class Waits:
         """Called when a job has become inactive."""
         if job.flags & FLAG_WAITABLE:
             self._waitables -= 1
-            races.hide_event(job.id, "clean")
             if job.waiter is not None:
+                races.hide_event(job.id, "clean", job.waiter.message)
                 self._respond(job.waiter, job)
                 job.waiter = None
                 self._waiters -= 1
             elif self._anybody:
+                races.hide_event(job.id, "clean", self._anybody[0].message)
                 self._respond(self._anybody.popleft(), job)
             else:
+                races.hide_event(job.id, "clean")
                 self.zombies[job.id] = job
         self.check()
 

@@ -1,14 +1,13 @@
-"""The races of flux-core, which a pedantic broker makes its clients lose.
+"""The races of flux-core, which rank 0 makes its clients lose.
 
 Components call :func:`delay` wherever flux-core takes a step later than we do.
 
-* ``steps``: the names of those steps. ``tracker``: the races, and the requests that open and close them.
+* ``steps``: the names of those steps. ``tracker``: the races.
+* ``default_tracker`` and ``pedantic_tracker``: the requests that open and close them in each mode.
 * ``requests``: what each request can learn about a race.
-* ``windows``: how long a race stays open. ``clients``: whether a client has paused.
+* ``requester_windows`` and ``windows``: how long a race stays open. ``clients``: whether a client has paused.
 * ``catch_up``: why a delay gives no request an advantage. ``stale``: the outdated KVS views.
 * ``reports``: what the user is told about a lost race.
-
-Every broker imports this file, but only rank 0 of a pedantic instance imports the tracker.
 """
 
 from __future__ import annotations
@@ -20,15 +19,16 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pytest_flux.embedded.broker.races.tracker import Races
+    from pytest_flux.protocol.message import Message
 
 __all__ = ["active", "delay", "hide_event", "holds_step", "holds_steps", "is_delaying", "steps"]
 
 active: Races | None = None
-"""The races of this process, if it is rank 0 of a pedantic instance."""
+"""The races of this process, if it is rank 0 of the outermost instance or of a pedantic one."""
 
 
 def delay(step: str, job_id: int, proceed: Callable[[], None], time_limit: float = 0.0) -> None:
-    """Call ``proceed`` now, or in pedantic mode once clients have had the chance to lose their race with ``step``.
+    """Call ``proceed`` now, or once clients have had the chance to lose their race with ``step``.
 
     ``time_limit`` is that of the job if the delay counts against it, and otherwise 0.
     """
@@ -53,7 +53,7 @@ def is_delaying() -> bool:
     return active is not None and active.is_delaying
 
 
-def hide_event(job_id: int, name: str) -> None:
-    """In pedantic mode, hide a job's latest event for a moment: flux-core responds before it has committed it."""
+def hide_event(job_id: int, name: str, request: Message | None = None) -> None:
+    """Hide a job's latest event for a moment: flux-core responds to ``request`` before it has committed the event."""
     if active is not None:
-        active.hide_event(job_id, name)
+        active.hide_event(job_id, name, request)

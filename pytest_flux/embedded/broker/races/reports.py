@@ -41,5 +41,5 @@ def report_lost(race: str, request: Message, job_id: int = 0, event: str = "") -
     if request.flags & FLAG_OWN:
         return
     state, awaited = (text.format(job=f"job {f58(job_id)}", event=event) for text in _RACES[race])
-    fact = f"pedantic mode made a {request.topic} request lose a race, as it can on flux-core: {state}"
+    fact = f"a {request.topic} request lost a race, as it can on flux-core: {state}"
     findings.report(findings.Finding("race-lost", fact, f"wait for {awaited}", job_id or None))

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.embedded.broker.races.windows import Windows
+    from pytest_flux.embedded.broker.races.windows import PedanticWindows
     from pytest_flux.protocol.message import Message
 
 _BACKGROUND = ("heartbeat.", "clock-follow.", "kvs.")
@@ -27,7 +27,7 @@ _BACKGROUND = ("heartbeat.", "clock-follow.", "kvs.")
 class StaleKvs:
     """Keeps the root from before the latest commit while the window KVS is open."""
 
-    def __init__(self, router: Router, windows: Windows) -> None:
+    def __init__(self, router: Router, windows: PedanticWindows) -> None:
         self._router = router
         self._windows = windows
         self._namespace = self._root = self._committer = ""

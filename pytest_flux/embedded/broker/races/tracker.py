@@ -1,4 +1,4 @@
-"""The races of flux-core that rank 0 of a pedantic instance makes its clients lose.
+"""The races of flux-core that rank 0 makes its clients lose, and what both modes have in common.
 
 Most are real delays of a step, so that everything a client can observe stays consistent:
 
@@ -31,82 +31,36 @@ so it is never behind the eventlog: it shows CLEANUP after ``finish`` because th
 
 from __future__ import annotations
 
-import errno
+from abc import ABC, abstractmethod
 
-from pytest_flux.embedded.broker.races.catch_up import CatchUp, overdue_steps
-from pytest_flux.embedded.broker.races.clients import LatestClient, starts_quickly
+from pytest_flux.embedded.broker.races.catch_up import CatchUp
 from pytest_flux.embedded.broker.races.reports import report_lost
-from pytest_flux.embedded.broker.races.requests import (
-    ABOUT_BROKERS,
-    ABOUT_JOBS,
-    AFTER_COMMIT,
-    JOB_SERVICES,
-    LOADED_BY_RC1,
-    WAITS,
-    WATCHES,
-    is_wait,
-    job_of,
-    keeps_delays,
-    moves_time,
-    payload_of,
-    races_of,
-    sees_commit,
-)
-from pytest_flux.embedded.broker.races.stale import StaleKvs
-from pytest_flux.embedded.broker.races.steps import (
-    EVENTLOG,
-    GROUPS,
-    LOSS,
-    OUTPUT,
-    OUTPUT_BATCH,
-    RELEASE,
-    SCHEDULE,
-    SERVICES,
-    START,
-)
-from pytest_flux.embedded.broker.races.windows import LIMIT, Windows, slowdown
+from pytest_flux.embedded.broker.races.requests import job_of, payload_of, races_of
+from pytest_flux.embedded.broker.races.steps import EVENTLOG, RELEASE, SCHEDULE
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable
 
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.embedded.broker.core.service import Request
-    from pytest_flux.embedded.broker.races.windows import Window
+    from pytest_flux.embedded.broker.races.windows import Window, Windows
     from pytest_flux.protocol.message import Message
     from pytest_flux.reactor.reactor import Reactor
 
 _SHARE_OF_TIME_LIMIT = 0.1
 """A longer delay would make short jobs time out that finish in time on flux-core."""
 
-_OF_JOBS = (SCHEDULE, START, OUTPUT, RELEASE, EVENTLOG)
 
+class Races(ABC):
+    """Holds back steps and answers while their windows are open. A subclass opens the windows."""
 
-class Races:
-    """Opens and closes the windows of the races.
-
-    ``held`` returns the requests that the broker's services have not finished answering. ``pid_of`` returns the
-    process id of a request's sender, or 0 if it is on another rank.
-    """
-
-    def __init__(
-        self,
-        reactor: Reactor,
-        router: Router,
-        held: Callable[[], Iterable[Request]],
-        pid_of: Callable[[Message], int],
-    ) -> None:
+    def __init__(self, reactor: Reactor, router: Router, windows: Windows) -> None:
         self._reactor = reactor
         self._router = router
-        self._held = held
-        self._pid_of = pid_of
-        self._client = LatestClient(reactor.monotonic)
-        self._windows = Windows(reactor, self._waiters, self._is_driven, self._client)
+        self._windows = windows
         self._catch_up = CatchUp(reactor, router.request)
-        self.kvs = StaleKvs(router, self._windows)
         self._is_running = False
         self._latest = 0
-        self._polled_until = 0.0
         # The window during which an eventlog is outdated, its job, and the first event that is missing.
         self._lag: tuple[Window | None, int, str] = None, 0, ""
 
@@ -146,63 +100,40 @@ class Races:
         if time_limit:
             window.deadline = min(window.deadline, self._reactor.monotonic() + time_limit * _SHARE_OF_TIME_LIMIT)
 
+    @abstractmethod
     def _window_for(self, step: str, job_id: int) -> Window | None:
-        windows = self._windows
-        if step in (SERVICES, GROUPS):
-            # Each change of a group is a new race.
-            windows.close(step)
-            return windows.open(step)
-        if step == SCHEDULE or not self._is_running:
-            return windows.get(step)
-        if (window := windows.get(step, job_id)) is not None:
-            return window
-        if step == LOSS:
-            return windows.open(step)
-        if step == OUTPUT:
-            return windows.open(step, job_id, OUTPUT_BATCH)
-        is_exposed = not self._catch_up.is_active and self._is_followed(job_id)
-        return windows.open(step, job_id) if is_exposed else None
+        """Return the window that holds a step back, if any. This may open it."""
 
+    # -- the logs of job shells
+
+    @abstractmethod
+    def store_output(self, job_id: int, text: str, store: Callable[[], None]) -> None:
+        """Call ``store``, now or later, to append ``text`` to ``guest.output``."""
+
+    @abstractmethod
     def flush_output(self, job_id: int) -> None:
-        """Write a job's held output, as a shell does before it exits."""
-        self._windows.close(OUTPUT, job_id)
+        """Let every client see all of a job's output, as a shell does before it exits."""
 
-    def _is_followed(self, job_id: int) -> bool:
-        """Whether a client is watching a job, or may be polling for it.
+    def output(self, request: Message, job_id: int, text: str) -> str:
+        """Return the part of ``guest.output`` that flux-core would have stored by now."""
+        return text
 
-        Only the latest job counts as polled. Otherwise every job of a long queue would wait for the next polls.
-        """
-        if job_id == self._latest and self._reactor.monotonic() < self._polled_until:
-            return True
-        return any(job_of(payload_of(request.message)) in (0, job_id) for request in self._waiting(WATCHES))
+    def output_sent(self, job_id: int) -> None:  # noqa: B027 - optional
+        """Record that a watcher is getting the output that has been stored."""
 
-    def _waiting(self, topics: frozenset[str]) -> Iterator[Request]:
-        return (request for request in self._held() if request.topic in topics)
-
-    def _waiters(self) -> set[int]:
-        waiting = (each for each in self._held() if each.topic in WAITS or moves_time(each.message))
-        return {self._pid_of(request.message) for request in waiting}
-
-    def _is_driven(self) -> bool:
-        """Whether the clock has a driver, and no other client is moving it. The driver's looks would queue up."""
-        held = [each.message for each in self._held() if each.topic.startswith("clock.")]
-        is_moved = any(moves_time(each) and "driver" not in payload_of(each) for each in held)
-        return not is_moved and any(each.topic == "clock.drive" for each in held)
+    @abstractmethod
+    def lacks_shell_logs(self, request: Message, job_id: int) -> bool:
+        """Whether a watch fails if the job's shell has not created the log yet. Otherwise it waits for the log."""
 
     # -- the eventlog
 
-    def submitted(self, job_id: int) -> None:
+    @abstractmethod
+    def submitted(self, job_id: int, request: Message) -> None:
         """Leave only ``submit`` in a new job's eventlog, until the scheduler runs."""
-        self._latest = job_id
-        # The client has slept while we were validating its job.
-        self._windows.note_activity(self._client.pid)
-        self._lag = self._windows.get(SCHEDULE), job_id, "validate"
 
-    def hide_event(self, job_id: int, name: str) -> None:
-        """Hide an event that was just posted, unless a client is about to learn that it has been committed."""
-        self._windows.close(EVENTLOG)
-        if self._is_running and not any(sees_commit(each.message, job_id) for each in self._waiting(AFTER_COMMIT)):
-            self._lag = self._windows.open(EVENTLOG), job_id, name
+    @abstractmethod
+    def hide_event(self, job_id: int, name: str, request: Message | None = None) -> None:
+        """Hide an event that was just posted. ``request`` is about to be answered because of the event."""
 
     def holds_watcher(self, job_id: int, resume: Callable[[], None]) -> bool:
         """Whether a job's main eventlog has a hidden event. If so, call ``resume`` when watchers may have it."""
@@ -226,58 +157,13 @@ class Races:
 
     # -- requests of clients
 
+    @abstractmethod
     def intercept(self, message: Message) -> bool:
         """Observe a request before it is routed. Return True if it has been answered or postponed."""
-        if message.routes == [self._router.uuid] or keeps_delays(message):
-            return False
-        if self._catch_up.postpone(message, self._release_overdue_steps(message)):
-            return True
-        if not message.wants_response:
-            return False
-        topic, windows = message.topic or "", self._windows
-        service = topic.partition(".")[0]
-        if service == "clock" and topic != "clock.now":
-            # These requests are our own, and say nothing about the client that may be racing.
-            if windows and moves_time(message):
-                windows.close_all()
-            return False
-        windows.note_activity(self._pid_of(message))
-        if service in LOADED_BY_RC1:
-            windows.look((SERVICES,))
-            if self.refuse_if_early(message):
-                report_lost(SERVICES, message)
-                return True
-        if service in ABOUT_BROKERS:
-            windows.look((LOSS,))
-        if topic == "state-machine.wait":
-            windows.close(SERVICES)
-        elif topic == "groups.get":
-            if message.is_streaming:
-                windows.close(GROUPS)
-            windows.look((GROUPS,))
-        elif service == "module":
-            # A module expects everything that is due to have happened.
-            windows.close_all()
-        elif topic == "job-ingest.submit" and self._is_running:
-            windows.open(SCHEDULE)
-        elif service == "kvs":
-            payload = payload_of(message)
-            self.kvs.observe(message, payload)
-            if str(payload.get("key")).startswith("job."):
-                self._look(topic, 0)
-        elif service in JOB_SERVICES or topic in WAITS:
-            self._look(topic, job_of(payload_of(message)), waits=is_wait(message))
-        if windows:
-            self._report_lost_races(message)
-        return False
 
     def refuse_if_early(self, message: Message) -> bool:
         """Reject a request to a service that rc1 has yet to load. Return whether it was rejected."""
-        topic = message.topic or ""
-        if self._windows.get(SERVICES) is None or topic.partition(".")[0] not in LOADED_BY_RC1:
-            return False
-        self._router.refuse(message, errno.ENOSYS, f"No service matching {topic} is registered")
-        return True
+        return False
 
     def _report_lost_races(self, message: Message) -> None:
         if not (steps := races_of(message)):
@@ -289,30 +175,3 @@ class Races:
             is_other_job = step == SCHEDULE and job_id != self._latest
             if step in steps and not (is_expected or is_other_job):
                 report_lost(step, message, held_id or job_id)
-
-    def _release_overdue_steps(self, message: Message) -> float:
-        """Close the windows that would help a request. Return the longest time for which one has held a step."""
-        topic = message.topic or ""
-        if not message.wants_response or topic.partition(".")[0] not in ABOUT_JOBS or is_wait(message):
-            return 0.0
-        pid, longest = self._pid_of(message), 0.0
-        job_id = 0 if topic == "job-ingest.submit" else job_of(payload_of(message))
-        for key, window in self._windows.about(job_id):
-            is_late = pid not in window.witnesses and not starts_quickly(pid)
-            if key[0] in overdue_steps(topic, is_late=is_late):
-                if key[0] != EVENTLOG:
-                    longest = max(longest, self._reactor.monotonic() - window.opened)
-                self._windows.close(*key)
-        if longest:
-            # The released job must not be held back at its next step on account of earlier polls.
-            self._polled_until = 0.0
-        return longest
-
-    def _look(self, topic: str, job_id: int, *, waits: bool = False) -> None:
-        if not waits:
-            self._polled_until = self._reactor.monotonic() + LIMIT * slowdown()
-            self._windows.look(_OF_JOBS, job_id)
-            return
-        self._windows.close(SCHEDULE)
-        if topic in AFTER_COMMIT:
-            self._windows.close(EVENTLOG)

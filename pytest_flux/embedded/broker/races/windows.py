@@ -2,7 +2,8 @@
 
 A window is the time between something that a client can see (a job's ``start`` event) and a step that racy code
 assumes has also happened (its tasks are running). A fixed delay would be too short for racy code on a loaded machine,
-and too long for correct code. So the clients decide. A window closes:
+and too long for correct code. So the clients decide. ``requester_windows`` has the default rules. In pedantic mode, a
+window closes:
 
 * at the second request that looks at it. The first is the racy one. A second means that the client is polling.
 * when a request is waiting, and the waiting processes have been asleep for a moment. A client that watches an
@@ -44,7 +45,7 @@ BRIEF_LIMIT = 0.3
 _MAX_SLOWDOWN = 5.0
 
 _TICK = 0.005
-_QUIET_TICKS = 4
+QUIET_TICKS = 4
 """The event that opens a window may take two ticks to reach a client. At the third, the client may be asleep only
 because it has sent its racy request, which we read before the fourth."""
 
@@ -81,19 +82,10 @@ class Window:
 
 
 class Windows:
-    """The open windows, by kind and job id (0 if the window is not about one job).
+    """The open windows, by kind and job id (0 if the window is not about one job)."""
 
-    ``waiters`` returns the process ids of the clients that are waiting, with 0 for those on other ranks.
-    ``is_driven`` returns whether the driver of a virtual clock tells us when the clients are idle.
-    """
-
-    def __init__(
-        self, reactor: Reactor, waiters: Callable[[], set[int]], is_driven: Callable[[], bool], client: LatestClient
-    ) -> None:
-        self._is_driven = is_driven
-        self._client = client
+    def __init__(self, reactor: Reactor) -> None:
         self._reactor = reactor
-        self._waiters = waiters
         self._open: dict[tuple[str, int], Window] = {}
         self._is_ticking = False
 
@@ -108,17 +100,6 @@ class Windows:
     def holds_steps(self) -> bool:
         """Whether any step is being held back."""
         return any(window.steps for window in self._open.values())
-
-    def open(self, kind: str, job_id: int = 0, limit: float = LIMIT) -> Window:
-        """Open a window unless it is already open, and return it."""
-        window = self._open.get((kind, job_id))
-        if window is None:
-            now = self._reactor.monotonic()
-            # flux-core batches output by a timer, which the load does not affect.
-            deadline = now + (BRIEF_LIMIT if kind in _BRIEF else limit) * (1 if kind == OUTPUT else slowdown())
-            window = self._open[kind, job_id] = Window(now, deadline, self._client.pid, self._waiters())
-            self._plan_tick()
-        return window
 
     def close(self, kind: str, job_id: int = 0) -> None:
         """Close a window if it is open, and take its steps."""
@@ -153,10 +134,41 @@ class Windows:
 
     def note_activity(self, pid: int) -> None:
         """Record that a client has just sent a request or is getting a response, so it has not paused."""
-        self._client.note_request(pid)
         for window in self._open.values():
             if pid in window.witnesses:
                 window.quiet = 0
+
+
+class PedanticWindows(Windows):
+    """The windows of pedantic mode.
+
+    ``waiters`` returns the process ids of the clients that are waiting, with 0 for those on other ranks.
+    ``is_driven`` returns whether the driver of a virtual clock tells us when the clients are idle.
+    """
+
+    def __init__(
+        self, reactor: Reactor, waiters: Callable[[], set[int]], is_driven: Callable[[], bool], client: LatestClient
+    ) -> None:
+        super().__init__(reactor)
+        self._is_driven = is_driven
+        self._client = client
+        self._waiters = waiters
+
+    def open(self, kind: str, job_id: int = 0, limit: float = LIMIT) -> Window:
+        """Open a window unless it is already open, and return it."""
+        window = self._open.get((kind, job_id))
+        if window is None:
+            now = self._reactor.monotonic()
+            # flux-core batches output by a timer, which the load does not affect.
+            deadline = now + (BRIEF_LIMIT if kind in _BRIEF else limit) * (1 if kind == OUTPUT else slowdown())
+            window = self._open[kind, job_id] = Window(now, deadline, self._client.pid, self._waiters())
+            self._plan_tick()
+        return window
+
+    def note_activity(self, pid: int) -> None:
+        """See Windows."""
+        self._client.note_request(pid)
+        super().note_activity(pid)
 
     def _plan_tick(self) -> None:
         if self._open and not self._is_ticking:
@@ -173,6 +185,6 @@ class Windows:
         for key, window in list(self._open.items()):
             is_quiet = are_asleep and (bool(waiters) or (has_paused and key[0] in _BRIEF))
             window.quiet = window.quiet + 1 if is_quiet else 0
-            if window.quiet >= _QUIET_TICKS or now >= window.deadline:
+            if window.quiet >= QUIET_TICKS or now >= window.deadline:
                 self.close(*key)
         self._plan_tick()

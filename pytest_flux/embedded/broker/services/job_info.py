@@ -98,6 +98,8 @@ class JobInfoService(Service):
             raise FluxError(errno.EPROTO, f"{key}: value is unexpectedly empty")
         if key == "eventlog" and races.active is not None:
             return races.active.eventlog(request.message, job.id, text)
+        if key == "guest.output" and races.active is not None:
+            return races.active.output(request.message, job.id, text)
         if key not in UPDATES or not flags:
             return text
         try:

@@ -215,7 +215,7 @@ class JobIngestService(Service):
         self._batch.put_of_job(job.id, "jobspec", encoded)
         self._submissions.record(request, jobid=job.id)
         if races.active is not None:
-            races.active.submitted(job.id)
+            races.active.submitted(job.id, request.message)
 
         def committed(errnum: int) -> None:
             if errnum:

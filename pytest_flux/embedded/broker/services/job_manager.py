@@ -113,7 +113,7 @@ class JobManagerService(Service):
             request.message.userid,
             request.field("wait_status", int, None),
         )
-        races.hide_event(job.id, "exception")
+        races.hide_event(job.id, "exception", request.message)
         return None
 
     @method("raiseall", roles=ALL)
@@ -195,7 +195,7 @@ class JobManagerService(Service):
         before = job.urgency
         context = {"userid": request.message.userid, "urgency": urgency}
         self._events.post(job, "urgency", context)
-        races.hide_event(job.id, "urgency")
+        races.hide_event(job.id, "urgency", request.message)
         return {"old_urgency": before}
 
     @method("memo", roles=ALL)
@@ -207,7 +207,7 @@ class JobManagerService(Service):
         authorize(request, job, "guests can only add a memo to their own jobs")
         self._events.post(job, "memo", memo, commit=not volatile)
         if not volatile:
-            races.hide_event(job.id, "memo")
+            races.hide_event(job.id, "memo", request.message)
         return None
 
     @method("update", roles=ALL)
