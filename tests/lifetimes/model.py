@@ -145,6 +145,8 @@ class Sequence:
             self.check()
             self.take(self.random.choice(self.steps_of_a_run()))
             self.prepare_stop()
+        # Unlike stop(), the end of the block undoes the fault.
+        self.is_drained = False
         self.note_stop()
 
     def prepare_stop(self):
