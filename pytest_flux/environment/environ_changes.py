@@ -8,6 +8,9 @@ from weakref import WeakSet
 
 from pytest_flux.system.unpatched import os
 
+IMPLICIT = "PYTEST_FLUX_IMPLICIT"
+"""Set in the block that a test has not asked for. A program that inherits it may have nothing to do with Flux."""
+
 
 class Change:
     """The change from ``before`` to the present environment. ``is_over`` says whether its author has undone it."""

@@ -10,6 +10,9 @@ QUICK = 3
 COUNT = int(os.environ.get("MODEL_SEQUENCES", "30"))
 SEEDS = [pytest.param(seed, marks=[] if seed < QUICK else [pytest.mark.slow]) for seed in range(COUNT)]
 
+# The test runs inside this instance, so that only the steps of the model change FLUX_URI.
+pytestmark = pytest.mark.usefixtures("flux_instance")
+
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_sequence(seed, flux_instance_factory, tmp_path):

@@ -28,7 +28,7 @@ def test_job(tidy):
 
 @pytest.mark.parametrize(("isolate", "status"), [("true", "SCHED"), ("false", "CANCELED")])
 def test_isolation(pytester, flux_instance, isolate, status):
-    pytester.makeini(f"[pytest]\nflux_isolate = {isolate}")
+    pytester.makeini(f"[pytest]\nflux_isolate = {isolate}\nflux_environ = no")
     pytester.makepyfile(CARELESS)
     job = flux_instance.submit(["true"], urgency=0)
     with flux_instance.environ():

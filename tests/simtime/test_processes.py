@@ -57,6 +57,13 @@ def test_a_program_from_before_the_block(instance):
         assert child.poll() == 0
 
 
+@pytest.mark.slow
+def test_a_program_that_has_inherited_the_instance_holds_time_while_it_works(instance):
+    with subprocess.Popen([sys.executable, "-c", "sum(range(9_000_000))"]) as child, instance.clock.follow():
+        time.sleep(3600)
+        assert child.poll() == 0
+
+
 def test_an_unrelated_server_does_not_slow_the_clock(instance):
     with subprocess.Popen(["/bin/sleep", "1000"]) as server:
         with instance.clock.follow():

@@ -6,13 +6,13 @@ from collections.abc import Callable
 
 import pytest
 
-from pytest_flux.environment.environ_changes import outside_blocks
+from pytest_flux.environment.environ_changes import IMPLICIT, outside_blocks
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system import current_process
 from pytest_flux.system.unpatched import os
 
-_OF_EACH_TEST = ("PYTEST_CURRENT_TEST", "PYTEST_FLUX_STARTED_BY", "PYTEST_FLUX_STAND_INS_OF")
+_OF_EACH_TEST = ("PYTEST_CURRENT_TEST", IMPLICIT, "PYTEST_FLUX_STARTED_BY", "PYTEST_FLUX_STAND_INS_OF")
 """Variables that change for each test, and mean nothing to brokers."""
 
 

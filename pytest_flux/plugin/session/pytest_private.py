@@ -49,9 +49,14 @@ def set_exit_status(session: pytest.Session, status: int) -> None:
     session.exitstatus = status
 
 
+def stop_after_test(session: pytest.Session, reason: str) -> None:
+    """End the run after the current test, as ``--maxfail`` does. Fallback: the remaining tests run."""
+    session.shouldfail = reason
+
+
 def fail_session(session: pytest.Session, reason: str) -> NoReturn:
     """End the run as ``--maxfail`` does. No fallback: an AttributeError fails the run too."""
-    session.shouldfail = reason
+    stop_after_test(session, reason)
     raise session.Failed(reason)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 
+from pytest_flux.environment.environ_changes import IMPLICIT
 from pytest_flux.simtime.holds import Hold
 from pytest_flux.simtime.inspection.activity import find_passive
 from pytest_flux.system import process_table
@@ -21,13 +22,16 @@ class Programs:
     """The children that are started or waited for within ``follow()``, and earlier ones that use the instance.
 
     Other earlier children are usually servers of the test's fixtures. An idle server waits for something that we
-    cannot see, so watching it would keep time from ever jumping.
+    cannot see, so watching it would keep time from ever jumping. A child that has only inherited the instance from its
+    test may be either, so it holds time only while it works.
     """
 
     def __init__(self, uri: str) -> None:
         # The mark matches FLUX_URI, and the variable that a guest has instead.
         children, mark = process_table.children() - process_table.own_servers, os.fsencode(f"_URI={uri}\0")
-        self._ignored = {pid for pid in children if mark not in process_table.environment_of(pid)}
+        environments = {pid: process_table.environment_of(pid) for pid in children}
+        self._ignored = {pid for pid in children if mark not in environments[pid]}
+        self._maybe_servers = {pid for pid in children - self._ignored if IMPLICIT.encode() in environments[pid]}
         self.may_exist = self._ignored != children
         """False if there are certainly no such children, so that listing them can be skipped."""
         self._passive: list[int] = []
@@ -37,6 +41,7 @@ class Programs:
     def add(self, pid: int = 0) -> None:
         """Record that a child is about to be started, or that the test waits for the child ``pid``."""
         self._ignored.discard(pid)
+        self._maybe_servers.discard(pid)
         self.may_exist = True
 
     def pids(self) -> list[int]:
@@ -54,4 +59,5 @@ class Programs:
         # The fork server of multiprocessing only ever waits for this process.
         server = getattr(sys.modules.get("multiprocessing.forkserver"), "_forkserver", None)
         pid = getattr(server, "_forkserver_pid", None)
-        return [*self._passive, pid] if pid else [*self._passive]
+        idle = [each for root in list(self._maybe_servers) for each in (root, *process_table.descendants(root))]
+        return [*self._passive, *idle, pid] if pid else [*self._passive, *idle]

@@ -139,7 +139,24 @@ def test_monkeypatch_brings_no_dead_values_back(run, monkeypatch):
         with flux_instance.environ():
             pass
     """
-    run(source, "--flux-scope=module").assert_outcomes(passed=9)
+    run(source, "--flux-scope=module", "--flux-environ=no").assert_outcomes(passed=9)
+
+
+@pytest.mark.slow
+def test_monkeypatch_brings_no_values_of_the_default_block_back(run):
+    source = """
+    import os
+
+    BEFORE = dict(os.environ)
+
+    def test_patches(monkeypatch, flux_instance):
+        monkeypatch.setenv("PATH", "/patched", prepend=":")
+        monkeypatch.delenv("FLUX_URI")
+
+    def test_later():
+        assert {name for name, _ in os.environ.items() ^ BEFORE.items()} == {"PYTEST_CURRENT_TEST"}
+    """
+    run(source).assert_outcomes(passed=2)
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ import pytest
 
 from pytest_flux.plugin.features.xdist import groups as xdist_groups
 from pytest_flux.plugin.reports import header
+from pytest_flux.plugin.session import state
 
 INSTALLED = "flux: flux-core 1.2 (or the embedded broker, if a test needs it)"
 
@@ -23,7 +24,7 @@ def describe(monkeypatch, tmp_path):
 
     def describe(environ=None, *, is_active=False, verbose=0, **values):
         monkeypatch.setattr(
-            header, "posix", mock.Mock(environ=environ or {b"PATH": b"/a"}, access=lambda path, _: path == b"/b/flux")
+            state, "posix", mock.Mock(environ=environ or {b"PATH": b"/a"}, access=lambda path, _: path == b"/b/flux")
         )
         monkeypatch.setattr(header, "state_of", lambda _: mock.Mock(is_active=is_active))
         # The plugin of this session also reads its options.

@@ -51,7 +51,17 @@ def test_has_session_started(pytestconfig):
 def test_early_options(pytester):
     config = pytester.parseconfig("first")
     private.add_early_path(config, "second")
-    assert private.early_options(config).file_or_dir == ["first", "second"]
+    assert private.early_options(config).file_or_dir == private.early_paths(config) == ["first", "second"]
+
+
+@pytest.mark.slow
+def test_stop_after_test(pytester):
+    class Plugin:
+        def pytest_runtest_call(self, item):
+            private.stop_after_test(item.session, "on purpose")
+
+    pytester.makepyfile("def test_first(): pass\ndef test_second(): pass")
+    pytester.inline_run(plugins=[Plugin()]).assertoutcome(passed=1)
 
 
 @pytest.mark.slow

@@ -18,9 +18,10 @@ UNDOCUMENTED = {
     *("dsession", "gateway", "item_index", "loadgroup", "nodemanager", "triggershutdown", "workeroutput"),  # xdist
 }
 ALLOWED = {
-    ("activation.py", "known_args_namespace"),  # runs while the plugin is unused
+    ("interface.py", "known_args_namespace"),  # runs while the plugin is unused
     ("isolation.py", "argnames"),  # documented for pluggy's HookImpl
     *(("declarations.py", "params"), ("marker_order.py", "argnames")),  # documented keyword arguments
+    ("suite_scan.py", "func"),  # of ast.Call
     ("threads.py", "func"),  # of functools.partial
     ("worker_job.py", "finish"),  # an event of a job
 }

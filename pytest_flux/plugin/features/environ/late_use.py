@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from pytest_flux.plugin.session import definitions, users_flux
+from pytest_flux.plugin.session import definitions, pytest_private, users_flux
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import interface, options
 
@@ -58,5 +58,5 @@ class LateUse:
             "flux_isolate = false if the tests may reach your real jobs"
         )
         if self._session is not None:
-            self._session.shouldfail = reason
+            pytest_private.stop_after_test(self._session, reason)
         pytest.fail(reason, pytrace=False)

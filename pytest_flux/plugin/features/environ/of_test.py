@@ -60,6 +60,7 @@ class _Block:
         mocks = _directory_of_mock(self._config)
         self.stack.enter_context(self._instance.environ())
         self.records.append(environ_changes.open_blocks[-1])
+        self.stack.enter_context(pytest.MonkeyPatch.context()).setenv(environ_changes.IMPLICIT, "1")
         if mocks is not None:
             child_environment.contribute(os.environ, "flux", mocks)
 

@@ -17,11 +17,13 @@ from pathlib import Path  # noqa: TID251 - runs before any test
 
 import pytest
 
+from pytest_flux.plugin import hooks
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.settings.table import KEYWORDS, OPTIONS
 from pytest_flux.system.unpatched import os
 
 _FIXTURES = frozenset({"flux_executor", "flux_instance", "flux_instance_async", "flux_instance_factory"})
+_HOOKS = frozenset(name for name in vars(hooks) if name.startswith("pytest_"))
 _KEYS = frozenset(setting.key for setting in OPTIONS.values())
 _WORTH_PARSING = re.compile(rb"pytest_flux|flux_instance|flux_executor|mark\.flux|option\.flux_")
 _SIGNS_OF_ENVIRONMENT = ("pyvenv.cfg", "conda-meta")
@@ -109,7 +111,7 @@ def _is_use(node: ast.AST) -> bool:
             return any(map(_is_our_module, _strings(ast.walk(value))))
         case ast.Attribute(value=ast.Attribute(attr="option"), attr=name):
             return name in _KEYS
-        case ast.FunctionDef(name=name) if name.startswith("pytest_flux_"):
+        case ast.FunctionDef(name=name) if name in _HOOKS:
             return True
         case ast.FunctionDef() | ast.AsyncFunctionDef():
             # This fixture extends ours.
