@@ -170,7 +170,7 @@ OPTIONS = (
         "pedantic",
         exact=True,
         group=3,
-        usage="Make embedded brokers reject what flux-core rejects, and expose its known race conditions",
+        usage="Make embedded brokers reject the settings that they ignore, and expose flux-core's race conditions",
     ),
     Option(
         "role",

@@ -200,7 +200,7 @@ def test_loss_of_an_internal_rank(engine: Engine, row: Running) -> None:
 def test_silence_of_rank_0(engine: Engine) -> None:
     # A module that stays loaded gives exit code 1 by itself. flux-core also cancels its thread, which can deadlock.
     rc3 = "-Sbroker.rc3_path=flux module remove --force heartbeat"
-    with engine.running("-s2", "--test-exit-timeout=1s", "-o,-v", rc3) as running:
+    with engine.running("-s2", "--test-exit-timeout=1s", "-o,-v", "-Sbroker.rc1_path=", rc3) as running:
         flux = running.client()
         for rank in range(2):
             flux.rpc("state-machine.wait", nodeid=rank).get(WAIT)

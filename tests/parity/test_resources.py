@@ -89,9 +89,10 @@ def test_exclusive_job_on_a_node_with_too_few_cores_runs_only_if_the_node_is_fre
 @pytest.mark.since("0.89", "it is the first with virtual queues")
 def test_a_virtual_queue_is_shown_with_its_parent(engine: Engine) -> None:
     queues = {"batch": {"policy": {"limits": {"duration": "1h"}}}, "urgent": {"parent": "batch"}}
+    conf = {**CONF, "queues": queues, "pytest-flux": {"flux-version": "0.89.0"}}
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", engine.environ()["PATH"])
-        with pytest_flux.start(broker=engine.name, scheduler="simple", conf={**CONF, "queues": queues}) as flux:
+        with pytest_flux.start(broker=engine.name, scheduler="simple", conf=conf) as flux:
             jobs = [str(flux.submit(["true"], queue=name, time_limit=60).id) for name in ("batch", "urgent")]
 
             def lines(command: str, form: str) -> list[str]:

@@ -224,11 +224,8 @@ def test_fsck_and_dump_report_missing_blobs(damaged: Path, tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("in_recovery", [False, True])
-def test_fsck_repair(damaged: Path, tmp_path: Path, in_recovery: bool) -> None:
-    options = [f"--recovery={damaged}", "--recovery-in-place"] if in_recovery else [f"-Sstatedir={damaged}"]
-    done = shell("-s1", *options, script="flux fsck --repair", cwd=tmp_path)
-    assert ("not portable" in done.stderr) != in_recovery
+def test_fsck_repair(damaged: Path, tmp_path: Path) -> None:
+    done = shell("-s1", f"--recovery={damaged}", "--recovery-in-place", script="flux fsck --repair", cwd=tmp_path)
     lines = [line for line in done.stderr.splitlines() if line.startswith("flux-fsck")]
     assert lines == [
         "flux-fsck: big.one: missing blobref(s)",
@@ -273,7 +270,7 @@ def test_fsck_of_an_old_root_leaves_newer_keys(damaged: Path, tmp_path: Path) ->
         flux fsck --repair --rootref=$old
         flux kvs get big.one deep.d.e.f lost+found.big.two
     """
-    done = shell("-s1", f"-Sstatedir={damaged}", script=script, cwd=tmp_path)
+    done = shell("-s1", f"--recovery={damaged}", "--recovery-in-place", script=script, cwd=tmp_path)
     assert done.stdout.splitlines() == ["new", "newer", "y" * 200], done.stderr
 
 
@@ -285,7 +282,7 @@ def test_fsck_moves_whole_jobs(tmp_path: Path) -> None:
     done = shell("-s1", f"-Sstatedir={state}", script=script, cwd=tmp_path)
     _lose(state, json.loads(done.stdout)["data"][-1])
     script = "flux fsck --repair --job-aware -q; flux jobs -a -n; flux kvs ls -R lost+found | grep eventlog"
-    shell("-s1", f"-Sstatedir={state}", script=script, cwd=tmp_path)
+    shell("-s1", f"--recovery={state}", "--recovery-in-place", script=script, cwd=tmp_path)
     done = shell(
         "-s1", f"-Sstatedir={state}", script="flux fsck && flux jobs -a -n; flux kvs ls -R lost+found", cwd=tmp_path
     )

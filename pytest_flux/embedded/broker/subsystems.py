@@ -147,10 +147,8 @@ class Subsystems:
         """Create the subsystems that would have read the old configuration at the start of a real broker."""
         self._remember_resources()
         exclude = value_at(config, "resource", "exclude")
-        if exclude != value_at(self._config, "resource", "exclude"):
-            explain(
-                f"resource.exclude was changed to {exclude!r}, which takes effect only when Flux reloads `resource`"
-            )
+        if self._router.rank == 0 and exclude != value_at(self._config, "resource", "exclude"):
+            explain(f"resource.exclude was changed to {exclude!r}, which needs `flux module reload resource`")
         # The job manager loads plugins, and applies fake-resources.start-queues, only when it is created.
         is_affected = "job-manager" in self._config or _is_changed("fake-resources", self._config, config)
         if self._router.rank == 0 and "job-manager" in self.modules and is_affected:

@@ -151,8 +151,8 @@ MISTAKES = [
     ("script", "#!/bin/sh\n#FLUX: -n1 --job-name=“a b”\n", "line 2: .*typographic quote"),
     ("script", "#!/bin/sh\n#Flux: -n1\n", "line 2: not a directive"),
     ("script", "#!/bin/sh\n#FLUX -n1\n", "line 2: not a directive"),
-    ("crontab", "0 5 * * 1\n", "line 1: Failed to process crontab line: 0 5 "),
-    ("crontab", '\n0 5 * * 1 echo "#5"\n', "line 2: flux-core treats the last # as the start of a comment"),
+    ("crontab", "0 5 * * 1\n", "Failed to process crontab line: 0 5 "),
+    ("crontab", '0 5 * * 1 echo "#5"\n', "flux-core treats the last # as the start of a comment"),
     ("programs", "0 echo “a b”\n", "line 1: .*typographic quote"),
     ("R", json.dumps(R) + '{"version": 1,}', "Failed to read an R object: .*line 1"),
     # Python 3.13 and newer name the comma.

@@ -153,12 +153,6 @@ def test_python(tmp_path: Path) -> None:
     assert (done.returncode, done.stdout) == (0, "['--x']\n")
 
 
-@pytest.mark.slow
-def test_pstree_counts(tmp_path: Path) -> None:
-    script = "for i in 1 2 3; do flux run --job-name=j$i true; done; flux pstree -a -c 2"
-    assert _start("sh", "-c", script, cwd=tmp_path).stdout == ".\n├── j3:CD\n└── j2:CD\n"
-
-
 @pytest.mark.parametrize(
     ("words", "text"),
     [

@@ -26,7 +26,7 @@ SUITE = """
     @pytest.mark.parametrize("size", [flux("getattr size")])
     def test_leaves_things(size):
         assert size == "2"
-        flux("kvs put key=1; flux run --job-name=earlier false; flux job cancel $(flux submit sleep 100)")
+        flux("kvs put key=1; flux run --job-name=earlier false; flux cancel $(flux submit sleep 100)")
 
     @pytest.mark.flux(size=1)
     def test_own_instance(flux_instance):

@@ -149,8 +149,7 @@ def test_fixtures_and_standalone_instances_count_but_other_users_do_not(verify):
         ("flux module remove sched-simple; flux submit true", "", "replaced the scheduler"),
         ("flux submit --requires=rank:1 true", "", "a constraint on ranks"),
         ("echo '{' | flux job submit", "", "no readable jobspec"),
-        ("flux submit --urgency=0 --output=/dev/stdout true", "", "files of a job can be standard streams"),
-        ("flux run --resources-shape=slot/core true", "conf={'pytest-flux': {'flux-version': '0.80.0'}}", "later"),
+        ("flux submit --urgency=0 --cc=1 --resources-shape=slot/core true", "", "bulksubmit accepts more"),
     ],
 )
 def test_unchecked_requests_do_not_count_as_agreeing(verify, command, settings, reason):
@@ -319,15 +318,11 @@ def test_a_job_with_gpus_is_no_false_alarm_but_may_be_too_large(system_flux, run
 
 @pytest.mark.slow
 def test_a_leniency_concerns_only_its_own_request(verify):
-    options = ("--begin-time=2041-01-31T12:00", "--begin-time='2041-01-31 12:00'", "--error=/dev/fd/2", "--error=x")
+    options = ("--cc=1 --resources-shape=slot/core", "-t1m", "--env=FLUX_SHELL_RC_PATH=/x", "--error=x")
     result = verify(module("; ".join(f"flux submit --urgency=0 {option} true" for option in options)))
-    result.stdout.fnmatch_lines(["2 requests of 1 test agree *; 2 not checked", '  1 not checked: *"ISO dates"*'])
-
-
-@pytest.mark.slow
-def test_a_null_that_the_job_shell_rejects_does_not_count_as_agreement(verify):
-    result = verify(module("flux submit --urgency=0 --setattr=system.cwd=null true"))
-    result.stdout.fnmatch_lines(['  1 not checked: *"wrong types in a jobspec"*'])
+    result.stdout.fnmatch_lines(
+        ["2 requests of 1 test agree *; 2 not checked", '  1 not checked: *"ignored settings"*']
+    )
 
 
 @pytest.mark.slow

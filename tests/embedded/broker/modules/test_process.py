@@ -172,9 +172,11 @@ def test_requests_wait_while_they_are_deferred(instance: FluxInstance, example: 
 @pytest.mark.slow
 @pytest.mark.usefixtures("flux_python")
 def test_instance_ends_with_a_module_that_fails_and_takes_its_modules_along(path: str, tmp_path: Path) -> None:
-    with pytest_flux.start(size=1, broker="embedded") as instance:
-        instance.rpc("module.load", {"path": path, "args": []}, timeout=DEADLINE)
-        process = psutil.Process(instance.rpc("example.tell", {})["pid"])
+    instance = pytest_flux.start(size=1, broker="embedded")
+    instance.rpc("module.load", {"path": path, "args": []}, timeout=DEADLINE)
+    process = psutil.Process(instance.rpc("example.tell", {})["pid"])
+    with pytest.raises(pytest_flux.InstanceError, match="'example' was not properly shut down"):
+        instance.stop()
     process.wait(DEADLINE)
     script = f"flux module load {path}; flux python -c 'import flux; flux.Flux().rpc(\"example.crash\", {{}}).get()'"
     with pytest_flux.start(size=1, broker="embedded") as outer:

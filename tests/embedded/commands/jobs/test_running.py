@@ -268,7 +268,9 @@ def test_every_log_of_a_job_is_followed_to_its_end(flux: Commands) -> None:
     job = flux.id("submit", "true")
     for path, last in (("eventlog", "clean"), ("exec", "done"), ("output", "data")):
         result = flux("job", "eventlog", "--follow", "-f", "json", "-p", path, job)
-        assert (result.code, result.err) == (0, "")
+        # Before 0.89, the command waits for the last event of the main eventlog in every log.
+        assert result.err in (("",) if path == "eventlog" else ("", "flux-job: event 'clean' never received\n"))
+        assert result.code == bool(result.err)
         assert json.loads(result.out.splitlines()[-1])["name"] == last
 
 
