@@ -15,7 +15,8 @@ from pytest_flux.protocol.idset import decode_idset
 LENIENT = "lenient"
 """A test can pass here and fail on flux-core. Reported, because a correct test may rely on it too."""
 RACE = "race"
-"""Lenient because we answer sooner than flux-core. Not reported, but pedantic mode loses the race every time."""
+"""Lenient because we answer sooner than flux-core. Pedantic mode loses the race every time. By default, only the
+requesting process loses it, and only if it nearly always does on flux-core (``races/default_tracker.py``)."""
 UNDETECTED = "undetected"
 """Lenient, but neither reported nor changed by pedantic mode. Avoid adding these."""
 STRICT = "strict"
@@ -441,7 +442,7 @@ DIFFERENCES = {
     "fake nodes run tasks": Difference(
         COSMETIC,
         "Fake nodes run real tasks, without CPU affinity. Large stand-in jobs and nested instances have only one "
-        "process. `HOSTNAME` is always exported, except in pedantic mode.",
+        "process.",
         "They run only mock jobs.",
         since="0.86",
     ),
@@ -454,11 +455,6 @@ DIFFERENCES = {
         STRICT, "Files that flux-core silently misreads, such as a script with a `-t 2 h` directive, are rejected."
     ),
     "ignored settings": Difference(LENIENT, "The settings listed below are ignored.", "They take effect."),
-    "size and path of a job's files": Difference(
-        UNDETECTED,
-        "The `size` and `path` of an entry in a jobspec's `files` are ignored.",
-        "A `size` that is smaller than the data fails the job, and `path` replaces the name of the entry.",
-    ),
     "booleans are not counts": Difference(
         STRICT, "A jobspec with `true` as its version or as a count is rejected when it is submitted."
     ),
@@ -497,12 +493,9 @@ DIFFERENCES = {
     ),
     "signal handlers of steps get more time": Difference(
         UNDETECTED,
-        "After a signal to a batch job, a step's handler has up to two seconds on nodes other than the first. On a "
-        "virtual clock, the step is cancelled only after a second.",
+        "After a signal to a batch job, a step's handler has up to 0.8 seconds on nodes other than the first. On a "
+        "virtual clock, the step is cancelled only after 0.6 seconds.",
         "The handler races the shutdown of the job's brokers, which can take less than a tenth of a second.",
-    ),
-    "-- may end a batch command": Difference(
-        UNDETECTED, "`flux batch --` reads the script from standard input.", "It fails."
     ),
     "a nested instance's id fits its locale": Difference(
         UNDETECTED,
@@ -510,39 +503,16 @@ DIFFERENCES = {
         "`jobid-path` and in the environment.",
         "The id keeps the `ƒ` of a UTF-8 parent, so `flux --parent jobs $(flux getattr jobid)` fails under Latin-1.",
     ),
-    "events may contain NaN": Difference(
-        UNDETECTED, "`flux kvs eventlog append` accepts NaN in the context and as the timestamp.", "It fails."
-    ),
-    "archives hold any file": Difference(
-        UNDETECTED,
-        "`flux archive` handles file names that are not UTF-8, and small text files that contain a NUL byte.",
-        "`create` fails for such a name, and `extract` for such a file.",
-    ),
-    "--force may be given three times": Difference(
-        UNDETECTED,
-        "`flux resource drain -fff` means the same as `-ff`.",
-        "It ignores the option, and so fails for a node that is already drained.",
-    ),
-    "any job can list its available hosts": Difference(
-        UNDETECTED,
-        "Inside a job, `flux hostlist avail` lists the available hosts of that job.",
-        "It takes the instance's ranks for positions among the job's hosts, so it can fail in a job that lacks some "
-        "nodes.",
-    ),
     "tasks start with few descriptors": Difference(
         UNDETECTED,
         "A job runs with a very low limit on open files, such as `--rlimit=nofile=16`.",
         "Its job shell cannot start the tasks.",
     ),
-    "batch jobs need no flux on PATH": Difference(
+    "jobs need no flux on PATH": Difference(
         UNDETECTED,
-        "A batch job completes even if its `PATH` has no `flux`, as with `flux batch --env=PATH=/app/bin`.",
-        "The job fails with exit code 127.",
-    ),
-    "pgrep and pkill select by queue": Difference(
-        UNDETECTED,
-        "`flux pgrep` and `flux pkill` accept `-q` (`--queue`).",
-        "flux-core 0.88 rejects the option's value, and exits with 2.",
+        "A plain job finds `flux` even if its `PATH` has none. So does a batch job whose `PATH` has `/usr/bin` or "
+        "`/bin`, where a package would install it.",
+        "If the site has installed `flux` elsewhere, the job fails with exit code 127.",
     ),
     "pending jobs survive a restart with Fluxion": Difference(
         UNDETECTED,

@@ -3,6 +3,7 @@
 import pytest
 
 import pytest_flux
+from pytest_flux.client.jobspec import from_command
 
 pytestmark = pytest.mark.slow
 
@@ -37,6 +38,11 @@ _COMMANDS = {
         1,
         "flux run -N2 flux hostlist avail",
     ),
+    "batch job without flux": (
+        "flux job status $(flux batch -n1 --env=PATH=$PWD/bin --wrap :)",
+        127,
+        'flux job status $(flux batch -n1 --env="PATH=$PWD/bin:$PATH" --wrap :)',
+    ),
     "pgrep by queue": ("flux pgrep -q batch sleep", 2, "flux run true && flux pgrep -a true"),
     "pkill by queue": ("flux pkill --queue=batch sleep", 2, "flux submit sleep inf && flux pkill sleep"),
 }
@@ -49,3 +55,18 @@ def test_only_the_right_form_succeeds(engine, monkeypatch, tmp_path, name):
     with pytest_flux.start(2, broker=str(engine)) as flux:
         assert flux.run(wrong, cwd=tmp_path, errors="replace").returncode == status
         flux.run(right, cwd=tmp_path, check=True)
+
+
+@pytest.mark.parametrize(
+    ("entry", "name", "status"),
+    [({"size": 5}, "data", "COMPLETED"), ({"size": 4}, "data", "FAILED"), ({"path": "other"}, "other", "COMPLETED")],
+)
+def test_the_size_and_path_of_a_file_in_a_jobspec(engine, monkeypatch, entry, name, status):
+    monkeypatch.setenv("PATH", engine.environ()["PATH"])
+    jobspec = from_command(["sh", "-c", f'test -s "$FLUX_JOB_TMPDIR/{name}"'])
+    file = {"mode": 0o100600, "data": "hello", "encoding": "utf-8", **entry}
+    jobspec["attributes"]["system"]["files"] = {"data": file}
+    with pytest_flux.start(broker=str(engine)) as flux:
+        job = flux.submit(jobspec)
+        job.wait()
+        assert job.status == status

@@ -11,13 +11,22 @@ from pytest_flux.environment.login_shell import keep_directories, keep_our_comma
 from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.protocol import job_spool
 
+_PACKAGED = frozenset(("/bin", "/usr/bin"))
+"""Where a cluster has `flux` if it was installed from a package."""
 
-def with_our_flux(environ: dict[str, str], rundir: str) -> dict[str, str]:
-    """Return ``environ`` with the `flux` of the broker in ``rundir``, unless the submitter has chosen another."""
+
+def with_our_flux(environ: dict[str, str], rundir: str, command: object = None) -> dict[str, str]:
+    """Return ``environ`` with the `flux` of the broker in ``rundir``, unless the submitter has chosen another.
+
+    If ``command`` is that of a batch job or an allocation, it gets no `flux` that it would lack on any cluster.
+    """
     login_node.add_connector_path(environ, defaults.LIBEXEC)
     if "PATH" not in environ:
         return environ
     found = first_on_path("flux", environ["PATH"])
+    is_nested = isinstance(command, list) and command[:2] == ["flux", "broker"]
+    if is_nested and found is None and _PACKAGED.isdisjoint(map(os.path.normpath, environ["PATH"].split(os.pathsep))):
+        return environ
     if found is not None and found != f"{scratch.bin_parent(rundir)}/bin/flux" and _is_temporary(found, rundir):
         # The job comes from another instance, as with `flux --parent`, and may outlive that instance's `flux`.
         environ = defaults.environ(rundir, environ)

@@ -10,7 +10,6 @@ import resource
 from collections.abc import Callable
 from functools import cached_property
 
-from pytest_flux import pedantic
 from pytest_flux.embedded.broker.exec import libpmi, options, spectrum
 from pytest_flux.embedded.broker.exec.affinity import (
     Cpus,
@@ -147,9 +146,7 @@ class TaskSetup:
             self.output.log(WARNING, text, "tmpdir")
             self._environ["TMPDIR"] = "/tmp"
         if self._attributes.has_fake_nodes:
-            self._environ |= node_environ(
-                self._host, self._rank, self._environ, adds_hostname=not pedantic.is_enabled()
-            )
+            self._environ |= node_environ(self._host, self._rank, self._environ, adds_hostname=False)
         if self._is_condensed_instance:
             self._environ[CONDENSED_HOSTS] = encode_hostlist(self._placement.allocated.hosts)
         rundir = self._attributes.get("rundir") or ""
@@ -318,7 +315,8 @@ def job_environ(
     """The environment for all tasks of a shell: that of the jobspec, and the variables of flux-environment(7)."""
     given = jobspec["attributes"].get("system", {}).get("environment")
     environ = {name: _value_of(name, value) for name, value in given.items()} if isinstance(given, dict) else {}
-    environ = with_clock(with_our_flux(environ, attributes.get("rundir") or ""), os.environ)
+    command = jobspec["tasks"][0].get("command")
+    environ = with_clock(with_our_flux(environ, attributes.get("rundir") or "", command), os.environ)
     environ.pop("FLUX_PROXY_REMOTE", None)
     log_out(environ)
     topology.withdraw(environ)
@@ -358,7 +356,7 @@ def write_files(jobspec: dict[str, Any], directory: str) -> None:
         return
     for name, file in files.items():
         try:
-            _write_file(os.path.join(directory, str(name)), file)
+            _write_file(os.path.join(directory, str(file.get("path", name))), file)
         except (OSError, ValueError, TypeError, AttributeError) as error:
             raise ShellFailure(f"shell_init: {name}: {error}") from None
 
@@ -379,6 +377,8 @@ def _write_file(path: str, file: dict[str, Any]) -> None:
         content = data.encode() if isinstance(data, str) else json.dumps(data).encode()
     else:
         raise ValueError(f"encoding {encoding} is not known")
+    if encoding is not None and 0 <= file.get("size", -1) < len(content):
+        raise ValueError(f"size {file['size']} is less than the {len(content)} bytes of data")
     descriptor = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, mode & 0o7777 or 0o600)
     with os.fdopen(descriptor, "wb") as target:
         target.write(content)

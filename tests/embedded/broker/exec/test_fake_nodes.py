@@ -83,13 +83,12 @@ def test_hostname_cannot_rename_the_machine(tmp_path: Path, arguments: str) -> N
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("pedantic", [False, True])
-def test_hostname_variable_and_login_shells(tmp_path: Path, pedantic: bool) -> None:
+def test_hostname_variable_and_login_shells(tmp_path: Path) -> None:
     (tmp_path / ".bash_profile").write_text("PATH=/usr/bin:/bin\n")
     script = "echo $HOSTNAME $(printenv HOSTNAME) $(hostname) $(flux getattr rank)"
-    with start(tmp_path, pedantic=pedantic) as instance:
+    with start(tmp_path) as instance:
         job = instance.submit(["bash", "-lc", script], environment={"PATH": os.defpath, "HOME": str(tmp_path)})
-        assert job.output(text=True).stdout.split() == ["debug1"] * (2 if pedantic else 3) + ["0"]
+        assert job.output(text=True).stdout.split() == ["debug1", "debug1", "0"]
 
 
 @pytest.mark.slow

@@ -14,7 +14,8 @@ pytestmark = pytest.mark.slow
 
 def test_short_tasks_reuse_the_processes_of_shells(tmp_path):
     with start_plain(tmp_path, 200) as site:
-        lines = site.run(["flux", "run", "-N200", "sh", "-c", "echo $HOSTNAME $PPID"], check=True).stdout.splitlines()
+        command = ["flux", "run", "-N200", "--env=HOSTNAME=login", "sh", "-c", "echo $HOSTNAME $PPID"]
+        lines = site.run(command, check=True).stdout.splitlines()
         hosts, parents = map(set, zip(*map(str.split, lines), strict=True))
         assert hosts == {f"n{rank}" for rank in range(200)}
         assert len(parents) < 150
