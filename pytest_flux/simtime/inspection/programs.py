@@ -22,8 +22,8 @@ class Programs:
     """The children that are started or waited for within ``follow()``, and earlier ones that use the instance.
 
     Other earlier children are usually servers of the test's fixtures. An idle server waits for something that we
-    cannot see, so watching it would keep time from ever jumping. A child that has only inherited the instance from its
-    test may be either, so it holds time only while it works.
+    cannot see, so watching it would keep time from ever jumping. A child that has only inherited the instance from
+    its test may be either, so it holds time only while it works.
     """
 
     def __init__(self, uri: str) -> None:
