@@ -154,17 +154,14 @@ filters in the ini file:
         ignore:output-omitted
         error:rejected-submission
 
-The actions are ``error``, ``ignore`` and ``default``. Without a code, ``ignore`` and ``default`` apply to all
-notices. If several filters match a code, the last one wins.
+The actions are ``error``, ``ignore`` and ``default``. Without a code, they apply to all notices, including those that
+a later release adds. So ``ignore`` alone turns off no error: name its code, as in ``ignore:ran-in-tmp``. If several
+filters match a code, the last one wins.
 
 To filter for one test, class or module, use the marker, as in
 ``@pytest.mark.flux(findings="default:rejected-submission")``. It takes one filter or a list of them. The filters from
 the ini file and the command line apply first, then those of the module, the class and the test.
 
-So that an upgrade cannot fail your suite, ``error`` without a code covers a fixed set of notices. To make any other
-notice an error, name it, as in ``error:fresh-ignored``.
-
-{covered}
 Filters may also name these codes of earlier releases, which no longer occur: {retired}.
 
 Notices
@@ -176,7 +173,11 @@ These are listed even if the test passes.
 Errors
 ------
 
-These fail the test.
+These mistakes fail a test that would otherwise pass. Where a correct test looks the same, the finding is marked as
+*a guess*, and is only a notice. ``error:CODE`` makes guesses fail too.
+
+{mistake}
+These limits also fail the test:
 
 {error}
 Causes
@@ -352,12 +353,11 @@ def render() -> dict[str, str]:
 
 
 def _findings() -> str:
-    entries = dict.fromkeys((codes.NOTICE, codes.ERROR, codes.CAUSE), "")
+    entries = dict.fromkeys((codes.NOTICE, codes.MISTAKE, codes.ERROR, codes.CAUSE), "")
     for name, code in sorted(codes.CODES.items()):
         meaning = textwrap.fill(code.meaning, 114, break_on_hyphens=False)
         entries[code.kind] += f"``{name}``\n{textwrap.indent(meaning, '    ')}\n"
-    covered = textwrap.fill(f"The set is: {_names(codes.COVERED_BY_BARE_ERROR)}.", 118, break_on_hyphens=False)
-    return FINDINGS.format(covered=f"{covered}\n", retired=_names(codes.RETIRED), **entries)
+    return FINDINGS.format(retired=_names(codes.RETIRED), **entries)
 
 
 def _environment() -> str:

@@ -198,17 +198,18 @@ class Plan:
                     is_in_doubt = acting_for.has_failed_program and isinstance(error, Exception)
                 if (is_in_doubt and has_exited(self._flux)) or is_due_to_exit(self._flux, error):
                     # The error may be the user's own, so excusing it must not hide it.
-                    self.report_unchecked(f"rank 0 does not respond; a call ended with {describe(error)}")
+                    reason = f"rank 0 does not respond; a call ended with {describe(error)}"
+                    self.report_unchecked(reason, is_guess=in_background)
                     continue
                 self.conditions.remove(invariant)
                 self.last_broken = invariant
                 raise
 
-    def report_unchecked(self, reason: str) -> None:
+    def report_unchecked(self, reason: str, *, is_guess: bool = False) -> None:
         """Say that the conditions have missed a check, if there are any."""
         if self.conditions:
             fact = f"the conditions of faults.always() could not be checked once more, because {reason}"
-            findings.report(findings.Finding("not-examined", fact))
+            findings.report(findings.Finding("not-examined", fact, is_guess=is_guess))
 
     def _describe_broken(self, condition: Condition) -> str:
         text = f"{getattr(condition, '__name__', repr(condition))} is false"

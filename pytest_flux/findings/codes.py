@@ -14,6 +14,8 @@ CAUSE = "cause"
 """Shown only if the test fails or seems stuck, because a correct test may cause it on purpose."""
 ERROR = "error"
 """Fails the test."""
+MISTAKE = "mistake"
+"""Fails a test that would pass, but does not explain a failure. A finding that ``is_guess`` is only a notice."""
 
 OBSERVED = "observed"
 """The title of all causes."""
@@ -40,15 +42,6 @@ RETIRED = frozenset(
 )
 """The codes that no longer occur. Filters that name them stay valid, and have no effect."""
 
-COVERED_BY_BARE_ERROR = frozenset(
-    """
-    not-portable site-setting needs-owner stand-in-bypassed leaked-state missed-fault clock-jumped output-omitted
-    program-ended program-killed stale-worker stderr-unchecked unsupported-flux recovery-runs-scripts
-    unused-instance ran-in-tmp write-refused internal-error
-    """.split()
-)
-"""The notices of 0.3.1. Never add one: an upgrade would fail the suites that have the filter ``error``."""
-
 
 class Code(NamedTuple):
     """``title`` heads a section of a report, which codes may share. ``meaning`` is for the manual.
@@ -71,7 +64,7 @@ def _cause(meaning: str) -> Code:
 
 
 CODES = {
-    # -- notices, in the order of the terminal summary
+    # -- notices and mistakes, in the order of the terminal summary
     "not-portable": _leniency(
         "The embedded broker has accepted something that flux-core rejects or handles differently.",
     ),
@@ -92,7 +85,7 @@ CODES = {
         "A file or setting that was passed with ``cluster=`` is ignored, or is only partly simulated.",
     ),
     "site-count": Code(
-        NOTICE,
+        MISTAKE,
         "ids in a site's files that look like counts",
         'A value such as ``cores = "96"`` gives a node only one core, as in flux-core. '
         'For 96 cores, write ``"0-95"``.',
@@ -105,11 +98,11 @@ CODES = {
         GUEST_OPTION,
     ),
     "stand-in-bypassed": Code(
-        NOTICE,
+        MISTAKE,
         "stand-ins that may have been bypassed",
-        "A job may have run the real program instead of its stand-in. The job did not call the stand-in, and it"
-        " refers to the real program by its path or puts that program on ``PATH``. Create a stand-in for the "
-        "path, or give the code the stand-in's ``path``.",
+        "The command of a job or step was the real program, and its stand-in was never called. Create a stand-in "
+        "for the path, or give the code the stand-in's ``path``. This is a guess if a script only names the real "
+        "program or puts it on ``PATH``, or if the job is older than the stand-in.",
     ),
     "stand-in-missed": Code(
         NOTICE,
@@ -160,16 +153,17 @@ CODES = {
         "The check has `limits <recovery-details.rst#detecting-damaged-state>`_.",
     ),
     "marker-without-instance": Code(
-        NOTICE,
+        MISTAKE,
         "markers that had no effect",
         "A test function's own ``flux`` marker has settings for an instance, but the test requests none. The marker "
         "alone starts nothing, so any job has gone to another Flux.",
     ),
     "marker-ignored": Code(
-        NOTICE,
+        MISTAKE,
         "markers that had no effect",
         "None of the test's instances has a value that its ``flux`` marker sets. A test's markers do not apply if a "
-        "class, module, package or session fixture calls ``flux_instance_factory``.",
+        "class, module, package or session fixture calls ``flux_instance_factory``. This is a guess for the marker "
+        "of a class or module, which may be meant for other tests.",
     ),
     "fresh-ignored": Code(
         NOTICE,
@@ -178,9 +172,10 @@ CODES = {
         "one. As an error, this stops the test before its function runs.",
     ),
     "missed-fault": Code(
-        NOTICE,
+        MISTAKE,
         "planned faults that never happened",
-        "A planned fault never happened, so the test has not exercised it.",
+        "A planned fault never happened, so the test has not exercised it. This is a guess if the fault comes from "
+        "the marker of a class or module, and the test requests no fixture of ours.",
     ),
     "clock-jumped": Code(
         NOTICE,
@@ -237,10 +232,10 @@ CODES = {
         "other than English, or an error on real brokers is in a file that several jobs share.",
     ),
     "endless-here-document": Code(
-        NOTICE,
+        MISTAKE,
         "here-documents that never ended",
-        "``check()`` has passed, but bash did not find the end marker of a here-document. So it took the rest of the "
-        "script for the document's text. This is harmless if no commands follow the document.",
+        "``check()`` has found that bash did not see the end marker of a here-document. So bash took the rest of "
+        "the script for the document's text.",
     ),
     "exec-not-started": Code(
         NOTICE,
@@ -285,12 +280,13 @@ CODES = {
         "reach your real jobs. Later tests cannot use the enclosing instance either.",
     ),
     "unused-instance": Code(
-        NOTICE,
+        MISTAKE,
         "instances that were never used",
-        "A call such as ``flux_instance(size=4)`` returns another instance, and the test has not used that one.",
+        "A call such as ``flux_instance(size=4)`` returns another instance, and the test has not used that one. "
+        "This is a guess unless the test discards the result and then uses the instance that it had before.",
     ),
     "ran-in-tmp": Code(
-        NOTICE,
+        MISTAKE,
         "jobs that ran in /tmp",
         "A job could not enter its working directory, so Flux ran it in ``/tmp``, where it may have changed other "
         "files. On real brokers, only ``check()`` notices this.",
@@ -301,10 +297,12 @@ CODES = {
         "``check()`` has passed, although the sandbox kept a command of the job from changing a file.",
     ),
     "not-examined": Code(
-        NOTICE,
+        MISTAKE,
         "checks that could not read their evidence",
         "An ``error:`` filter, a condition or ``check(strict=True)`` `lacked its evidence "
-        "<failure-details.rst#what-filters-see>`_, as after ``kill()``, so the test may have passed wrongly.",
+        "<failure-details.rst#what-filters-see>`_, as after ``kill()``, so the test could have passed wrongly. This "
+        "is a guess for a bad day, for the job of an earlier test, and for a call of a condition in the "
+        "background.",
     ),
     "rejections-not-recorded": Code(
         NOTICE,

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator
 
 from pytest_flux.findings import Finding
-from pytest_flux.findings.codes import CODES, ERROR, NOTICE, OBSERVED, OF_CALLS
+from pytest_flux.findings.codes import CODES, ERROR, MISTAKE, NOTICE, OBSERVED, OF_CALLS
 
 _MOST_OF_A_CODE = 3
 _LATEST_CALLS = 4
@@ -19,7 +19,7 @@ _MOST_TESTS = 5
 
 def is_notice(finding: Finding) -> bool:
     """Whether a finding makes no claim to explain a failure."""
-    return CODES[finding.code].kind == NOTICE
+    return CODES[finding.code].kind in (NOTICE, MISTAKE)
 
 
 def arrange(findings: Iterable[Finding]) -> list[Finding]:

@@ -292,8 +292,7 @@ OF_TEST = (
         kinds.Filters(),
         (),
         "failures",
-        "how to treat the findings with CODE: error, ignore or default; without CODE, error covers only a fixed set "
-        "of notices, and the other actions cover all notices",
+        "how to treat the findings with CODE, or all notices: error, ignore or default",
         doc="a filter such as ``ignore:leaked-state``, or a list of filters, which does not parametrize the test. "
         "The filters of the ini file and the command line apply first, then those of the module, class and test",
     ),

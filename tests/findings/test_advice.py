@@ -15,21 +15,21 @@ AMBIGUOUS = "flux run true --task one"
 
 
 def test_an_error_names_the_source_of_its_filter(pytester, run_pytest):
-    pytester.makeini("[pytest]\nflux_preset = recommended\nflux_findings = error:missed-fault,error:ran-in-tmp")
+    pytester.makeini("[pytest]\nflux_preset = recommended\nflux_findings = error:clock-jumped,error:stale-worker")
     pytester.makepyfile("""
         import pytest
         from pytest_flux.findings import Finding, report
 
         @pytest.mark.flux(broker="embedded", findings="error:leaked-state")
-        @pytest.mark.parametrize("code", ["needs-owner", "missed-fault", "ran-in-tmp", "leaked-state"])
+        @pytest.mark.parametrize("code", ["needs-owner", "clock-jumped", "stale-worker", "leaked-state"])
         def test_it(flux_instance, code):
             report(Finding(code, "a fact"))
     """)
-    result = run_pytest("--flux-findings=error:ran-in-tmp", "--flux-role=guest")
+    result = run_pytest("--flux-findings=error:stale-worker", "--flux-role=guest")
     assert {line for line in result.outlines if line.startswith("[") and "is an error" in line} == {
         "[needs-owner] is an error because of flux_preset = recommended",
-        "[missed-fault] is an error because of flux_findings",
-        "[ran-in-tmp] is an error because of --flux-findings",
+        "[clock-jumped] is an error because of flux_findings",
+        "[stale-worker] is an error because of --flux-findings",
         "[leaked-state] is an error because of findings= in the flux marker",
     }
     result.stdout.no_fnmatch_line("*try --flux-role*")

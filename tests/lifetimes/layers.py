@@ -126,7 +126,7 @@ def _differences(narrow: dict[str, Result], wide: dict[str, Result]) -> Iterator
     if not narrow or narrow.keys() != wide.keys():
         yield f"the tests {list(wide)} have run, and at function scope {list(narrow)}"
         return
-    # Two of the notices are given only once for each fixture.
+    # One of the notices is given only once for each fixture.
     codes_so_far = set()
     for test, (failures, findings) in wide.items():
         codes_so_far.update(each["code"] for each in findings)
@@ -137,7 +137,7 @@ def _differences(narrow: dict[str, Result], wide: dict[str, Result]) -> Iterator
         if "fixture-jobs-omitted" in codes_so_far:
             allowed.append([])
         if "marker-ignored" in codes_so_far:
-            allowed.append([("call", "WrongSize")])
+            allowed += [[("call", "WrongSize")], [("call", "flux")]]
         if any(each["code"] == "fixture-state-lost" and "test ran without" in each["fact"] for each in findings):
             # The test checks each of its layers, so it also shows whether the notice is true.
             allowed = [[("call", "Missing")]]

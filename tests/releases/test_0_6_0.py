@@ -63,7 +63,11 @@ def test_the_preset(pytester, run_pytest, options, outcome):
 
 @pytest.mark.parametrize(
     ("findings", "outcome"),
-    [("error", "passed"), ("error:fixture-jobs-omitted", "failed"), ("error:marker-ignored", "failed")],
+    [
+        ("ignore:marker-ignored", "passed"),
+        ("ignore:marker-ignored,error:fixture-jobs-omitted", "failed"),
+        ("error:marker-ignored", "failed"),
+    ],
 )
 def test_notices_about_wide_fixtures(pytester, run_pytest, findings, outcome):
     pytester.makepyfile(WIDE)

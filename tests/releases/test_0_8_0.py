@@ -16,7 +16,7 @@ def test_job(flux_instance):
 """
 
 
-@pytest.mark.parametrize(("findings", "exit_code"), [("error", 0), ("error:job-without-path", 1)])
+@pytest.mark.parametrize(("findings", "exit_code"), [("default", 0), ("error:job-without-path", 1)])
 def test_a_job_without_path_fails_only_on_request(pytester, findings, exit_code):
     pytester.makepyfile(WITHOUT_PATH)
     result = pytester.runpytest_subprocess("--flux-broker=embedded", f"--flux-findings={findings}")

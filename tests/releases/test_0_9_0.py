@@ -51,8 +51,8 @@ def test_a_relative_cwd_starts_at_the_current_directory(flux_instance, tmp_path,
     assert (tmp_path / "result").exists()
 
 
-@pytest.mark.parametrize(("findings", "exit_code"), [("error", 0), ("error:marker-without-instance", 1)])
-def test_a_marker_without_an_instance_fails_only_on_request(pytester, findings, exit_code):
+@pytest.mark.parametrize(("findings", "exit_code"), [("default", 1), ("error:marker-without-instance", 1)])
+def test_a_marker_without_an_instance_fails(pytester, findings, exit_code):
     pytester.makepyfile(WITHOUT_INSTANCE)
     result = pytester.runpytest_subprocess(f"--flux-findings={findings}")
     assert result.ret == exit_code

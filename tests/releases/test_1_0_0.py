@@ -22,8 +22,8 @@ def test_faults(flux_instance):
 """
 
 
-@pytest.mark.parametrize(("findings", "exit_code"), [("error", 0), ("error:not-examined", 1)])
-def test_unreadable_evidence_fails_only_on_request(pytester, findings, exit_code):
+@pytest.mark.parametrize(("findings", "exit_code"), [("default", 1), ("error:not-examined", 1)])
+def test_unreadable_evidence_fails(pytester, findings, exit_code):
     pytester.makepyfile(KILLED)
     result = pytester.runpytest_subprocess("--flux-broker=embedded", f"--flux-findings=error:job-failed,{findings}")
     assert result.ret == exit_code

@@ -40,7 +40,7 @@ def test_a_hidden_error_is_reported_only_for_the_failed_test(pytester):
     assert result.stdout.str().count("[command-failed] `flux getattr nothing`") == 1
 
 
-@pytest.mark.parametrize(("findings", "exit_code"), [("error", 0), ("error:state-damaged", 1)])
+@pytest.mark.parametrize(("findings", "exit_code"), [("default", 0), ("error:state-damaged", 1)])
 def test_damaged_state_fails_only_on_request(pytester, findings, exit_code):
     pytester.makepyfile(RECOVERS)
     result = pytester.runpytest_subprocess("--flux-broker=embedded", f"--flux-findings={findings}")

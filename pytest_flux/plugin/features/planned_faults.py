@@ -11,6 +11,7 @@ import pytest
 from pytest_flux import findings
 from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.instances.sharing.roles import Role
+from pytest_flux.plugin.session import definitions
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import marker_order
 
@@ -85,6 +86,8 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
         # With restore=False, an earlier test may have made the first use, from which times otherwise count.
         held.instance.faults._add(marked.faults, optional=is_optional, counts_from_now=held.keeps_state)
     if not instances:
+        # The marker of a class or module may be meant for its other tests.
+        is_guess = not (marker_order.of_function(item, "flux_faults") or definitions.has_flux_fixture(item))
         for fault in marked.faults:
             fact = f"{fault!r} never happened: the test had no instance when it started"
-            findings.report(findings.Finding("missed-fault", fact))
+            findings.report(findings.Finding("missed-fault", fact, is_guess=is_guess))

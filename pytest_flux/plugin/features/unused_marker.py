@@ -37,11 +37,7 @@ def pytest_flux_add_facts(phase: Phase) -> None:
 
 
 def _settings_of(item: pytest.Function) -> list[str]:
-    names: set[str] = set()
-    for marker in marker_order.of_function(item, "flux"):
-        names.update(marker.kwargs)
-        if marker.args:
-            names.add("size")
+    names = marker_order.keywords_of_function(item)
     if inherited_sandbox.is_inherited(item):
         names.difference_update(inherited_sandbox.NAMES)
     return sorted(names - _WITHOUT_INSTANCE)

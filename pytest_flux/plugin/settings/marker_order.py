@@ -48,6 +48,16 @@ def of_function(item: pytest.Item, name: str) -> list[pytest.Mark]:
     return [marker for marker in item.own_markers if marker.name == name and _is_in(marker, declared)]
 
 
+def keywords_of_function(item: pytest.Item) -> set[str]:
+    """The settings that the ``flux`` markers of :func:`of_function` name."""
+    names: set[str] = set()
+    for marker in of_function(item, "flux"):
+        names.update(marker.kwargs)
+        if marker.args:
+            names.add("size")
+    return names
+
+
 def layers_of(test: pytest.Function, name: str) -> tuple[list[pytest.Mark], list[pytest.Mark], list[pytest.Mark]]:
     """The markers of a test's own parameters, of its function, and of the parameters that are declared elsewhere."""
     function = [marker for marker in _unpack(getattr(test.obj, "pytestmark", [])) if marker.name == name]

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from pytest_flux.findings import Finding, log, text
-from pytest_flux.findings.codes import CAUSE, CODES, ERROR, GUEST_OPTION, OF_CALLS, PEDANTIC_OPTION
+from pytest_flux.findings.codes import CAUSE, CODES, ERROR, GUEST_OPTION, MISTAKE, OF_CALLS, PEDANTIC_OPTION
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options
 from pytest_flux.plugin.verdict import filters
@@ -28,6 +28,8 @@ class Register:
     """The failed commands and requests of a test that has passed, for the HTML page."""
     raised: set[tuple[str, str]] = field(default_factory=set)
     crashed: set[str] = field(default_factory=set)
+    has_raised: bool = False
+    """Whether the test has failed with an exception, which an ``xfail`` marker may expect."""
     first_report: pytest.TestReport | None = None
     """The report of the test's call. ``retries.py`` updates it if the test is called again before its teardown."""
 
@@ -49,8 +51,8 @@ class Register:
         return found
 
     def _arrange(self, findings: Iterable[Finding]) -> list[Finding]:
-        kinds = filters.kinds_of(self.item.config, self.item)
-        return text.arrange(each for each in findings if kinds[each.code] != filters.IGNORE)
+        kind_of = filters.judge(self.item.config, self.item)
+        return text.arrange(each for each in findings if kind_of(each) != filters.IGNORE)
 
     def show_for_stall(self, findings: Iterable[Finding]) -> list[Finding]:
         """Like :meth:`show`, while the test is still running."""
@@ -64,10 +66,14 @@ class Register:
     def describe_errors(self, phase: Phase) -> str:
         """The text of the failure, if there are new findings that are errors."""
         phase.findings += self.reported()
+        if phase.error is not None and not isinstance(phase.error, pytest.skip.Exception) and not phase.is_subtest:
+            self.has_raised = True
         if not (found := [*phase.findings, *self.suspected]):
             return ""
-        kinds = filters.kinds_of(self.item.config, self.item)
-        errors = {(each.code, each.fact): each for each in found if kinds[each.code] == ERROR}
+        # A mistake only keeps a test from passing. One that ends early misses its faults, for example.
+        fatal = (ERROR,) if self.has_raised or phase.error is not None else (ERROR, MISTAKE)
+        kind_of = filters.judge(self.item.config, self.item)
+        errors = {(each.code, each.fact): each for each in found if kind_of(each) in fatal}
         new = [each for key, each in errors.items() if key not in self.raised]
         self.raised.update(errors)
         if phase.failed or not new:
@@ -120,7 +126,7 @@ def receive(config: pytest.Config, finding: Finding) -> None:
     """Keep a finding for the reports of the current test. Print an urgent one immediately."""
     state = state_of(config)
     state.findings.setdefault((finding.code, finding.fact), finding)
-    if finding.is_urgent and filters.kinds_of(config, state.item)[finding.code] != filters.IGNORE:
+    if finding.is_urgent and filters.judge(config, state.item)(finding) != filters.IGNORE:
         state.print_now(f"pytest-flux: {text.line(finding)}")
 
 
@@ -156,10 +162,12 @@ def _describe_errors(errors: list[Finding], item: pytest.Item) -> str:
     """Start with the fact, because pytest's list of failures shows only the first line."""
     first, *others = errors
     verdict = f"[{first.code}] is an error"
-    if CODES[first.code].kind != ERROR:
-        verdict += f" because of {filters.source_of(first.code, item)}"
+    if source := filters.source_of(first, item):
+        verdict += f" because of {source}"
     lines = [f"flux: {first}", verdict, *text.lines(others, is_verbose=is_verbose(item.config))]
-    if provoked := sorted({each.code for each in errors} & _OFTEN_PROVOKED):
-        exemptions = ",".join(f"default:{code}" for code in provoked)
-        lines.append(f'if the test causes this on purpose, add @pytest.mark.flux(findings="{exemptions}")')
+    exemptions = {f"default:{each.code}" for each in errors if each.code in _OFTEN_PROVOKED}
+    exemptions |= {f"ignore:{each.code}" for each in errors if CODES[each.code].kind == MISTAKE}
+    if exemptions:
+        value = ",".join(sorted(exemptions))
+        lines.append(f'if the test causes this on purpose, add @pytest.mark.flux(findings="{value}")')
     return "\n".join(lines)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from itertools import zip_longest
 
 import pytest
 
-from pytest_flux.findings.codes import CAUSE, CODES, COVERED_BY_BARE_ERROR, ERROR, NOTICE, OF_CALLS, RETIRED
+from pytest_flux.findings import Finding
+from pytest_flux.findings.codes import CAUSE, CODES, ERROR, MISTAKE, NOTICE, OF_CALLS, RETIRED
 from pytest_flux.plugin.settings import markers, options
 from pytest_flux.settings.table import OPTIONS
 
@@ -16,25 +17,50 @@ IGNORE = "ignore"
 _OF_ANY_TEST = pytest.StashKey[frozenset[str]]()
 
 
-def kinds_of(config: pytest.Config, item: pytest.Item | None = None) -> dict[str, str]:
+def kinds_of(config: pytest.Config, item: pytest.Item | None = None, *, of_guesses: bool = False) -> dict[str, str]:
     """The kind of each code, or IGNORE, in this run or for one test. Raises UsageError for an invalid option."""
-    kinds = {name: code.kind for name, code in CODES.items()}
+    defaults = _defaults(of_guesses=of_guesses)
+    kinds = dict(defaults)
     for text in _filters(config, item):
         action = text.partition(":")[0]
-        for each in _covered_by(text):
-            kinds[each] = CODES[each].kind if action == "default" else action
+        for each in _covered_by(text, defaults):
+            kinds[each] = defaults[each] if action == "default" else action
     return kinds
 
 
-def source_of(code: str, item: pytest.Item) -> str:
-    """Name the place of the filter that decides a code for a test."""
+def judge(config: pytest.Config, item: pytest.Item | None) -> Callable[[Finding], str]:
+    """Return a function that gives the kind of a finding, or IGNORE."""
+    of_facts, of_guesses = kinds_of(config, item), kinds_of(config, item, of_guesses=True)
+    return lambda finding: (of_guesses if finding.is_guess else of_facts)[finding.code]
+
+
+def _defaults(*, of_guesses: bool = False) -> dict[str, str]:
+    """The kind of each code without any filter."""
+    return {name: NOTICE if of_guesses and code.kind == MISTAKE else code.kind for name, code in CODES.items()}
+
+
+def source_of(finding: Finding, item: pytest.Item) -> str:
+    """Name the place of the filter that has made a finding an error; empty if it needs no filter."""
+    defaults = _defaults(of_guesses=finding.is_guess)
+    if defaults[finding.code] in (ERROR, MISTAKE):
+        return ""
+    setting = OPTIONS["findings"]
+    names = {
+        "preset": f"flux_preset = {options.value_of(item.config, 'preset')}",
+        "ini": setting.key,
+        "command line": setting.option,
+        "marker": "findings= in the flux marker",
+    }
+    return names[_last_source(finding.code, item, defaults)]
+
+
+def _last_source(code: str, item: pytest.Item, defaults: dict[str, str]) -> str:
+    """The source of the last filter that applies to a code."""
     config, setting = item.config, OPTIONS["findings"]
-    preset = f"flux_preset = {options.value_of(config, 'preset')}"
-    names = {"preset": preset, "ini": setting.key, "command line": setting.option}
-    sources = [names[source] for line, source in options.entries(config, setting) for _ in setting.kind.parse(line)]
+    sources = [source for line, source in options.entries(config, setting) for _ in setting.kind.parse(line)]
     # The filters of markers follow those of the run.
-    pairs = zip_longest(_filters(config, item), sources, fillvalue="findings= in the flux marker")
-    return [source for text, source in pairs if code in _covered_by(text)][-1]
+    pairs = zip_longest(_filters(config, item), sources, fillvalue="marker")
+    return [source for text, source in pairs if code in _covered_by(text, defaults)][-1]
 
 
 def _filters(config: pytest.Config, item: pytest.Item | None) -> tuple[str, ...]:
@@ -46,20 +72,22 @@ def _filters(config: pytest.Config, item: pytest.Item | None) -> tuple[str, ...]
     return filters
 
 
-def _covered_by(text: str) -> Iterable[str]:
+def _covered_by(text: str, defaults: dict[str, str]) -> Iterable[str]:
     """The codes to which a filter applies."""
-    action, _, code = text.partition(":")
+    code = text.partition(":")[2]
     if code in RETIRED:
         return []
     if code:
         return [code]
-    notices = CODES.keys() & COVERED_BY_BARE_ERROR if action == ERROR else CODES
-    return [name for name in notices if CODES[name].kind == NOTICE]
+    return [name for name, kind in defaults.items() if kind == NOTICE]
 
 
 def errors_of(item: pytest.Item) -> frozenset[str]:
-    """The codes that fail a test."""
-    return frozenset(code for code, kind in kinds_of(item.config, item).items() if kind == ERROR)
+    """The errors for which the user has asked us to check a test. Missing evidence for one fails the test too."""
+    codes = {code for code, kind in kinds_of(item.config, item).items() if kind == ERROR}
+    # We look for mistakes in any case. The preset names some, but a test may still kill or restart its instance.
+    mistakes = [code for code in codes if CODES[code].kind == MISTAKE]
+    return frozenset(codes - {code for code in mistakes if _last_source(code, item, _defaults()) == "preset"})
 
 
 def has_a_cause(codes: Iterable[str]) -> bool:
@@ -70,7 +98,8 @@ def has_a_cause(codes: Iterable[str]) -> bool:
 def set_by_markers(item: pytest.Item) -> frozenset[str]:
     """The codes to which a filter in one of the test's markers applies."""
     of_run = _filters(item.config, None)
-    return frozenset(code for text in _filters(item.config, item)[len(of_run) :] for code in _covered_by(text))
+    of_markers = _filters(item.config, item)[len(of_run) :]
+    return frozenset(code for text in of_markers for code in _covered_by(text, _defaults()))
 
 
 def _has_marker(item: pytest.Item) -> bool:

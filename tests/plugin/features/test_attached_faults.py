@@ -195,7 +195,7 @@ def test_a_fault_that_cannot_end_is_reported_and_the_others_end(run):
             flux_instance.stop()
     """
     with pytest_flux.start(broker="embedded") as flux:
-        result = run(source, f"--flux-uri={flux.uri}", "--flux-findings=error")
+        result = run(source, f"--flux-uri={flux.uri}")
         flux.run("flux jobs", check=True)
     result.assert_outcomes(passed=1)
     result.stdout.fnmatch_lines(["*::test_it: stubborn() may still be in effect*"])

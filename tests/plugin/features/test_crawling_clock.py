@@ -66,7 +66,7 @@ def test_it(block, polls):
 
 @pytest.mark.slow
 def test_stretching_is_counted_in_the_summary_and_shown_in_a_failure(run):
-    result = run(STRETCHED, "--flux-findings=error")
+    result = run(STRETCHED)
     result.assert_outcomes(passed=4, failed=1)
     result.stdout.fnmatch_lines(
         [

@@ -143,7 +143,6 @@ def test_the_end_of_a_wide_fixtures_faults_is_no_error_for_other_filters(run: Ru
         def test_first(checked): pass
         def test_second(checked): pass
         """,
-        "--flux-findings=error",
         "--flux-findings=error:fixture-state-lost",
     )
     result.assert_outcomes(passed=2)

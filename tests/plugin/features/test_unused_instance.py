@@ -36,3 +36,42 @@ def test_only_unused_results_are_reported(run):
         "dropped",
         "failing",
     ]
+
+
+def test_only_a_discarded_result_fails_and_only_if_another_instance_is_used(run):
+    source = """
+        import subprocess, pytest
+
+        @pytest.fixture
+        def large(flux_instance):
+            return flux_instance(size=2)
+
+        @pytest.fixture
+        def not_large(flux_instance):
+            flux_instance(size=2)
+            return flux_instance
+
+        def test_wrong_request(flux_instance):
+            flux_instance(size=2)
+            flux_instance.kvs.put("a", "1")
+
+        def test_wrong_program(flux_instance):
+            with flux_instance.environ():
+                flux_instance(size=2)
+                subprocess.run(["flux", "run", "true"], check=True)
+
+        def test_wrong_fixture(not_large):
+            not_large.submit(["true"]).check()
+
+        def test_settings_are_valid(flux_instance):
+            flux_instance.submit(["true"]).check()
+            for size in (1, 2):
+                flux_instance(size=size)
+
+        def test_needed_for_some_parameters(flux_instance, large):
+            flux_instance.submit(["true"]).check()
+        """
+    result = run(source)
+    result.assert_outcomes(passed=2, failed=3)
+    failed = re.findall(r"FAILED \S+::test_(\w+)", result.stdout.str())
+    assert failed == ["wrong_request", "wrong_program", "wrong_fixture"]

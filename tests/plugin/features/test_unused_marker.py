@@ -1,4 +1,4 @@
-"""A marker that configures no instance gets a notice."""
+"""A marker that configures no instance fails its test."""
 
 import pytest
 
@@ -42,6 +42,6 @@ def test_only_a_marker_that_cannot_apply_is_reported(pytester, run_pytest):
     pytester.makepyfile(test_it=SOURCE)
     # Without any option of ours, only the marker activates the plugin.
     result = run_pytest("-p", "no:randomly", "-v")
-    result.assert_outcomes(passed=8)
-    named = [line.partition(": ")[0] for line in result.outlines if "requests no instance" in line]
+    result.assert_outcomes(passed=6, failed=2)
+    named = [line.split()[1] for line in result.outlines if line.startswith("FAILED")]
     assert named == ["test_it.py::test_forgotten", "test_it.py::test_parameter[1]"]

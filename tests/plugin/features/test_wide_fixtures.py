@@ -81,7 +81,7 @@ def test_an_empty_list_is_reported_once_for_each_fixture(notices):
 
         def test_unfinished(own): assert not own.jobs
     """
-    found = notices(source, "--flux-findings=error", passed=7, failed=2)
+    found = notices(source, passed=7, failed=2)
     assert list(found) == [(f"test_{name}", OMITTED) for name in ("first", "error", "unfinished")]
     assert "module fixture 'failed'" in found["test_first", OMITTED]
     assert "tmp_path_factory" not in found["test_first", OMITTED]
@@ -134,9 +134,9 @@ def test_a_marker_that_reaches_no_instance(notices, engine):
         @pytest.mark.flux(fresh=True, clock=["auto", "manual"])
         def test_fresh(single): pass
     """
-    found = notices(source, "--flux-findings=error", passed=8)
     # pytest 7 gives a parametrized fixture the scope of the fixture that it overrides, so there the marker applies.
-    sizes = [("test_sizes[size=2]", IGNORED)] if pytest.version_tuple >= (8,) else []
+    sizes = [(f"test_sizes[size={size}]", IGNORED) for size in (2, 3) if pytest.version_tuple >= (8,)]
+    found = notices(source, passed=7 - len(sizes), failed=1 + len(sizes))
     assert list(found) == [*sizes, ("test_fresh", IGNORED)]
     assert "fresh=True, clock=['auto', 'manual'] does not" in found["test_fresh", IGNORED]
 
@@ -259,7 +259,7 @@ def test_only_requests_and_commands_may_fail_on_a_replacement(notices, teardown,
         def test_stop(flux, served): flux.kill()
         def test_next(flux): pass
     """
-    found = notices(source, "--flux-findings=error", passed=2, errors=errors)
+    found = notices(source, passed=2, errors=errors)
     fact = "was suppressed, because its instance was replaced after test_it.py::test_stop"
     assert errors or fact in found["test_next", LOST]
 

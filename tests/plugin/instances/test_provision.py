@@ -171,7 +171,7 @@ def test_a_filter_can_stop_a_fresh_test_before_it_uses_an_existing_instance(run)
         def test_stopped(flux_instance): flux_instance.kvs.put("damage", "1")
     """
     with start(broker="embedded") as flux:
-        result = run(source, f"--flux-uri={flux.uri}", "--flux-scope=module", "--flux-findings=error")
+        result = run(source, f"--flux-uri={flux.uri}", "--flux-scope=module")
         assert "damage" not in flux.kvs
     result.assert_outcomes(passed=2, errors=1)
     result.stdout.fnmatch_lines(["*test_noticed*fresh=True has no effect*"])

@@ -23,7 +23,6 @@ def from_preset(config):
 def test_its_contents_never_change(configure):
     assert from_preset(configure()) == [
         "flux_embed_sites = True",
-        "flux_findings = error:enclosing-instance",
         "flux_findings = error:endless-here-document",
         "flux_findings = error:missed-fault",
         "flux_findings = error:needs-owner",
@@ -50,7 +49,7 @@ def test_the_ini_file_overrides_it_even_on_the_command_line(configure, read):
 
 def test_filters_apply_after_its_own(configure):
     kinds = kinds_of(configure("--flux-findings=ignore:needs-owner", ini="flux_findings = default:ran-in-tmp"))
-    assert [kinds[code] for code in ("needs-owner", "ran-in-tmp", "missed-fault")] == ["ignore", "notice", "error"]
+    assert [kinds[code] for code in ("needs-owner", "ran-in-tmp", "missed-fault")] == ["ignore", "mistake", "error"]
 
 
 def test_unknown_preset(run):
@@ -67,7 +66,7 @@ def test_a_wrong_test_fails(run):
         def test_wrong(flux_instance):
             flux_instance.run("flux run --cwd=/no/such/directory true", check=True)
 
-        @pytest.mark.flux(pedantic=False, findings="default:ran-in-tmp")
+        @pytest.mark.flux(pedantic=False, findings="ignore:ran-in-tmp")
         def test_on_purpose(flux_instance):
             assert not flux_instance.settings.pedantic
             test_wrong(flux_instance)

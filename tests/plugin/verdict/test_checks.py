@@ -25,7 +25,7 @@ EVIDENCE = {
 """For each check, its trace in the failure or in a notice."""
 
 LATE, SILENT = "the last test of the fixture gets the report", "no test gets a report"
-REPEATED = "the right test gets the report, and the next one a notice"
+REPEATED = "the right test gets the report, and so does the next one"
 EXCEPTIONS = [
     ("condition-(steps|wide_start)-shutdown", REPEATED, "start() first stops the lost run, and cannot check either"),
     ("fault-steps-.*|fault-wide_start-(teardown|shutdown)", LATE, "the fault may still happen in a later test"),
@@ -61,7 +61,7 @@ def run_cells(pytester, run_pytest, table, *options):
         )
         result = judge(EVIDENCE[cell[0]], wrong, correct)
         expected = next((result for pattern, result, _ in EXCEPTIONS if re.fullmatch(pattern, name)), "right")
-        # After `flux shutdown`, rank 0 may still answer the last check, and then there is no notice to repeat.
+        # After `flux shutdown`, rank 0 may still answer the last check, and then there is no report to repeat.
         if result != expected and (result, expected) != ("right", REPEATED):
             problems.append(f"{name}: {result}: {wrong} {correct}")
     return problems
@@ -71,7 +71,7 @@ def judge(evidence, wrong, correct):
     is_reported = any(re.search(evidence, text) for _, text in wrong)
     has_passed = [outcome for outcome, _ in correct] == ["passed"] * 3
     if any(re.search(evidence, text) for _, text in correct):
-        return REPEATED if is_reported and has_passed else LATE
+        return REPEATED if is_reported else LATE
     if not has_passed:
         return "the correct test has not passed"
     return "right" if is_reported else SILENT

@@ -10,7 +10,7 @@ from pytest_flux.findings import Finding, text
 SOURCE = """
     def test_notice(flux_instance):
         flux_instance.program("true")
-        flux_instance.submit(["/bin/true"]).check()
+        flux_instance.submit(["sh", "-c", "/bin/true"]).check()
 
     def test_cause(flux_instance):
         flux_instance.run("flux submit -q absent false")

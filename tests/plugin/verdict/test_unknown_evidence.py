@@ -11,7 +11,7 @@ def notices_of(result, test):
     return [line for line in result.outlines if line.startswith(f"test_it.py::{test}: ")]
 
 
-def test_only_a_filter_that_needs_the_instance_gets_a_notice(run):
+def test_only_a_filter_that_needs_the_instance_fails_its_test(run):
     result = run("""
         import pytest
         pytestmark = pytest.mark.flux(findings=["error", "error:job-failed"])
@@ -37,7 +37,7 @@ def test_only_a_filter_that_needs_the_instance_gets_a_notice(run):
         def test_no_jobs(flux_instance):
             pass
     """)
-    result.assert_outcomes(passed=4)
+    result.assert_outcomes(passed=2, failed=2)
     result.stdout.fnmatch_lines_random(
         ["*test_suspended: error:job-failed *", "*leader: error:job-failed *restarted*"]
     )
@@ -45,7 +45,7 @@ def test_only_a_filter_that_needs_the_instance_gets_a_notice(run):
 
 
 def test_rank_0_exits_during_the_last_check_of_a_condition(run, engine):
-    """A condition that the exit of rank 0 interrupts gives a notice; one that is false or raises otherwise fails.
+    """The exit of rank 0 leaves a condition unexamined. One that is false or raises otherwise is broken.
 
     This can happen after ``flux shutdown``, which returns shortly before the broker exits.
     """
@@ -84,7 +84,7 @@ def test_rank_0_exits_during_the_last_check_of_a_condition(run, engine):
             in_last_check(flux_instance, has_database)
     """
     result = run(source, f"--flux-broker={engine}")
-    result.assert_outcomes(passed=1, failed=3)
+    result.assert_outcomes(failed=4)
     result.stdout.fnmatch_lines_random(
         [
             "*::test_interrupted: the conditions of faults.always() could not be checked once more, *",
@@ -114,7 +114,7 @@ def test_a_job_with_unknown_steps_hides_nothing(run, engine):
     """
     filters = ("--flux-findings=error:job-failed", "--flux-findings=error:rejected-submission")
     result = run(source, f"--flux-broker={engine}", "--flux-scope=module", *filters)
-    result.assert_outcomes(passed=1, failed=1)
+    result.assert_outcomes(passed=int(engine == "embedded"), failed=1 + (engine == "system"))
     result.stdout.fnmatch_lines(["[[]job-failed] is an error*"])
     notices = notices_of(result, "test_success")
     assert ["error:step-failed could not" in line for line in notices] == ([True] if engine == "system" else [])
@@ -176,7 +176,7 @@ def test_steps_answer_for_their_own_jobs_and_faults(run):
             pytest.skip("optional")
     """
     result = run(source, "--flux-findings=error:job-failed", "-p", "rerunfailures")
-    assert result.parseoutcomes() == {"passed": 2, "failed": 1, "skipped": 1, "rerun": 1}
+    assert result.parseoutcomes() == {"passed": 2, "failed": 1, "skipped": 1, "rerun": 1, "errors": 1}
     result.stdout.fnmatch_lines(["*_ test_next _*", '*job="earlier"* never happened*'])
     result.stdout.no_fnmatch_line('*job="skipped"*')
 
@@ -232,7 +232,8 @@ def test_nothing_is_lost_between_the_tests_of_a_started_instance(run):
             pass
     """
     result = run(source, "-p", "rerunfailures")
-    assert result.parseoutcomes() == {"passed": 4, "failed": 1, "skipped": 1, "rerun": 1}
+    # The broken condition is also an error of the test that has skipped itself.
+    assert result.parseoutcomes() == {"passed": 4, "failed": 1, "skipped": 1, "rerun": 1, "errors": 1}
     assert [len(notices_of(result, f"test_filtered[{turn}]")) for turn in (1, 2)] == [1, 0]
 
 

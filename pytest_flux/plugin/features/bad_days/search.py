@@ -208,9 +208,10 @@ class BadDays:
             from pytest_flux.findings.codes import OF_CALLS
             from pytest_flux.plugin.features.causes.unknown import OF_JOBS, Unknown, resolve
 
+            reason = "--flux-bad-days does not examine the {} of a day with faults"
             skipped = [
-                Unknown(OF_JOBS, "--flux-bad-days does not examine the jobs of a day with faults"),
-                Unknown(OF_CALLS, "--flux-bad-days does not examine the commands and requests of a day with faults"),
+                Unknown(OF_JOBS, reason.format("jobs"), is_guess=True),
+                Unknown(OF_CALLS, reason.format("commands and requests"), is_guess=True),
             ]
             phase.findings += resolve(skipped, filters.errors_of(phase.item))
 

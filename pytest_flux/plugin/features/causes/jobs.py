@@ -133,7 +133,8 @@ def find(instance: FluxInstance, *, has_clock: bool, is_complete: bool) -> Itera
     history = instance.lifecycle.history
     jobs = unjudged_jobs(instance) if is_complete else some_jobs(instance)
     retries = _Retries(jobs)
-    yield Unknown(history.judged.unseen, "a failure in this instance belongs to an earlier test without the filter")
+    reason = "a failure in this instance belongs to an earlier test without the filter"
+    yield Unknown(history.judged.unseen, reason, is_guess=True)
     recorded = history.rejections()
     if recorded is None:
         reason = "only embedded instances that were started for tests record rejections"

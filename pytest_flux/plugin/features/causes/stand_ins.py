@@ -74,11 +74,13 @@ def find_blocked(instance: FluxInstance) -> Iterator[Finding]:
 
 
 def find_bypassed(instance: FluxInstance) -> Iterator[Finding | Unknown]:
-    """For each stand-in, find the first job that was meant to call it, but has not."""
+    """For each stand-in, find the first job that was meant to call it but has not, and the first that may be one."""
     callers = _callers(instance)
     if not callers:
         return
-    unmissed, all_callers = instance.lifecycle.use.oldest_programs(), dict(callers)
+    programs = instance.lifecycle.use.oldest_programs()
+    unmissed, all_callers = dict(programs), dict(callers)
+    guessed: set[str] = set()
     # A bypass can fail a test that has passed, so no job is left out.
     for job in started(instance, unjudged_jobs(instance), OF_BYPASS):
         if isinstance(job, Unknown):
@@ -92,9 +94,15 @@ def find_bypassed(instance: FluxInstance) -> Iterator[Finding | Unknown]:
             silent = [name for name, jobs in callers.items() if job not in jobs and not _starts(job, name)]
             words = _words_of(job) if silent else []
             for name in silent:
-                if finding := _examine(instance, job, name, words, is_called=bool(callers[name])):
+                finding = _examine(instance, job, programs[name], words, is_called=bool(callers[name]))
+                if finding is None or (finding.is_guess and name in guessed):
+                    continue
+                # Only a certain finding fails the test, so a guess must not end the search.
+                if finding.is_guess:
+                    guessed.add(name)
+                else:
                     del callers[name]
-                    yield finding
+                yield finding
         except OSError as error:
             yield unreadable(job, error, OF_BYPASS)
 
@@ -153,10 +161,14 @@ def _is_meant_for(instance: FluxInstance, program: Program, job: Job) -> bool:
     return is_of_process and environ.get(stand_in_list.OWNER) in program._owners
 
 
-def _examine(instance: FluxInstance, job: Job, name: str, words: list[str], *, is_called: bool) -> Finding | None:
+def _examine(
+    instance: FluxInstance, job: Job, program: Program, words: list[str], *, is_called: bool
+) -> Finding | None:
+    name = program.name
     never = f"{name} was never called, although job {job} names it"
     if not is_called and (finding := _examine_commands(job, name, never)):
-        return finding
+        # A test, or an earlier one in the same instance, may run the real program before it creates the stand-in.
+        return finding._replace(is_guess=True) if _is_older(job, program) else finding
     paths = (os.path.join(job.cwd or "", path) for path in _candidates(name, words, is_called=is_called))
     real = next((path for path in paths if _is_real_program(path) and not _is_hidden(instance, path)), None)
     if real is None and not is_called and _must_have_run(job, name, words):
@@ -168,6 +180,12 @@ def _examine(instance: FluxInstance, job: Job, name: str, words: list[str], *, i
     return None
 
 
+def _is_older(job: Job, program: Program) -> bool:
+    """Whether a job was submitted before a stand-in existed."""
+    created, end = program._created, job._current().t_cleanup
+    return job.id in created.earlier_jobs or bool(end and not created.precedes(end, is_earlier=True))
+
+
 def _examine_commands(job: Job, name: str, never: str) -> Finding | None:
     """Look for a stand-in that was never called among the commands of a job and its steps."""
     for each in (job, *filterfalse(is_mock, known_steps(job))):
@@ -176,7 +194,8 @@ def _examine_commands(job: Job, name: str, never: str) -> Finding | None:
             continue
         command = each.command[0]
         if command == name and each.status == "FAILED":
-            return Finding("stand-in-bypassed", f"{never}; {find_problems(each)[0].fact}", job=job.id)
+            fact = f"{never}; {find_problems(each)[0].fact}"
+            return Finding("stand-in-bypassed", fact, job=job.id, is_guess=_was_killed(each))
         if os.path.basename(command) == os.path.basename(name) and not _starts(each, name):
             cause = f"the command of job {each} is {command}: to replace it, call flux_instance.program({command!r})"
             return Finding("stand-in-bypassed", never, cause, job.id)

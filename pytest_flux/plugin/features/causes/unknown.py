@@ -31,16 +31,18 @@ class Unknown(NamedTuple):
     codes: frozenset[str]
     reason: str
     notice: str = "not-examined"
+    is_guess: bool = False
+    """Whether the test's own evidence has been examined, so that the gap must not fail it."""
 
 
 def resolve(results: Iterable[Finding | Unknown], errors: frozenset[str]) -> Iterator[Finding]:
-    """Yield the findings, and a notice for each reason why one of the codes in ``errors`` is unknown."""
-    unknown: dict[tuple[str, str], set[str]] = {}
+    """Yield the findings, and another for each reason why one of the codes in ``errors`` is unknown."""
+    unknown: dict[tuple[str, str, bool], set[str]] = {}
     for each in results:
         if isinstance(each, Finding):
             yield each
         elif codes := each.codes & errors:
-            unknown.setdefault((each.notice, each.reason), set()).update(codes)
-    for (notice, reason), missed in unknown.items():
+            unknown.setdefault((each.notice, each.reason, each.is_guess), set()).update(codes)
+    for (notice, reason, is_guess), missed in unknown.items():
         filters = ", ".join(f"error:{code}" for code in sorted(missed))
-        yield Finding(notice, f"{filters} could not be checked: {reason}")
+        yield Finding(notice, f"{filters} could not be checked: {reason}", is_guess=is_guess)

@@ -10,7 +10,7 @@ import pytest
 from pytest_flux.findings import Finding
 from pytest_flux.plugin.features.wide_fixtures import notices
 from pytest_flux.plugin.instances import users
-from pytest_flux.plugin.settings import markers, resolve_settings
+from pytest_flux.plugin.settings import marker_order, markers, resolve_settings
 from pytest_flux.plugin.settings.resolve_settings import FRESH
 from pytest_flux.settings.table import OF_TEST
 
@@ -34,19 +34,22 @@ def pytest_flux_add_facts(phase: Phase) -> None:
         return
     # No fixture of this test has checked its markers.
     with suppress(pytest.UsageError):
-        ignored = ", ".join(_ignored(phase.item, callers))
+        ignored = dict(_ignored(phase.item, callers))
         if not ignored:
             return
+        # The marker of a class or module may be meant for its other tests.
+        is_guess = marker_order.keywords_of_function(phase.item).isdisjoint(ignored)
+        keywords = ", ".join(f"{name}={value!r}" for name, value in ignored.items())
         for request in callers.values():
-            fact = f"the marker's {ignored} does not apply to flux_instance_factory() in {notices.describe(request)}"
-            notices.report_once(request, Finding("marker-ignored", fact, _REMEDY))
+            fact = f"the marker's {keywords} does not apply to flux_instance_factory() in {notices.describe(request)}"
+            notices.report_once(request, Finding("marker-ignored", fact, _REMEDY, is_guess=is_guess))
 
 
-def _ignored(item: pytest.Item, callers: dict[Held, pytest.FixtureRequest]) -> Iterator[str]:
+def _ignored(item: pytest.Item, callers: dict[Held, pytest.FixtureRequest]) -> Iterator[tuple[str, object]]:
     """The keywords of the test's markers that no instance has, and that no call overrides."""
     marked, variant = resolve_settings.marked(item), markers.variant_of(item)
     if variant.get(FRESH, marked.get(FRESH)) and all(held.scope != "function" for held in callers):
-        yield f"{FRESH}=True"
+        yield FRESH, True
     settled = {setting.name for setting in OF_TEST}
     for held, request in callers.items():
         # The markers of the fixture's own class or module have applied, even if a hook has changed their values.
@@ -57,7 +60,7 @@ def _ignored(item: pytest.Item, callers: dict[Held, pytest.FixtureRequest]) -> I
         normal = value if wanted is None else getattr(wanted.settings, name)
         instances = [*(held.instance for held in callers), *users.instances_of(item)]
         if not any(_has(instance, name, normal) for instance in instances):
-            yield f"{name}={value!r}"
+            yield name, value
 
 
 def _has(instance: FluxInstance, name: str, value: object) -> bool:

@@ -30,6 +30,6 @@ def report_once(request: pytest.FixtureRequest, finding: findings.Finding) -> No
     """
     config, state = request.config, state_of(request.config)
     first_tests, key = config.stash.setdefault(_FIRST_TESTS, {}), (finding.code, state.definitions[request])
-    is_filtered = filters.kinds_of(config, state.item)[finding.code] != NOTICE
+    is_filtered = filters.judge(config, state.item)(finding) != NOTICE
     if is_filtered or first_tests.setdefault(key, state.item) is state.item:
         findings.report(finding)
