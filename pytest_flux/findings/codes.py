@@ -38,6 +38,7 @@ RETIRED = frozenset(
         "not-isolated",
         "program-left",
         "table-replaced",
+        "saved-jobs-omitted",
     }
 )
 """The codes that no longer occur. Filters that name them stay valid, and have no effect."""
@@ -140,17 +141,11 @@ CODES = {
         "``jobs`` or ``wait_all()`` was empty, although a class, module, package or session fixture has a failed or "
         "unfinished job. These lists contain only the test's own jobs, so a loop over them has checked nothing.",
     ),
-    "saved-jobs-omitted": Code(
-        NOTICE,
-        "empty job lists that omit saved jobs",
-        "``jobs`` or ``wait_all()`` was empty, although the instance has jobs from a dump or a statedir. These lists "
-        "contain only new jobs, so a loop over them has checked nothing.",
-    ),
     "state-damaged": Code(
         NOTICE,
         "saved state that is damaged",
-        "The instance was recovered from an empty or incomplete dump or database, so jobs and keys may be missing. "
-        "The check has `limits <recovery-details.rst#detecting-damaged-state>`_.",
+        "The instance has started from an empty or incomplete dump or database, so jobs and keys may be missing. "
+        "That usually needs `allow_damaged=True <recovery-details.rst#detecting-damaged-state>`_.",
     ),
     "marker-without-instance": Code(
         MISTAKE,
@@ -194,8 +189,9 @@ CODES = {
     ),
     "output-omitted": Code(
         NOTICE,
-        "output() left out output that went to a file",
-        "``output()`` did not return a stream that the job wrote to a file. Pass ``files=True`` or ``files=False``.",
+        "streams of output() that are always empty",
+        "The test has read a stream of ``output()`` that went to ``/dev/null``, or a ``stderr`` that went to the "
+        "file of ``stdout``. An assertion that such a stream lacks some text has checked nothing.",
     ),
     "program-ended": Code(
         NOTICE,
@@ -365,7 +361,7 @@ CODES = {
     "job-failed": _cause("A job of the test has failed."),
     "rejected-submission": _cause("A submission was rejected, and so left no job."),
     "shell-error": _cause(
-        "A shell could not run a line of a job's script, or ``check(strict=True)`` found a command whose failure "
+        "A shell could not run a line of a job's script, or ``check()`` found a command whose failure "
         "nothing handled."
     ),
     "missing-program": _cause("A job has failed because it lacks a program or stand-in."),

@@ -21,7 +21,7 @@ def test_status(flux_instance, expected):
 RECOVERS = """
 def test_recovery(flux_instance, tmp_path):
     (tmp_path / "dump.tar").touch()
-    assert flux_instance(recovery=tmp_path / "dump.tar").client.jobs.list() == []
+    assert flux_instance(recovery=tmp_path / "dump.tar", allow_damaged=True).client.jobs.list() == []
 """
 
 
