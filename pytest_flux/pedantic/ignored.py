@@ -15,6 +15,7 @@ from pytest_flux.environment.child_environment import is_in_any_installation
 from pytest_flux.environment.login_shell import kept_directories
 from pytest_flux.feature_support.stand_in import LINK_SUFFIX
 from pytest_flux.feature_support.stand_in_list import SHELL_RC
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.json_value import value_at
@@ -186,6 +187,8 @@ def check_overwrite(key: str, exists: Callable[[str], bool]) -> None:
         text = (
             f"embedded brokers cannot replace {key}, a job's signed jobspec; use `flux update`, or submit a new job"
         )
+        # `flux kvs` prints only the errno.
+        explain(text)
         raise FluxError(errno.ENOTSUP, text)
     if name == ["eventlog"] and exists(key):
         pedantic.mention("event logs come in few pieces", key=key)

@@ -42,7 +42,8 @@ class SettingsFields:
       only); None for the system clock.
     * ``cluster``: a site's Flux configuration, which provides the nodes, queues and limits: a file, a directory, or a
       tuple of them. ``conf`` overrides single values.
-    * ``pedantic``: make embedded brokers reject what flux-core rejects, and expose its race conditions.
+    * ``pedantic``: make embedded brokers reject the settings that they ignore, and expose flux-core's race
+      conditions.
     * ``scheduler``: ``simple`` or ``fluxion``. None selects Fluxion if it is configured or, on real brokers,
       installed.
     * ``role``: ``owner``, or ``guest`` to run the tested code as an ordinary user on a login node (embedded brokers

@@ -151,7 +151,7 @@ OF_INSTANCE = (
         Flag(),
         False,
         "site",
-        "make embedded brokers reject what flux-core rejects, and expose its race conditions",
+        "make embedded brokers reject the settings that they ignore, and expose flux-core's race conditions",
         is_defining=False,
     ),
     Setting(

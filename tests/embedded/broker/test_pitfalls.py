@@ -42,7 +42,9 @@ def test_a_sync_fails_after_a_full_disk(command):
         for _ in range(2):
             assert "No space left" in flux.run("flux kvs put --sync a=1").stderr
         flux.faults.end()
-        assert flux.run(command).returncode == 1
+        with recorded() as found:
+            assert flux.run(command).returncode == 1
+    assert any("the disk has been full" in each.fact for each in found)
 
 
 @pytest.mark.parametrize(("clock", "state"), [(None, "RUN"), ("manual", "INACTIVE")])

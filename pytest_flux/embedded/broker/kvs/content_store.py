@@ -7,6 +7,7 @@ import os
 from collections import OrderedDict
 
 from pytest_flux.embedded.broker.boot.recovery import is_in_place, is_recovery, place
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.blobref import DIGEST_SIZES, hasher
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.stdlog import LOG_CRIT
@@ -341,6 +342,8 @@ class ContentStore:
         if self._has_been_full:
             self.flush()
             text = "the disk has been full, after which flux-core fails or hangs in a sync; restart the instance"
+            # `flux kvs` prints only the errno.
+            explain(text)
             raise FluxError(errno.ENOSPC, text)
 
     def _flush_in_background(self) -> None:
