@@ -110,7 +110,7 @@ PYTHONPATH
 ----------
 
 1. The directory of pytest-flux's ``sitecustomize`` module, which also runs your own ``sitecustomize`` if you have
-   one. This directory is added only inside ``follow(processes=True)``, or for a modelled site in pedantic mode.
+   one. This directory is added only inside ``follow(processes=True)``, or for a modelled site.
 2. The `Python bindings <python.rst>`_, on both kinds of broker.
 3. Your entries.
 
@@ -237,8 +237,8 @@ Lenient and reported
 
 If a test relies on one of these differences, the terminal summary names the test and describes the difference.
 The test passes, because a correct test may do the same. `Pedantic mode <pedantic.rst>`_ rejects
-`some <limits.rst#pedantic-mode>`_ of them, and also exposes the races that embedded brokers hide by responding sooner
-than flux-core.
+`some <limits.rst#pedantic-mode>`_ of them, and adds the slow and rare `races <pedantic.rst#races>`_ to those that are
+on by default.
 
 {lenient}
 Ignored settings

@@ -100,11 +100,13 @@ KINDS = [
         Bug("high_urgency_as_owner", "commands.py", "*options, ", '"--urgency=20", ',
             "test_simulate_as_owner", "needs-owner"),
     ]),
-    Kind("Race between two quick requests of one process", Row(CHANCE, CAUGHT, CHANCE, CHANCE, CHANCE), [
+    Kind("Race that flux-core usually lets the program win", Row(CHANCE, CAUGHT, CHANCE, CHANCE, CHANCE), [
         Bug("result_after_finish", "api.py", '"clean", raiseJobException', '"finish", raiseJobException',
             "test_run", "api.run"),
         Bug("result_after_future", "api.py", 'flux.job.event_wait(handle, future.jobid(), "clean")', "",
             "test_executor", "api.run_in_executor"),
+    ]),
+    Kind("Race that one process nearly always loses", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CHANCE), [
         Bug("hosts_after_submit", "api.py", 'flux.job.event_wait(handle, job, "alloc")', "",
             "test_hosts", "FileNotFoundError"),
         Bug("output_after_submit", "api.py", "wait_for_shell(handle, job)\n    return", "return",

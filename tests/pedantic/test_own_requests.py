@@ -7,7 +7,6 @@ import os
 import pytest
 
 import pytest_flux
-from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.protocol.fluid import kvs_key
 from tests.plugin.examples import ROOT, write_snippets, write_starter
 
@@ -105,13 +104,13 @@ def test_unrelated_failure_in_the_manual(pytester, page):
         assert text not in result.stdout.str()
 
 
-def test_own_list_relies_on_no_leniency_of_recovery(tmp_path):
+def test_only_the_fixture_lists_other_users_in_a_recovery(engine, monkeypatch, tmp_path):
+    monkeypatch.setenv("PATH", engine.environ()["PATH"])
     with pytest_flux.start(broker="embedded", statedir=tmp_path) as first:
         job = first.submit(["true"])
         job.wait()
         key = kvs_key(job.id, "eventlog")
         first.kvs.put(key, first.kvs.get_text(key).replace(f'"userid":{os.getuid()}', f'"userid":{os.getuid() + 1}'))
-    with pytest_flux.start(broker="embedded", recovery=tmp_path) as second:
-        with own_requests():
-            assert second.client.jobs.list(constraint={"userid": [os.getuid()]})
-        assert "`flux jobs -A`" not in second.log
+    with pytest_flux.start(broker=str(engine), recovery=tmp_path) as second:
+        assert [each.id for each in second.jobs] == [job.id]
+        assert second.run("flux jobs -an", check=True).stdout == ""
