@@ -115,8 +115,8 @@ class Router:
                 self._serve(service, message)
             else:
                 self._refuse_unknown(message)
-        elif self.broker_of(nodeid) != nodeid and "-shell-" in (message.topic or "").partition(".")[0]:
-            # Rank 0 runs the job shells of fake nodes, and so has their services.
+        elif self.broker_of(nodeid) != nodeid and self._is_for_process(message):
+            # Rank 0 runs the job shells and other processes of fake nodes, and so has their services.
             if service is not None and self.rank == 0:
                 self._serve(service, message)
             else:
@@ -128,6 +128,12 @@ class Router:
                 self._forward(peer, message)
             else:
                 self.refuse(message, errno.EHOSTUNREACH)
+
+    def _is_for_process(self, message: Message) -> bool:
+        name = (message.topic or "").partition(".")[0]
+        if name == "rexec":
+            return not self.condensed_size and message.nodeid not in self.powered_off
+        return "-shell-" in name
 
     def _serve(self, service: Receiver, message: Message) -> None:
         if self.on_request is not None and self.on_request(message):

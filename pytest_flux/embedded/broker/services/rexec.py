@@ -55,7 +55,7 @@ class RexecService(Service):
         self._is_closing = False
         self._processes: list[RemoteProcess] = []
         self._done: Callable[[], None] | None = None
-        if router.condensed_size:
+        if router.has_fake_nodes:
             router.on_power_off.append(self._end_on_lost_nodes)
 
     def receive(self, message: Any) -> None:  # noqa: ANN401
@@ -258,7 +258,7 @@ class RexecService(Service):
                 process.waiter = None
 
     def _end_on_lost_nodes(self) -> None:
-        """In a condensed instance, act as if the brokers of the lost nodes had died."""
+        """Act as if the brokers of the lost fake nodes had died."""
         for process in [each for each in self._processes if each.nodeid and each.nodeid in self.router.powered_off]:
             for request in (process.listener, process.waiter):
                 if request is not None:

@@ -21,6 +21,7 @@ from pytest_flux.embedded.commands.argument_values import integer, positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, naming, reason
 from pytest_flux.embedded.commands.stdio import MAX_READ, Stdin, outlive_readers, write_to
+from pytest_flux.environment.fake_node import node_environ
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import decode_idset, encode_idset
@@ -29,6 +30,7 @@ from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.protocol.options import Option, parse_integer
 from pytest_flux.protocol.release_features import STDIN_CREDITS
+from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.rexec import FLAG_WAITABLE
 from pytest_flux.protocol.wait_status import exit_code, signal_text
 from pytest_flux.reactor.reactor import Reactor
@@ -73,23 +75,22 @@ class ExecSession:
         self._flow_control = flow == "on" and not version_without(self._flux, STDIN_CREDITS)
         self._stdin: Stdin | None = None if options.has("noinput") else Stdin(self._reactor, self._forward)
 
-    def start(self, ranks: list[int], command: dict[str, Any] | None, target: int | str | None) -> None:
-        """Start the processes, or attach to running ones."""
+    def start(self, ranks: list[int], commands: dict[int, dict[str, Any]], target: int | str | None) -> None:
+        """Start the command of each rank, or attach to running processes."""
         self._target = target
         if isinstance(target, str):
             self._name = f"label {target}"
         elif target is not None:
             self._name = f"pid {target}"
-        elif command is not None:
-            self._name = command["cmdline"][0]
+        else:
+            self._name = commands[ranks[0]]["cmdline"][0]
         self._tell(f"Starting {self._name} on {_bracketed(ranks)}")
         for rank in ranks:
             if target is not None:
                 process = RemoteProcess.attach(self._flux, rank, target, service=self._service)
             else:
-                assert command is not None
                 process = RemoteProcess.start(
-                    self._flux, rank, command, service=self._service, flow_control=self._flow_control
+                    self._flux, rank, commands[rank], service=self._service, flow_control=self._flow_control
                 )
             process.rpc.then(self._follow)
             self._processes[rank] = process
@@ -253,7 +254,8 @@ def execute(options: Options, context: Context) -> int:
         if command is not None:
             _complete(flux, command, with_imp=options.has("with-imp"))
         service = "rexec"
-        available: Sequence[int] = range(flux.size)
+        fake_hosts = {} if options.has("jobid") else _fake_hosts(flux)
+        available: Sequence[int] = range(max(flux.size, len(fake_hosts)))
         if options.has("jobid"):
             from pytest_flux.embedded.commands.jobs.tasks import find_shells
 
@@ -263,14 +265,32 @@ def execute(options: Options, context: Context) -> int:
         if isinstance(target, int) and len(ranks) > 1:
             raise CommandError("--attach by pid requires a single target rank (use --rank)")
         service = options.get("service") or service
+        commands = {} if command is None else {rank: _on_node(command, rank, fake_hosts) for rank in ranks}
         if options.has("bg"):
-            assert command is not None
-            return _run_in_background(flux, context, ranks, command, service, waitable=options.has("waitable"))
+            return _run_in_background(flux, context, commands, service, waitable=options.has("waitable"))
 
         outlive_readers()
         session = ExecSession(flux, context, options, service, started)
-        session.start(ranks, command, target)
+        session.start(ranks, commands, target)
         return session.run()
+
+
+def _fake_hosts(flux: Flux) -> dict[int, str]:
+    """The name of each fake node, by rank. On the site that they stand for, each of them has a broker."""
+    try:
+        if "fake-resources" not in flux.rpc("config.get").get():
+            return {}
+        resources = ResourceSet.decode(flux.rpc("resource.status", nodeid=0).get()["R"])
+    except FluxError:
+        # The resource module may have been removed.
+        return {}
+    return {rank: node.hostname for rank, node in resources.nodes.items()}
+
+
+def _on_node(command: dict[str, Any], rank: int, fake_hosts: dict[int, str]) -> dict[str, Any]:
+    if rank not in fake_hosts:
+        return command
+    return {**command, "env": node_environ(fake_hosts[rank], rank, command["env"], adds_hostname=False)}
 
 
 def _check(options: Options, context: Context) -> int | str | None:
@@ -354,16 +374,16 @@ def select_ranks(size: int, include: str, exclude: str | None) -> list[int]:
 
 
 def _run_in_background(
-    flux: Flux, context: Context, ranks: list[int], command: dict[str, Any], service: str, *, waitable: bool
+    flux: Flux, context: Context, commands: dict[int, dict[str, Any]], service: str, *, waitable: bool
 ) -> int:
-    request = {"cmd": command, "flags": FLAG_WAITABLE if waitable else 0, "local_flags": 0}
+    request = {"flags": FLAG_WAITABLE if waitable else 0, "local_flags": 0}
     status = 0
-    for rpc in [flux.rpc(f"{service}.exec", request, nodeid=rank) for rank in ranks]:
+    for rpc in [flux.rpc(f"{service}.exec", {"cmd": cmd, **request}, nodeid=rank) for rank, cmd in commands.items()]:
         try:
             print(f"{rpc.nodeid}: {rpc.get()['pid']}")
         except FluxError as error:
             sys.stdout.flush()
-            context.log(f"Error: rank {rpc.nodeid}: {command['cmdline'][0]}: {reason(error)}")
+            context.log(f"Error: rank {rpc.nodeid}: {commands[rpc.nodeid]['cmdline'][0]}: {reason(error)}")
             status = 1
     return status
 
