@@ -14,6 +14,8 @@ from __future__ import annotations
 import base64
 import json
 import warnings
+from collections.abc import Iterator
+from contextlib import suppress
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any
 
@@ -25,6 +27,7 @@ from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
+    from pytest_flux.simtime.patching.replacements import Place
 
 VARIABLE = "PYTEST_FLUX_SUBMITTER"
 ATTRIBUTE = "pytest-flux-submitter"
@@ -53,6 +56,20 @@ class Submitter:
         if not isinstance(system, dict):
             return jobspec
         return {**jobspec, "attributes": {**attributes, "system": {**system, ATTRIBUTE: self.current}}}
+
+    def binding_places(self, module: Any) -> Iterator[Place]:  # noqa: ANN401 - of flux-python
+        """The patch of ``flux.job.submit`` that marks jobspecs. Each way to submit one encodes it there."""
+        encode = module._convert_jobspec_arg_to_string
+
+        def encode_with_mark(jobspec: object) -> object:
+            encoded = encode(jobspec)
+            # A signed or invalid jobspec is passed on as it is.
+            with suppress(ValueError):
+                if isinstance(decoded := json.loads(encoded), dict):
+                    return json.dumps(self.with_mark(decoded))
+            return encoded
+
+        yield module, "_convert_jobspec_arg_to_string", encode_with_mark
 
 
 class OwnJobs:

@@ -1,8 +1,8 @@
 """In an instance from ``--flux-uri`` or ``--flux-attach``, cancel the jobs that a test or fixture leaves behind.
 
 The instance also runs the user's real jobs, so only a mark proves that a job is ours (``history/own_jobs.py``). Each
-test and each wide fixture has one. It is in ``os.environ`` even outside ``environ()``, because with ``--flux-attach``
-any code can submit through the inherited ``FLUX_URI``.
+test and each wide fixture has one. It is in ``os.environ`` even outside ``environ()``, because a fixture's block may
+span several tests, and without isolation any code can submit through the inherited ``FLUX_URI``.
 
 A mark expires when its jobs would end in an instance of our own: with the test or the wide fixture, or with the
 ``restore=False`` instance that either has used. All other marks expire with the run, which also covers Ctrl-C, and
@@ -11,7 +11,6 @@ the workers of pytest-xdist that have crashed.
 
 from __future__ import annotations
 
-import json
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -38,7 +37,6 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.plugin.instances.sharing.held import Held
-    from pytest_flux.simtime.patching.replacements import Place
 
 _NAME = "flux-attached-jobs"
 _TIMEOUT = 10.0
@@ -114,7 +112,7 @@ class AttachedJobs:
         self._of_steps: dict[Held, set[str]] = {}
         # A program may still submit with an expired mark, so these are never forgotten.
         self._expired: set[str] = set()
-        self._bindings = Replacements({"flux.job.submit": self._binding_places}, keeps_patches=True)
+        self._bindings = Replacements({"flux.job.submit": self._submitter.binding_places}, keeps_patches=True)
         self._bindings.apply()
         self._switch()
         # Unlike a hook, this also runs if a conftest cannot be imported.
@@ -131,20 +129,6 @@ class AttachedJobs:
     def _switch(self) -> None:
         self._submitter.current = next(reversed(self._of_fixtures.values()), self._of_test)
         environ_changes.assign(VARIABLE, self._submitter.current)
-
-    def _binding_places(self, module: Any) -> Iterator[Place]:  # noqa: ANN401 - of flux-python
-        """A jobspec may lack our environment. All the ways in which the bindings submit one encode it here."""
-        encode = module._convert_jobspec_arg_to_string
-
-        def encode_with_mark(jobspec: object) -> object:
-            encoded = encode(jobspec)
-            # A signed or invalid jobspec is passed on as it is.
-            with suppress(ValueError):
-                if isinstance(decoded := json.loads(encoded), dict):
-                    return json.dumps(self._submitter.with_mark(decoded))
-            return encoded
-
-        yield module, "_convert_jobspec_arg_to_string", encode_with_mark
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node: Any) -> None:  # noqa: ANN401 - of pytest-xdist

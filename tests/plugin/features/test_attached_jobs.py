@@ -63,7 +63,7 @@ def test_jobs_end_with_their_test(run, existing, scope):
         def test_later(flux_instance):
             assert active() == ["other-pytest", "production", "terminal", "unknown"]
     """
-    run(source, "--flux-attach", f"--flux-scope={scope}").assert_outcomes(passed=2)
+    run(source, "--flux-attach", "-oflux_isolate=false", f"--flux-scope={scope}").assert_outcomes(passed=2)
     assert active(existing) == ["other-pytest", "production", "terminal", "unknown"]
 
 
@@ -125,7 +125,27 @@ def test_jobs_of_fixtures_and_steps_end_with_them(run, pytester, existing):
         def test_later(flux_instance):
             assert active() == ["conftest", "plain", "production"]
     """
-    run(source, "--flux-attach").assert_outcomes(passed=6)
+    run(source, "--flux-attach", "-oflux_isolate=false").assert_outcomes(passed=6)
+    assert active(existing) == ["production"]
+
+
+def test_a_block_that_spans_tests_marks_the_jobs_of_each(run, existing):
+    source = """
+        import pytest
+        from support import *
+
+        @pytest.fixture(scope="module")
+        def inside(flux_instance):
+            with flux_instance.environ():
+                submit("server")
+                yield
+
+        @pytest.mark.parametrize("turn", range(2))
+        def test_it(inside, turn):
+            assert active() == ["production", "server"]
+            submit("test")
+    """
+    run(source, f"--flux-uri={existing.uri}", "--flux-scope=session").assert_outcomes(passed=2)
     assert active(existing) == ["production"]
 
 
