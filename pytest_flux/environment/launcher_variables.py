@@ -1,7 +1,8 @@
 """Hide the variables of an MPI launcher that has started this process, as `flux start` does from its programs.
 
 With them, the tasks of an MPI job look for the launcher's server instead of Flux's, and fail or hang. They must stay
-in ``os.environ``, because MPI in this process aborts without them.
+in ``os.environ``, because MPI in this process aborts without them. So the tested code passes them on to its jobs.
+Inside ``environ()``, each one therefore has a *flag*, a variable with the same value, by which job shells remove it.
 """
 
 from __future__ import annotations
@@ -10,12 +11,13 @@ from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Iterable, Mapping, MutableMapping
 
 _PREFIXES = ("PMI_", "PMIX_", "PALS_")
 _OF_A_TASK = ("PMI_FD", "PMI_ID", "PMI_RANK", "PMIX_NAMESPACE", "PMIX_RANK", "PALS_APID", "PALS_RANKID")
 # A site's module points this at Slurm's library, with which Intel MPI aborts in a Flux job.
 _INTEL_LIBRARY = "I_MPI_PMI_LIBRARY"
+_FLAG = "PYTEST_FLUX_OF_LAUNCHER_"
 _inherited: dict[str, str] = {}
 
 
@@ -54,7 +56,28 @@ def forget(names: Iterable[str]) -> None:
 
 def without_inherited(environ: Mapping[str, str]) -> dict[str, str]:
     """Return ``environ`` without the launcher's values. Those that a test has added or changed stay."""
-    return {name: value for name, value in environ.items() if name not in _inherited or _inherited[name] != value}
+    hidden = _inherited | _flags_for(_inherited)
+    return {name: value for name, value in environ.items() if name not in hidden or hidden[name] != value}
+
+
+def with_flags(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return ``environ`` with a flag for each of the launcher's values in it."""
+    return {**environ, **_flags_for(environ)}
+
+
+def _flags_for(environ: Mapping[str, str]) -> dict[str, str]:
+    return {f"{_FLAG}{name}": value for name, value in _inherited.items() if environ.get(name) == value}
+
+
+def remove_flagged(environ: MutableMapping[str, str]) -> None:
+    """Remove the flags from a job's environment, and their variables unless the submitter has changed those.
+
+    ``embedded/libexec/shell-rc/launcher-variables.lua`` does the same in flux-core's job shell.
+    """
+    for flag in [name for name in environ if name.startswith(_FLAG)]:
+        name = flag.removeprefix(_FLAG)
+        if environ.pop(flag) == environ.get(name):
+            del environ[name]
 
 
 def without_copied(environ: Mapping[str, str]) -> Mapping[str, str]:

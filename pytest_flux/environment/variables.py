@@ -41,6 +41,7 @@ INTERNAL = {
         "PYTEST_FLUX_SUBMITTER": "Marks the jobs of this test in an instance that others use too.",
         "PYTEST_FLUX_STARTED_BY": "The test or fixture that started a process, so that its teardown can end it.",
         "PYTEST_FLUX_RUN_*": "Marks the descendants of one call of ``run()``, so that its timeout can kill them.",
+        "PYTEST_FLUX_OF_LAUNCHER_*": "A value of the MPI launcher that has started pytest, which job shells remove.",
         "PYTEST_FLUX_STAND_INS": "A file that lists the stand-ins, for jobs whose environment is older than those.",
         "PYTEST_FLUX_STAND_INS_OF": "In a shared instance, the test or fixture whose stand-ins a job gets.",
         "PYTEST_FLUX_SPOOL": "The directory in which nested instances record their jobs.",

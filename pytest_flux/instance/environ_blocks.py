@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux import _host, bindings
 from pytest_flux.environment import dead_uri, environ_changes
+from pytest_flux.environment.launcher_variables import with_flags
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.environment.site_environ import HOSTS_FILE
 from pytest_flux.instance.process_pools import note_restart, watching_pools
@@ -103,7 +104,7 @@ class _Blocks:
         lifecycle.run.variables()
         with ExitStack() as stack:
             with self._lock:
-                before, inside = dict(os.environ), make_environ()
+                before, inside = dict(os.environ), with_flags(make_environ())
                 block = _Block(lifecycle, before, inside)
                 block.make_environ = make_environ
                 stack.callback(self._forget, block)

@@ -36,6 +36,9 @@ def test_only_inherited_values_are_hidden(engine, monkeypatch):
         with flux.environ():
             assert watched(os.environ) == LAUNCHER | KEPT
             assert watched(flux.run(["env"], env=dict(os.environ)).stdout) == KEPT
+            of_task = subprocess.check_output(["flux", "run", "--env=PALS_APID=mine", "env"], text=True)
+            assert (watched(of_task), "OF_LAUNCHER" in of_task) == (KEPT | {"PALS_APID": "mine"}, False)
+            assert watched(flux.submit(["env"], env={"PMI_ID": "7"}).output(text=True).stdout)["PMI_ID"] == "7"
 
 
 @pytest.mark.parametrize(

@@ -40,6 +40,7 @@ from pytest_flux.embedded.broker.exec.task_command import with_path_stand_in
 from pytest_flux.embedded.broker.resource import discovery
 from pytest_flux.environment import following, scratch, topology
 from pytest_flux.environment.fake_node import CONDENSED_HOSTS, node_environ
+from pytest_flux.environment.launcher_variables import remove_flagged
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.environment.login_shell import lmod_hook
 from pytest_flux.feature_support import clock_socket
@@ -318,6 +319,7 @@ def job_environ(
     command = jobspec["tasks"][0].get("command")
     environ = with_clock(with_our_flux(environ, attributes.get("rundir") or "", command), os.environ)
     environ.pop("FLUX_PROXY_REMOTE", None)
+    remove_flagged(environ)
     log_out(environ)
     topology.withdraw(environ)
     environ = topology.variables_in(os.environ) | environ
