@@ -336,12 +336,12 @@ class Sequence:
             self.check_run()
 
     def check_run(self):
-        listed = list(self.flux.jobs)
-        if self.has_clock:
-            # Saved jobs are told from new ones by their time, which is ambiguous here.
-            saved = [job.handle for job in self.jobs if not job.is_lost and job not in self.run.jobs]
-            listed = [job for job in listed if job not in saved]
-        assert listed == [job.handle for job in self.run.jobs]
+        earlier = [job for job in self.jobs if not job.is_lost and job not in self.run.jobs]
+        # Only a job of this run is certain to stay listed after a purge.
+        purged = [job.handle for job in earlier if job.is_purged]
+        saved = [(job.handle, True) for job in earlier if not job.is_purged]
+        listed = [(job, job.is_saved) for job in self.flux.jobs if job not in purged]
+        assert listed == saved + [(job.handle, False) for job in self.run.jobs]
         assert list(self.flux.resources["drain"]) == (["2"] if self.is_drained else [])
         if self.is_embedded:
             assert len(self.flux.rejections) == self.run.rejections

@@ -48,9 +48,9 @@ def test_results_compare_with_codes_and_names(flux):
         failed.result().check()
 
 
-def test_output_of_a_job_that_wrote_to_a_file_is_empty(flux, tmp_path):
+def test_output_of_a_job_that_wrote_to_a_file_can_be_left_out(flux, tmp_path):
     job = flux.submit(["echo", "hello"], output=tmp_path / "out")
-    assert job.output(text=True).stdout == ""
+    assert job.output(text=True, files=False).stdout == ""
     assert (tmp_path / "out").read_text() == "hello\n"
 
 

@@ -18,7 +18,7 @@ def test_a_marker_allows_a_rejection(flux_instance):
 def test_a_strict_check_names_the_line(flux_instance, tmp_path):
     flux_instance.run("flux batch -n1", input="#!/bin/bash\ncp missing.dat copy\ntrue\n", cwd=tmp_path, check=True)
     [batch] = flux_instance.wait_all()
-    batch.check()
+    batch.check(strict=False)
     batch.check(strict=True, ignore="missing.dat")
     with pytest.raises(JobFailed, match="line 2"):
         batch.check(strict=True)
