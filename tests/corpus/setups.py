@@ -65,7 +65,6 @@ class Escape(NamedTuple):
 EXCEPTIONS = {
     "copy_fails_in_inline_shell": Escape(NOTICE, "such a shell cannot be watched, and correct scripts have them too"),
     "copy_fails_before_pipe": Escape(MISSED, "as for `set -e`, only the last command of a pipeline counts"),
-    "copy_fails_without_strict": Escape(MISSED, "the test does not ask for strict=True"),
     "poll_always_fails_without_filter": Escape(MISSED, "correct tools probe too, so the filter is opt-in"),
     "job_of_fixture_fails": Escape(NOTICE, "a correct test may assert that it has submitted no job itself"),
     "marker_misses_fixture": Escape(NOTICE, "the marker of a module may be meant for its other tests"),
