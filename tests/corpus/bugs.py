@@ -116,7 +116,7 @@ KINDS = [
         Bug("output_after_submit_in_real_time", "api.py", "wait_for_shell(handle, job)\n    return", "return",
             "test_output_in_real_time", "FileNotFoundError"),
     ]),
-    Kind("Relying on what only the embedded broker allows", Row(NOTICE, CAUGHT, NOTICE, NOTICE, CAUGHT), [
+    Kind("Falling into one of flux-core's pitfalls", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CAUGHT), [
         Bug("removed_command", "commands.py", '"cancel", job', '"job", "cancel", job',
             "test_cancel", "CalledProcessError"),
         Bug("iso_begin_time", "commands.py", "%d %H", "%dT%H", "test_begin_time", "localtime"),
@@ -130,7 +130,7 @@ KINDS = [
         Bug("wait_trusted_in_outage", "commands.py", 'wait(done.stdout.strip()) == "COMPLETED"',
             "done.returncode == 0", "test_outage_while_waiting", r"jobs\[0\].status"),
     ]),
-    Kind("Option that the site's ``flux-version`` lacks", Row(NOTICE, CAUGHT, NOTICE, NOTICE, CANNOT_RUN), [
+    Kind("Option that the site's ``flux-version`` lacks", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
         Bug("option_too_new", "commands.py", "afterok", "afterstart", "test_plot", "CalledProcessError"),
     ]),
     Kind("Script: the shell's own error, failed or abandoned step", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
@@ -156,17 +156,17 @@ KINDS = [
         Bug("copy_fails_before_pipe", "job.sh", "cp energy.txt saved.txt", "cat energy.dat | tee saved.txt",
             "test_script_strictly", ""),
     ]),
-    Kind("Script: here-document that never ends", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
+    Kind("Script: here-document that never ends", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
         Bug("indented_end_marker", "job.sh", "\nEOF\n", "\n  EOF\n", "test_script", "here-document"),
     ]),
     Kind("Script: step with the time limit of its batch job", Row(NOTICE, CAUGHT, NOTICE, CAUGHT, CANNOT_RUN), [
         Bug("step_as_long_as_job", "job.sh", "--time-limit=150m", "--time-limit=3h", "test_script",
             "remaining instance lifetime"),
     ]),
-    Kind("Job whose working directory does not exist", Row(NOTICE, NOTICE, NOTICE, NOTICE, MISSED), [
+    Kind("Job whose working directory does not exist", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, MISSED), [
         Bug("directory_not_created", "commands.py", "os.makedirs(directory)", "", "test_convert", "ran-in-tmp"),
     ]),
-    Kind("Job that runs the real program instead of its stand-in", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
+    Kind("Job that runs the real program instead of its stand-in", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
         Bug("program_called_by_path", "commands.py", '"gzip"', '"/bin/gzip"', "test_compress", "stand-in-bypassed"),
     ]),
     Kind("Time limit too short, in a tool that copies ``os.environ``",
@@ -174,18 +174,16 @@ KINDS = [
         Bug("seconds_for_minutes_with_copied_environment", "commands.py", "--time-limit=45m", "--time-limit=45s",
             "test_archive", "assert archiver.archive"),
     ]),
-    Kind("Test whose planned fault never happens", Row(NOTICE, NOTICE, NOTICE, NOTICE, CANNOT_RUN), [
+    Kind("Test whose planned fault never happens", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
         Bug("fault_after_the_job", "checks.py", 'job=1, at="20m"', 'job=1, at="20h"',
             "test_node_failure", "missed-fault"),
     ]),
-    Kind("Test that checks less because a fixture has a wide scope", Row(NOTICE, NOTICE, NOTICE, NOTICE, NOTICE), [
+    Kind("Test that overlooks the job of a fixture with a wide scope", Row(NOTICE, NOTICE, NOTICE, NOTICE, NOTICE), [
         Bug("job_of_fixture_fails", "commands.py", "--cc=1-2", "--cc=0-1", "test_sweep", "fixture-jobs-omitted"),
+    ]),
+    Kind("Test whose marker does not reach its instance", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CAUGHT), [
         Bug("marker_misses_fixture", "checks.py", "fixture\ndef cluster", 'fixture(scope="module")\ndef cluster',
             "test_count_nodes", "marker-ignored"),
-    ]),
-    Kind("Test that forgets ``environ()``, away from a cluster", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CAUGHT), [
-        Bug("environ_forgotten", "checks.py", "    with flux_instance.environ():\n        commands.log",
-            "    commands.log", "test_log", r"FileNotFoundError|CalledProcessError|environ\(\)"),
     ]),
     Kind("Error that a fallback hides, with ``error:command-failed``",
          Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [

@@ -67,7 +67,6 @@ EXCEPTIONS = {
     "copy_fails_before_pipe": Escape(MISSED, "as for `set -e`, only the last command of a pipeline counts"),
     "poll_always_fails_without_filter": Escape(MISSED, "correct tools probe too, so the filter is opt-in"),
     "job_of_fixture_fails": Escape(NOTICE, "a correct test may assert that it has submitted no job itself"),
-    "marker_misses_fixture": Escape(NOTICE, "the marker of a module may be meant for its other tests"),
     "misspelled_shell_option": Escape(MISSED, "flux-core also ignores unknown shell options"),
     "misspelled_directive": Escape(MISSED, "flux-core also takes the line for a comment"),
     "server_on_localhost": Escape(MISSED, "fake nodes share one network"),

@@ -1,6 +1,5 @@
 """The tool's tests. The name of this file keeps our own suite from collecting them."""
 
-import os
 import time
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -47,12 +46,8 @@ def test_convert(flux, tmp_path):
     assert call.env.get("THREADS") == "4"
 
 
-def test_log(flux_instance, tmp_path, monkeypatch):
-    if "FLUX_URI" not in os.environ:
-        # Without environ(), an installed `flux` would submit to the system instance of this machine.
-        monkeypatch.setenv("FLUX_URI", f"local://{tmp_path}/absent")
-    with flux_instance.environ():
-        commands.log("started")
+def test_log(flux_instance):
+    commands.log("started")
 
 
 @pytest.mark.flux(personality="job")
