@@ -27,6 +27,7 @@ SUITE = """
     def test_leaves_things(size):
         assert size == "2"
         flux("kvs put key=1; flux run --job-name=earlier false; flux cancel $(flux submit sleep 100)")
+        flux("run --env=FLUX_SHELL_RC_PATH=/ignored true")
 
     @pytest.mark.flux(size=1)
     def test_own_instance(flux_instance):

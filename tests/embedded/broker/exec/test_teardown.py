@@ -1,23 +1,21 @@
 """A cancelled job waits 25 s for the background processes of its tasks. The end of a test must not."""
 
-import time
-
 import pytest
 
 import pytest_flux
 
 pytestmark = pytest.mark.slow
 
-LEAVES_A_PROCESS = "id=$(flux submit -N2 sh -c '(while kill -0 $$; do :; done; echo up; sleep 1000) &')"
-SCRIPT = f"{LEAVES_A_PROCESS}; flux job wait-event -Wq -p output -c2 -m stream=stdout $id data"
+TASK = '(trap "touch ended.$FLUX_TASK_RANK" TERM; while kill -0 $$; do :; done; echo up; sleep 1000 & wait) &'
+SCRIPT = f"id=$(flux submit -N2 sh -c '{TASK}'); flux job wait-event -Wq -p output -c2 -m stream=stdout $id data"
 
 
 @pytest.mark.parametrize("last_command", ["true", "flux cancel $id"])
-def test_an_instance_stops_promptly(last_command):
+def test_the_end_of_an_instance_terminates_them(tmp_path, last_command):
     with pytest_flux.start(2, broker="embedded") as flux:
-        flux.run(f"{SCRIPT}; {last_command}", check=True)
-        began = time.monotonic()
-    assert time.monotonic() - began < 15
+        flux.run(f"{SCRIPT}; {last_command}", cwd=tmp_path, check=True)
+        assert not list(tmp_path.iterdir())
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["ended.0", "ended.1"]
 
 
 def test_a_shared_instance_is_restored(pytester, run_pytest):
