@@ -32,6 +32,7 @@ INTERNAL = {
         "PYTEST_FLUX_CORES": 'The number of cores per rank, read at startup with ``personality="job"``.',
         "PYTEST_FLUX_NAMED_NODES": "The resources that have the names of ``hosts=``, read at startup.",
         "PYTEST_FLUX_DATABASE": "The database that an rc script of a real broker makes private.",
+        "PYTEST_FLUX_SHELL_INITRC": "The installed script that real job shells run after ours.",
         "PYTEST_FLUX_RENDEZVOUS": "Tells the workers of ``--flux-workers`` how to reach the controller.",
         "PYTEST_FLUX_INHERITED_URI": "Tells pytest-xdist's workers the address that ``flux_isolate`` has hidden.",
         "PYTEST_FLUX_COVER_SELF": "Lets coverage measure our commands and brokers, for the package's own tests.",

@@ -283,9 +283,11 @@ CODES = {
     ),
     "ran-in-tmp": Code(
         MISTAKE,
-        "jobs that ran in /tmp",
-        "A job could not enter its working directory, so Flux ran it in ``/tmp``, where it may have changed other "
-        "files. On real brokers, only ``check()`` notices this.",
+        "jobs without a working directory",
+        "A job could not enter its working directory. A cluster would run it in ``/tmp``, among other files. Here "
+        "it gets an empty directory, which is removed when the job ends. On real brokers, a job that clears its "
+        "environment is reported only by ``check()``. If the instance is nested or attached, or has its own "
+        "``conf.shell_initrc``, such a job does run in ``/tmp``.",
     ),
     "write-refused": Code(
         NOTICE,

@@ -19,6 +19,7 @@ from pytest_flux.launcher.engine import find_engine, system_sockets
 from pytest_flux.launcher.named_directories import with_kept_directories
 from pytest_flux.launcher.requirements import falls_back
 from pytest_flux.launcher.saved_state import is_restart
+from pytest_flux.launcher.shell_initrc import with_our_initrc
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.record import NamedTuple
@@ -116,6 +117,7 @@ def prepare(
     discovers = settings.personality == "full" or (settings.personality == "job" and spec.has_counts)
     if discovers:
         spec = spec._replace(wants_named_nodes=spec.hosts is not None, wants_saved_nodes=is_restart(spec))
+    spec = with_our_initrc(spec, environ)
     if trace:
         spec = spec._replace(verbose=2)
     if settings.rundir is not None:

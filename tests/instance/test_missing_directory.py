@@ -58,3 +58,33 @@ def test_flux_exec(precious):
         done = flux.run(["flux", "exec", "--dir=/no/such/directory", "sh", "-c", f"rm -f {precious.name}; ls -A"])
     assert (done.returncode, done.stdout) == (0, "")
     assert precious.exists()
+
+
+def test_job_with_a_cleared_environment(flux, precious):
+    flux.submit(["/bin/rm", "-f", precious.name], cwd="/no/such/directory", environment={}).wait()
+    assert precious.exists()
+
+
+@pytest.mark.system_flux
+def test_installed_scripts_of_the_job_shell_still_run(system_flux):
+    with pytest_flux.start(broker=system_flux) as flux:
+        log = flux.run("flux run -o verbose=2 true", check=True).stderr
+    assert "/etc/flux/shell/lua.d/" in log
+
+
+def test_test_fails(pytester, run_pytest, engine):
+    pytester.makepyfile(
+        """
+        import pytest
+
+        def test_wrong(flux_instance):
+            flux_instance.run("flux run --cwd=/never-created true", check=True)
+
+        @pytest.mark.flux(findings="ignore:ran-in-tmp")
+        def test_on_purpose(flux_instance):
+            flux_instance.submit(["true"], cwd="/never-created").check()
+        """
+    )
+    result = run_pytest(f"--flux-broker={engine}")
+    result.assert_outcomes(failed=1, passed=1)
+    result.stdout.fnmatch_lines(["*could not enter /never-created*"])

@@ -36,7 +36,8 @@ def test_our_flux_is_on_path(directory, options):
     assert "embedded" in "".join(version)
     assert Path(rundir).resolve().is_relative_to(directory.resolve())
     assert not Path(command).parent.parent.exists()
-    assert os.listdir(directory) == []
+    # Only the empty directory that -Srundir names is kept.
+    assert [path.name for path in directory.rglob("*")] == (["run"] if "-Srundir=run" in options else [])
 
 
 @pytest.mark.slow

@@ -76,7 +76,7 @@ def _is_our_file(path: str) -> bool:
 
 
 def _copies_environments(path: str) -> bool:
-    return _is_our_file(path) or os.path.basename(path) in ("subprocess.py", "base_subprocess.py")
+    return _is_our_file(path) or path.endswith("subprocess.py")
 
 
 def lacks_bindings(error: BaseException) -> bool:

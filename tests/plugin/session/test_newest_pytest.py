@@ -122,6 +122,22 @@ def test_changes_to_a_report(pytester):
 
 
 @pytest.mark.slow
+def test_remove_variables(pytester):
+    source = """
+        def test_func(word="".join("ab")):
+            other = word * 2
+            raise ValueError
+    """
+    _, report, _ = pytester.inline_runsource(source, "--showlocals").getreports("pytest_runtest_logreport")
+    assert "'abab'" in report.longreprtext
+    private.remove_variables(report, locals_in=lambda _: True, arguments_in=lambda _: False)
+    assert "'abab'" not in report.longreprtext
+    assert "word = 'ab'" in report.longreprtext
+    private.remove_variables(report, locals_in=lambda _: True, arguments_in=lambda _: True)
+    assert "word = 'ab'" not in report.longreprtext
+
+
+@pytest.mark.slow
 def test_doctest_globals(pytester):
     [item], _ = pytester.inline_genitems(pytester.maketxtfile(">>> pass"))
     assert private.doctest_globals(item)["__name__"] == "__main__"

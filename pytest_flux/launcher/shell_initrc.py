@@ -1,0 +1,29 @@
+"""Make the job shells of real brokers run ``missing-directory.lua``, even for a job that has cleared its environment.
+
+Other jobs, including those of nested and attached instances, find that script through ``FLUX_SHELL_RC_PATH``.
+"""
+
+from __future__ import annotations
+
+from pytest_flux.launcher.broker_options import all_attributes
+from pytest_flux.launcher.engine import EMBEDDED_BROKER, find_engine
+from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.system.unpatched import os
+
+_ATTRIBUTE = "conf.shell_initrc"
+_SCRIPT = os.path.join(os.path.dirname(EMBEDDED_BROKER), "shell-initrc.lua")
+
+
+def with_our_initrc(spec: LaunchSpec, environ: dict[str, str]) -> LaunchSpec:
+    """Put our script before the installed one, and name that in ``environ``. A script of the user is left alone."""
+    try:
+        prefix = find_engine(spec.broker, environ, dry_run=True).prefix(environ)
+    except LaunchError:
+        # The launch reports a missing broker.
+        return spec
+    # If the prefix is /usr, the configuration is in /etc, not in /usr/etc.
+    installed = f"{'' if prefix == '/usr' else prefix}/etc/flux/shell/initrc.lua"
+    if not prefix or not os.path.isfile(installed) or _ATTRIBUTE in all_attributes(spec):
+        return spec
+    environ["PYTEST_FLUX_SHELL_INITRC"] = installed
+    return spec._replace(setattrs=(f"{_ATTRIBUTE}={_SCRIPT}", *spec.setattrs))
