@@ -22,7 +22,7 @@ from pytest_flux.instance.history.summary import Summary
 from pytest_flux.instance.job import Job, JobList, JobLookupError, JobTimeout
 from pytest_flux.instance.log import LogText
 from pytest_flux.instance.other_users.users import OtherUsers
-from pytest_flux.instance.programs.outcome import ProgramKeywords, RankKeywords
+from pytest_flux.instance.programs.outcome import ProgramKeywords, RankKeywords, ReactionKeywords
 from pytest_flux.instance.programs.program import Call, Program
 from pytest_flux.instance.settings import Settings, SettingsError
 from pytest_flux.instance.standalone import start
@@ -96,6 +96,7 @@ __all__ = [
     "ProtocolError",
     "PytestFluxError",
     "RankKeywords",
+    "ReactionKeywords",
     "Rejection",
     "Replay",
     "ReplayedJob",

@@ -60,6 +60,7 @@ PLACES = {
     "ProtocolError": "protocol.errors",
     "PytestFluxError": "protocol.base_error",
     "RankKeywords": "instance.programs.outcome",
+    "ReactionKeywords": "instance.programs.outcome",
     "Rejection": "feature_support.rejection_log",
     "Replay": "traces.result",
     "ReplayedJob": "traces.job",

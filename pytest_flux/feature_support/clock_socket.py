@@ -65,11 +65,18 @@ def start_alarm(seconds: float, *, or_real: bool, watch: bool = False) -> socket
 
 
 def alarm_request(
-    seconds: float, pid: int, environ: Mapping[str, str], *, or_real: bool, watch: bool = False, works: bool = False
+    seconds: float,
+    pid: int,
+    environ: Mapping[str, str],
+    *,
+    or_real: bool,
+    watch: bool = False,
+    works: bool = False,
+    reacts: bool = False,
 ) -> bytes:
     """Return the message with which the process ``pid`` begins to sleep. See ``listener.py`` for the flags."""
     length = "null" if seconds >= _FOREVER else repr(float(seconds))
-    flags = f'"or_real": {or_real}, "watch": {watch}, "works": {works}'.lower()
+    flags = f'"or_real": {or_real}, "watch": {watch}, "works": {works}, "reacts": {reacts}'.lower()
     job, task = _quote(following.job_path(environ).replace("ƒ", "f")), _quote(environ.get("FLUX_TASK_RANK", ""))
     return f'{{"sleep": {length}, "pid": {pid}, {flags}, "job": {job}, "task": {task}}}\n'.encode()
 

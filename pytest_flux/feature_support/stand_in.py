@@ -2,12 +2,16 @@
 
 The test's side is ``instance/programs/``. One of these starts for every task, so it is imported as a top-level module
 and uses only Python's built-in modules. Importing ``os`` and this package would add a third to its run time.
+
+A reaction to a signal is known only once the test has answered, but the test can see the call, and send the signal,
+before that. So the process blocks such signals while it asks.
 """
 
 import _signal  # type: ignore[import-not-found]
 import _socket
 import marshal
 import posix
+import select  # noqa: TID251 - never runs inside pytest
 import sys
 import time  # noqa: TID251 - never runs inside pytest
 
@@ -19,6 +23,9 @@ LINK_SUFFIX = ".stand-in"
 
 RANKS_SUFFIX = ".ranks"
 """Beside each stand-in executable, a file with this suffix lists the ranks that have a behavior of their own."""
+
+SIGNALS_SUFFIX = ".signals"
+"""Beside each stand-in executable, a file with this suffix lists the signals that are known to have a reaction."""
 
 BY_PATH_SUFFIX = ".by-path"
 """The executable of a stand-in for a path has this suffix, so that a search of PATH for the plain name misses it."""
@@ -37,13 +44,24 @@ _SANDBOX_MARKER = "/.pytest-flux-sandbox"
 _MAX_DESCRIPTORS = 16
 _LONGEST_REAL_SLEEP = 86400.0
 _ORPHAN_RECHECK = 0.2
+_LONGEST_DEFERRAL = 2.0
+"""Seconds for which a signal waits for a function that may return a reaction to it, but may also never return."""
 
 _Environ = dict[bytes, bytes] | dict[str, str]
-_Answer = tuple[str, bytes, float, int, bytes, bytes, dict[str, bytes]]
+_Part = tuple[str, bytes, float, int, bytes, bytes, dict[str, bytes], bool]
+"""The run or a reaction: the clock's socket, the request for it, takes, status, stdout, stderr, writes and resume."""
+_Answer = tuple[str, _Part, dict[int, _Part]]
+"""The path of a real program to execute instead, if any; the run; and the reactions by signal."""
 
 
-def main(address: str, argv: list[str], environ: _Environ | None = None) -> int:
-    """Report the call to the test at the socket ``address``, and return the exit code."""
+def main(
+    address: str, argv: list[str], signals: list[int], environ: _Environ | None = None, *, may_react: bool = False
+) -> int:
+    """Report the call to the test at the socket ``address``, and return the exit code.
+
+    ``signals`` are known to have a reaction. With ``may_react``, a function can add others.
+    """
+    mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, signals) - set(signals)
     # Undo Python's handling, so that every signal has the effect that it has on a program written in C.
     if _signal.getsignal(_signal.SIGINT) is _signal.default_int_handler:
         _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
@@ -51,24 +69,24 @@ def main(address: str, argv: list[str], environ: _Environ | None = None) -> int:
     if environ is None:
         environ = _initial_environ()
     try:
-        clock, alarm, seconds, status, stdout, stderr, files = _ask(address, argv, environ)
-        if seconds or clock:
-            _sleep(clock, alarm, seconds)
-        for path, data in files.items():
-            _write(path, data)
-        for stream, data in ((sys.stdout, stdout), (sys.stderr, stderr)):
-            if data and stream is not None:
-                stream.buffer.write(data)
-                stream.flush()
+        real_program, run, reactions = _ask(address, argv, environ, may_react=may_react)
+        wakeup = _catch(list(reactions))
+        _signal.pthread_sigmask(_signal.SIG_SETMASK, mask - set(reactions))
+        if real_program:
+            _signal.signal(_signal.SIGXFSZ, _signal.SIG_DFL)
+            posix.execve(real_program, argv, environ)
+        status = _perform(run, reactions, wakeup) or 0
     except (OSError, EOFError) as error:
         sys.stderr.write(f"{argv[0]} (stand-in from flux_instance.program): {error}\n")
         return CANNOT_RUN
     if status < 0:
+        if -status in reactions:
+            _signal.signal(-status, _signal.SIG_DFL)
         posix.kill(posix.getpid(), -status)
     return status
 
 
-def main_of_link(address: str, argv: list[str]) -> int:
+def main_of_link(address: str, argv: list[str], signals: list[int], *, may_react: bool) -> int:
     """As :func:`main`, but undo the effects of the shell in ``embedded/libexec/stand-in``."""
     import binascii
 
@@ -78,7 +96,8 @@ def main_of_link(address: str, argv: list[str]) -> int:
     except OSError:
         pass
     saved = posix.environ.get(b"PYTEST_FLUX_ENVIRON", b"")
-    return main(address, argv, _parse_environ(binascii.a2b_base64(saved)) if saved else None)
+    environ = _parse_environ(binascii.a2b_base64(saved)) if saved else None
+    return main(address, argv, signals, environ, may_react=may_react)
 
 
 def _parse_environ(data: bytes) -> _Environ:
@@ -94,17 +113,24 @@ def _initial_environ() -> _Environ:
         return posix.environ
 
 
-def _ask(address: str, argv: list[str], environ: _Environ) -> _Answer:
+def _ask(address: str, argv: list[str], environ: _Environ, *, may_react: bool) -> _Answer:
+    clock_path = next((value for name, value in environ.items() if name in _CLOCK_VARIABLE), "")
+    # A virtual clock could jump while a signal is deferred. Nor does it need that: it waits for the answer.
+    defers = may_react and not clock_path
+    mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals() if defers else ())
     stdin = [] if sys.stdin is None else [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, bytes(4))]
     connection, clock = _socket.socket(_socket.AF_UNIX), _socket.socket(_socket.AF_UNIX)
     try:
-        _announce_call(clock, environ)
+        _announce_call(clock, clock_path)
         connection.connect(address)
         connection.sendmsg([b"\0"], stdin)
         connection.sendall(marshal.dumps((argv, posix.getcwd(), environ, posix.getpid(), _own_sandbox())))
         connection.shutdown(_socket.SHUT_WR)
+        if defers and not _wait_for_input([connection.fileno()], _LONGEST_DEFERRAL):
+            _signal.pthread_sigmask(_signal.SIG_SETMASK, mask)
         while (message := connection.recvmsg(1, _socket.CMSG_LEN(4 * _MAX_DESCRIPTORS)))[0] in (WAIT, RESUME):
             if message[0] == WAIT:
+                _signal.pthread_sigmask(_signal.SIG_SETMASK, mask)
                 _wait_with_function(
                     connection, [each for *_, data in message[1] for each in memoryview(data).cast("i")]
                 )
@@ -122,52 +148,126 @@ def _own_sandbox() -> str:
         return ""
 
 
-def _announce_call(clock: _socket.socket, environ: _Environ) -> None:
+def _announce_call(clock: _socket.socket, path: str | bytes) -> None:
     """Keep ``advance()`` from jumping before our sleep has begun, for as long as ``clock`` is open."""
-    path = next((value for name, value in environ.items() if name in _CLOCK_VARIABLE), "")
     if path and not clock.connect_ex(path):
         clock.sendall(b'{"calling": %d}\n' % posix.getpid())
 
 
 def _wait_with_function(test: _socket.socket, descriptors: list[int]) -> None:
     """Count as waiting on the clock until one of ``descriptors`` is readable, or the test sends more."""
-    import select  # noqa: TID251
-
     size = int.from_bytes(test.recv(2, _socket.MSG_WAITALL), "big")
     clock, alarm = marshal.loads(test.recv(size, _socket.MSG_WAITALL))
     connection = _socket.socket(_socket.AF_UNIX)
     try:
         if not connection.connect_ex(clock):
             connection.sendall(alarm)
-        poll = select.poll()
-        for descriptor in (test.fileno(), *descriptors):
-            poll.register(descriptor, select.POLLIN)
-        poll.poll()
+        _wait_for_input([test.fileno(), *descriptors])
     finally:
         connection.close()
         for descriptor in descriptors:
             posix.close(descriptor)
 
 
-def _sleep(clock: str, alarm: bytes, seconds: float) -> None:
-    """Send the request ``alarm`` to the clock's socket and wait for the answer. Without a clock, really sleep."""
-    end, parent = time.monotonic() + seconds, posix.getppid()
-    connection = _socket.socket(_socket.AF_UNIX)
+def _wait_for_input(descriptors: list[int], seconds: float | None = None) -> list[int]:
+    """Return the readable descriptors; none if the time has passed."""
+    poll = select.poll()
+    for descriptor in descriptors:
+        poll.register(descriptor, select.POLLIN)
+    return [descriptor for descriptor, _ in poll.poll(None if seconds is None else seconds * 1000)]
+
+
+def _catch(signals: list[int]) -> list[int]:
+    """Catch signals. Return the descriptor from which their numbers can be read, if there are any."""
+    if not signals:
+        return []
+    reader, writer = posix.pipe()
+    posix.set_blocking(writer, False)
+    _signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+    for signum in signals:
+        _signal.signal(signum, lambda *_: None)
+    return [reader]
+
+
+def _perform(part: _Part, reactions: dict[int, _Part], wakeup: list[int]) -> int | None:
+    """Carry out the run or a reaction. Return the status, or None if the interrupted part resumes."""
+    clock, alarm, seconds, status, stdout, stderr, files, resumes = part
+    sleep = _Sleep(clock, alarm, seconds)
     try:
-        if clock:
-            connection.connect(clock)
-            connection.sendall(alarm)
-            if connection.recv(4096):
-                return
-    except OSError:
-        pass
+        while signum := sleep.wait(wakeup):
+            if signum in reactions:
+                sleep.set_paused(is_paused=True)
+                others = {other: each for other, each in reactions.items() if other != signum}
+                if (final := _perform(reactions[signum], others, wakeup)) is not None:
+                    return final
+                sleep.set_paused(is_paused=False)
     finally:
-        connection.close()
-    while (left := end - time.monotonic()) > 0:
-        time.sleep(min(left, _ORPHAN_RECHECK if clock else _LONGEST_REAL_SLEEP))
-        if clock and (parent == 1 or posix.getppid() != parent):
-            # See is_abandoned() in clock_socket.py.
-            posix.kill(posix.getpid(), _signal.SIGKILL)
+        sleep.close()
+    for path, data in files.items():
+        _write(path, data)
+    for stream, data in ((sys.stdout, stdout), (sys.stderr, stderr)):
+        if data and stream is not None:
+            stream.buffer.write(data)
+            stream.flush()
+    return None if resumes else status
+
+
+class _Sleep:
+    """A wait for the answer to the request ``alarm`` at the clock's socket. Without a clock, it takes real time."""
+
+    def __init__(self, clock: str, alarm: bytes, seconds: float) -> None:
+        self._has_clock = bool(clock)
+        self._parent = posix.getppid()
+        self._paused_at = time.monotonic()
+        self._end = self._paused_at + seconds
+        self._connection: _socket.socket | None = None
+        if clock:
+            self._connection = _socket.socket(_socket.AF_UNIX)
+            if self._connection.connect_ex(clock):
+                self.close()
+        self._send(alarm)
+
+    def wait(self, wakeup: list[int]) -> int:
+        """Return the next caught signal, or 0 when the time has passed. A signal at the same instant comes first."""
+        while self._connection is not None:
+            if _wait_for_input([*wakeup, self._connection.fileno()]) != [self._connection.fileno()]:
+                return posix.read(wakeup[0], 1)[0]
+            try:
+                if self._connection.recv(4096):
+                    return 0
+            except OSError:
+                pass
+            self.close()
+        longest = _ORPHAN_RECHECK if self._has_clock else _LONGEST_REAL_SLEEP
+        while not _wait_for_input(wakeup, min(max(self._end - time.monotonic(), 0), longest)):
+            if time.monotonic() >= self._end:
+                return 0
+            if self._has_clock and (self._parent == 1 or posix.getppid() != self._parent):
+                # See is_abandoned() in clock_socket.py.
+                posix.kill(posix.getpid(), _signal.SIGKILL)
+        return posix.read(wakeup[0], 1)[0]
+
+    def set_paused(self, *, is_paused: bool) -> None:
+        """Stop counting time, or continue."""
+        if is_paused:
+            self._paused_at = time.monotonic()
+            self._send(b'{"paused": true}\n')
+        else:
+            self._end += time.monotonic() - self._paused_at
+            self._send(b'{"paused": false}\n')
+
+    def _send(self, message: bytes) -> None:
+        if self._connection is not None:
+            try:
+                self._connection.sendall(message, getattr(_socket, "MSG_NOSIGNAL", 0))
+            except OSError:
+                self.close()
+
+    def close(self) -> None:
+        """Disconnect from the clock."""
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
 
 
 def _write(path: str, data: bytes) -> None:

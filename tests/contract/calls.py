@@ -257,6 +257,7 @@ REPLACES = {"host": "rank"}
 """Parameters that exclude an extra argument."""
 
 SEQUENCES = {
+    "FluxInstance.program.on_signal": lambda w: [{"USR1": {"status": 75}}, {}],
     "FluxInstance.program.status": lambda w: [1, 2],
     "FluxInstance.program.std*": lambda w: ["a", "b"],
     "FluxInstance.program.takes": lambda w: [1, "2m"],

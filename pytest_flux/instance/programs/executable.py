@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import shlex
 import sys
-from collections.abc import Iterable, MutableMapping
+from collections.abc import Collection, Iterable, MutableMapping
 from contextlib import suppress
 from functools import partial
 
@@ -25,7 +25,7 @@ _MAIN = """\
 import posix, sys
 sys.path.append({directory!a})
 from stand_in import {function}
-posix._exit({function}({address!a}, [{name!a}, *sys.argv[1:]]))
+posix._exit({function}({address!a}, [{name!a}, *sys.argv[1:]], {signals!a}, may_react={may_react!a}))
 """
 
 # To Python, these lines are a string. A shell runs them, and reads no further. Only bash refuses to return from a
@@ -59,16 +59,36 @@ def file_name(name: str) -> str:
     return os.path.basename(name) + stand_in.BY_PATH_SUFFIX if "/" in name else name
 
 
-def write_executable(path: str, address: str, special_ranks: Iterable[int], python: str | None = None) -> None:
-    """Write the script that reports to the socket ``address``, and the files that job shells look for."""
+def write_executable(
+    path: str,
+    address: str,
+    special_ranks: Iterable[int],
+    python: str | None = None,
+    *,
+    signals: Collection[int] = (),
+    may_react: bool = False,
+) -> None:
+    """Write the script that reports to the socket ``address``, and the files that job shells look for.
+
+    ``signals`` and ``may_react`` are passed to :func:`stand_in.main`.
+    """
     directory, name = os.path.split(path)
     os.mkdir(directory)
     python = python or sys.executable
-    make_main = partial(_MAIN.format, directory=os.path.dirname(stand_in.__file__), address=address, name=name)
+    make_main = partial(
+        _MAIN.format,
+        directory=os.path.dirname(stand_in.__file__),
+        address=address,
+        name=name,
+        signals=sorted(signals),
+        may_react=may_react,
+    )
     with open(path, "wb") as file:
         file.write(os.fsencode(_make_script(path, make_main(function="main"), python)))
     with open(path + stand_in.RANKS_SUFFIX, "wb") as file:
         file.write(b" ".join(b"%d" % rank for rank in special_ranks))
+    with open(path + stand_in.SIGNALS_SUFFIX, "wb") as file:
+        file.write(b" ".join(b"%d" % signum for signum in signals))
     # For job shells, and for login.bash, which removes a function of this name.
     with open(f"{directory}/.name", "wb") as file:
         file.write(os.fsencode(name) + b"\n")

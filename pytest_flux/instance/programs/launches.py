@@ -33,7 +33,7 @@ class Launch:
         self.lowest_rank = rank
         self.lock = _thread.allocate_lock()
         self.plan: Plan | None = None
-        self._leader: int | None = None
+        self._leaders: dict[str, int] = {}
         self._input: Input | None = None
         self._is_being_killed: bool | None = None
 
@@ -54,16 +54,27 @@ class Launch:
 
     def outcome_of(self, rank: int) -> Outcome:
         """Return what a task does. Hold ``lock``."""
-        assert self.plan is not None
-        if self._leader is None:
-            # A task that exits early must not deliver the results of a job that is then killed.
-            lowest = next(filter(self.plan.takes_common_time, range(self.size)), 0)
+        plan = self.plan
+        assert plan is not None
+        # A task that exits early must not deliver the results of a job that is then killed.
+        is_leader = self._leads("run", rank, plan.takes_common_time)
+        outcome = plan.of(rank, is_leader=is_leader)
+        if not plan.common.on_signal:
+            return outcome
+        is_suitable = plan.is_ordinary if any(map(plan.is_ordinary, range(self.size))) else plan.has_common_reactions
+        is_leader = self._leads("reactions", rank, is_suitable)
+        return outcome._replace(on_signal=plan.reactions_of(rank, is_leader=is_leader))
+
+    def _leads(self, part: str, rank: int, is_suitable: Callable[[int], bool]) -> bool:
+        """Whether a task is the one that prints and writes in this part of the launch."""
+        if part not in self._leaders:
+            lowest = next(filter(is_suitable, range(self.size)), 0)
             if rank == lowest or _is_command_of_job(self.call):
                 # That rank is sure to come. Choosing it makes --label-io and per-task files predictable.
-                self._leader = lowest
-            elif self.plan.takes_common_time(rank):
-                self._leader = rank
-        return self.plan.of(rank, is_leader=rank == self._leader)
+                self._leaders[part] = lowest
+            elif is_suitable(rank):
+                self._leaders[part] = rank
+        return rank == self._leaders.get(part)
 
 
 class Launches:

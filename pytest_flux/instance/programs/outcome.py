@@ -8,22 +8,31 @@ from typing import Any, TypeAlias, TypedDict, TypeVar
 
 from pytest_flux.client.hints import nearest
 from pytest_flux.instance.programs.call import Call
+from pytest_flux.instance.programs.values import CONVERTERS, convert_signal, is_deadly
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.simtime.clock import seconds_of
-from pytest_flux.system.unpatched import os, signal
 
 _T = TypeVar("_T")
 Varying: TypeAlias = "_T | Sequence[_T] | Callable[[Call], _T]"
 
 
-class RankKeywords(TypedDict, total=False):
-    """The keywords that can differ from rank to rank, for type checkers."""
-
+class _ResultKeywords(TypedDict, total=False):
     takes: Varying[float | str | timedelta]
     status: Varying[int]
     stdout: Varying[str | bytes]
     stderr: Varying[str | bytes]
     writes: Varying[Mapping[Any, str | bytes]]
+
+
+class ReactionKeywords(_ResultKeywords, total=False):
+    """The keywords of a stand-in's reaction to a signal, for type checkers."""
+
+    resume: Varying[bool]
+
+
+class RankKeywords(_ResultKeywords, total=False):
+    """The keywords that can differ from rank to rank, for type checkers."""
+
+    on_signal: Varying[Mapping[Any, ReactionKeywords]]
 
 
 class ProgramKeywords(RankKeywords, total=False):
@@ -34,13 +43,19 @@ class ProgramKeywords(RankKeywords, total=False):
 
 
 class Outcome(NamedTuple):
-    """The behaviour of one process. ``takes`` is in seconds."""
+    """The behaviour of one process, or its reaction to a signal. ``takes`` is in seconds."""
 
     takes: float = 0.0
     status: int = 0
     stdout: bytes = b""
     stderr: bytes = b""
     writes: Mapping[str, bytes] = {}
+    on_signal: Mapping[int, Outcome] = {}
+    resume: bool = False
+
+    def without_results(self) -> Outcome:
+        """The same for a task that neither prints nor writes."""
+        return self._replace(stdout=b"", stderr=b"", writes={})
 
 
 class Plan(NamedTuple):
@@ -56,8 +71,36 @@ class Plan(NamedTuple):
         task fails with a status of its own: a parallel application does not survive that.
         """
         has_failure = any(own.get("status", 0) not in (0, self.common.status) for own in self.by_rank.values())
-        outcome = self.common if is_leader and not has_failure else Outcome(self.common.takes, self.common.status)
+        outcome = self.common if is_leader and not has_failure else self.common.without_results()
         return outcome._replace(**self.by_rank.get(rank, {}))
+
+    def reactions_of(self, rank: int, *, is_leader: bool) -> Mapping[int, Outcome]:
+        """Return the reactions of a task. As in :meth:`of`, only a leader produces the common output and files."""
+        if not self.has_common_reactions(rank):
+            own: Mapping[int, Outcome] = self.by_rank[rank]["on_signal"]
+            return own
+        reactions = dict(self.common.on_signal)
+        for signum, reaction in self.common.on_signal.items():
+            if not is_leader or any(self._fails_at(signum, each) for each in self.by_rank):
+                reactions[signum] = reaction.without_results()
+        return reactions
+
+    def _fails_at(self, signum: int, rank: int) -> bool:
+        """Whether a signal that has a common reaction kills a task, or makes it fail with a status of its own."""
+        if self.has_common_reactions(rank):
+            return False
+        own = self.by_rank[rank]["on_signal"].get(signum)
+        if own is None:
+            return is_deadly(signum)
+        return not own.resume and own.status not in (0, self.common.on_signal[signum].status)
+
+    def has_common_reactions(self, rank: int) -> bool:
+        """Whether a task reacts to signals as the ordinary ones do."""
+        return "on_signal" not in self.by_rank.get(rank, {})
+
+    def is_ordinary(self, rank: int) -> bool:
+        """Whether a task has the common run time and the common reactions."""
+        return self.takes_common_time(rank) and self.has_common_reactions(rank)
 
     def takes_common_time(self, rank: int) -> bool:
         """Whether a task finishes together with the ordinary ones."""
@@ -79,16 +122,25 @@ class Behaviour:
         if not isinstance(ranks, Mapping) or not all(map(_is_rank_with_keywords, ranks.items())):
             expected = "a mapping from task ranks to keywords, such as {3: {'status': 1}}"
             raise TypeError(f"{prefix}: ranks={ranks!r}: expected {expected}")
-        self._common = _Keywords(prefix, common, known=ProgramKeywords.__annotations__)
-        self._by_rank = {rank: _Keywords(f"{prefix}, rank {rank}", each) for rank, each in ranks.items()}
+        self._common = _Keywords(prefix, common, ProgramKeywords)
+        self._by_rank = {
+            rank: _Keywords(f"{prefix}, rank {rank}", each, RankKeywords) for rank, each in ranks.items()
+        }
         self.special_ranks = frozenset(ranks)
+        series = [
+            each for keywords in (self._common, *self._by_rank.values()) for each in keywords.values("on_signal")
+        ]
+        self.signals = frozenset(signum for each in series if not callable(each) for signum in each)
+        """The signals that are known to have a reaction, in some launch and rank."""
+        self.may_react = function is not None or any(map(callable, series))
+        """Whether a function may return reactions to further signals."""
 
     def decide(self, call: Call, number: int, size: int) -> Plan:
         """Return the plan of a launch in a job of ``size`` tasks. ``number`` counts launches from 0."""
         by_rank = {rank: keywords.pick(call, number) for rank, keywords in self._by_rank.items() if rank < size}
-        return Plan(Outcome(**{**self._common.pick(call, number), **self._call_function(call)}), by_rank)
+        return Plan(Outcome(**{**self._common.pick(call, number), **self._call_function(call, number)}), by_rank)
 
-    def _call_function(self, call: Call) -> dict[str, Any]:
+    def _call_function(self, call: Call, number: int) -> dict[str, Any]:
         try:
             returned = None if self._function is None else self._function(call)
         except SystemExit as stop:
@@ -99,22 +151,27 @@ class Behaviour:
             expected = "None, an exit code, or a dict such as {'stdout': 'text'}"
             raise TypeError(f"{self._prefix}: the function returned {returned!r}; expected {expected}")
         keywords = {"status": returned} if isinstance(returned, int) else returned
-        _check_names(self._prefix, keywords, Outcome._fields)
-        return {key: _convert_value(self._prefix, key, value) for key, value in keywords.items()}
+        _check_names(self._prefix, keywords, RankKeywords.__annotations__)
+        values = {key: _convert_value(self._prefix, key, value) for key, value in keywords.items()}
+        return _pick_reactions(values, call, number)
 
 
 class _Keywords:
-    """Keywords whose values may vary from launch to launch. ``known`` has the names to suggest for a wrong one."""
+    """Keywords whose values may vary from launch to launch. ``table`` is the TypedDict of the valid ones."""
 
-    def __init__(self, prefix: str, keywords: Mapping[str, Any], known: Collection[str] = Outcome._fields) -> None:
+    def __init__(self, prefix: str, keywords: Mapping[str, Any], table: type) -> None:
         self._prefix = prefix
-        _check_names(prefix, keywords, known)
+        _check_names(prefix, keywords, table.__annotations__)
         self._series: dict[str, list[Any]] = {}
         for key, value in keywords.items():
             values = list(value) if isinstance(value, (list, tuple)) else [value]
             if not values:
                 raise ValueError(f"{prefix}: {key}={value!r}: expected at least one value")
             self._series[key] = [each if callable(each) else _convert_value(prefix, key, each) for each in values]
+
+    def values(self, key: str) -> list[Any]:
+        """Return the values and functions of a keyword, for all launches."""
+        return self._series.get(key, [])
 
     def pick(self, call: Call, number: int) -> dict[str, Any]:
         """Return the values for a launch. The last value of a list repeats."""
@@ -127,7 +184,37 @@ class _Keywords:
                     picked[key] = _convert_value(self._prefix, key, each(call))
                 except SystemExit as stop:
                     of_exit = of_exit or _keywords_of_exit(stop.code)
-        return picked | {key: _convert_value(self._prefix, key, value) for key, value in of_exit.items()}
+        picked |= {key: _convert_value(self._prefix, key, value) for key, value in of_exit.items()}
+        return _pick_reactions(picked, call, number)
+
+
+def _pick_reactions(values: dict[str, Any], call: Call, number: int) -> dict[str, Any]:
+    """Return ``values`` with the reactions for one launch."""
+    if "on_signal" not in values:
+        return values
+    reactions = {signum: Outcome(**each.pick(call, number)) for signum, each in values["on_signal"].items()}
+    return values | {"on_signal": reactions}
+
+
+def _convert_reactions(prefix: str, value: object) -> dict[int, _Keywords]:
+    if not isinstance(value, Mapping) or not all(isinstance(each, Mapping) for each in value.values()):
+        expected = "a mapping from signals to keywords, such as {'USR1': {'status': 75}}"
+        raise TypeError(f"{prefix}: on_signal={value!r}: expected {expected}")
+    reactions: dict[int, _Keywords] = {}
+    for name, keywords in value.items():
+        try:
+            signum = convert_signal(name)
+        except (TypeError, ValueError) as error:
+            raise type(error)(f"{prefix}: on_signal: {error}") from None
+        place = f"{prefix}, on_signal[{name!r}]"
+        if signum in reactions:
+            raise ValueError(f"{place}: signal {signum} has a reaction under another name; remove one of them")
+        reaction = reactions[signum] = _Keywords(place, keywords, ReactionKeywords)
+        always_resumes = "resume" in keywords and all(each is True for each in reaction.values("resume"))
+        if always_resumes and any(reaction.values("status")):
+            problem = f"status={keywords['status']!r} has no effect with resume=True, because the program continues"
+            raise ValueError(f"{place}: {problem}; remove one of them")
+    return reactions
 
 
 def _is_rank_with_keywords(item: tuple[object, object]) -> bool:
@@ -144,15 +231,22 @@ def _keywords_of_exit(code: object) -> dict[str, object]:
 
 def _check_names(prefix: str, keywords: Mapping[str, Any], known: Collection[str]) -> None:
     for key in keywords:
-        if key not in known:
-            is_misplaced = key in ProgramKeywords.__annotations__
-            hint = "pass it to program() itself" if is_misplaced else nearest(str(key), list(known), _OTHER_NAMES)
-            raise TypeError(f"{prefix}: unknown keyword {key!r}: {hint}")
+        if key in known:
+            continue
+        if key in ProgramKeywords.__annotations__:
+            hint = "pass it to program() itself"
+        elif key in ReactionKeywords.__annotations__:
+            hint = f"it belongs in a reaction, as in on_signal={{'USR1': {{{key!r}: True}}}}"
+        else:
+            hint = nearest(str(key), list(known), _OTHER_NAMES)
+        raise TypeError(f"{prefix}: unknown keyword {key!r}: {hint}")
 
 
 def _convert_value(prefix: str, key: str, value: object) -> object:
+    if key == "on_signal":
+        return _convert_reactions(prefix, value)
     try:
-        return _CONVERTERS[key](value)
+        return CONVERTERS[key](value)
     except (TypeError, ValueError) as error:
         reason = str(error).removeprefix(f"{value!r}: ")
         raise type(error)(f"{prefix}: {key}={value!r}: {reason}") from None
@@ -163,37 +257,4 @@ _OTHER_NAMES = {
     "'status'": "returncode exit_code exit_status",
     "'writes'": "files creates outputs",
     "a function as the second argument": "callback side_effect function",
-}
-
-# Signals that stop a process, or that it ignores, cannot be the reason why it exited.
-_HARMLESS = ("SIGCHLD", "SIGCONT", "SIGSTOP", "SIGTSTP", "SIGTTIN", "SIGTTOU", "SIGURG", "SIGWINCH", "SIGXFSZ")
-
-
-def _convert_status(value: object) -> int:
-    if not isinstance(value, int) or isinstance(value, bool):
-        raise TypeError("expected an integer")
-    deadly = {each.value for each in signal.Signals if each.name not in _HARMLESS}
-    if not 0 <= value <= 255 and -value not in deadly:
-        raise ValueError("expected an exit code from 0 to 255, or the negated number of a deadly signal")
-    return int(value)
-
-
-def _convert_data(value: object) -> bytes:
-    if not isinstance(value, (str, bytes)):
-        raise TypeError(f"expected str or bytes, got {type(value).__name__}")
-    return value.encode(errors="surrogateescape") if isinstance(value, str) else bytes(value)
-
-
-def _convert_files(value: object) -> dict[str, bytes]:
-    if not isinstance(value, Mapping) or not all(isinstance(path, (str, os.PathLike)) and path for path in value):
-        raise TypeError("expected a mapping from paths to contents, such as {'energy.txt': '-3.5'}")
-    return {str(os.fspath(path)): _convert_data(data) for path, data in value.items()}
-
-
-_CONVERTERS: dict[str, Callable[[Any], object]] = {
-    "takes": seconds_of,
-    "status": _convert_status,
-    "stdout": _convert_data,
-    "stderr": _convert_data,
-    "writes": _convert_files,
 }

@@ -27,6 +27,7 @@ from pytest_flux.instance.programs.moment import find_moment
 from pytest_flux.instance.programs.origin import Origin, Origins
 from pytest_flux.instance.programs.outcome import Behaviour, Outcome, Plan
 from pytest_flux.instance.programs.place import Place, is_usable, link_into, make_lasting_place, make_place_in
+from pytest_flux.instance.programs.reentry import find_callers, find_real_program, running_function
 from pytest_flux.instance.programs.server import Request, Server
 from pytest_flux.instance.programs.stdin import Input
 from pytest_flux.instance.programs.waits import sharing_waits
@@ -186,7 +187,15 @@ class Program(Hinting):
     def _write_files(self) -> None:
         sandbox = self._lifecycle.run.sandbox
         self._python = None if sandbox is None else sandbox.python
-        write_executable(self.path, self._place.address, self._behaviour.special_ranks, self._python)
+        behaviour = self._behaviour
+        write_executable(
+            self.path,
+            self._place.address,
+            behaviour.special_ranks,
+            self._python,
+            signals=behaviour.signals,
+            may_react=behaviour.may_react,
+        )
         if "/" in self.name:
             os.symlink(self.name, self.path + stand_in.REPLACES_SUFFIX)
 
@@ -308,6 +317,9 @@ class Program(Hinting):
     # -- in the threads of the server
 
     def _answer_request(self, request: Request) -> tuple[Any, ...]:
+        callers = find_callers(request.pid)
+        if self.name in callers:
+            return self._pass_to_real_program(request)
         stdin = Input(self.name, request.stdin, request.pid, self._lifecycle.settings.timeout)
         self._inputs.append(stdin)
         is_recorded = False
@@ -319,7 +331,7 @@ class Program(Hinting):
                 is_recorded = launch.offer_input(rank, stdin)
                 if launch.plan is None:
                     self._report_missing_path(launch.call)
-                    with sharing_waits(request, socket):
+                    with sharing_waits(request, socket), running_function(callers | {self.name}):
                         launch.plan = self._make_plan(launch)
                 outcome = self._check_writes(request, launch.outcome_of(rank))
                 # The clock stands still while a job is killed, so a program that its handler starts needs real time.
@@ -327,10 +339,17 @@ class Program(Hinting):
         finally:
             stdin.release(is_recorded=is_recorded)
             self._lifecycle.run.connections.close_own()
-        alarm = clock_socket.alarm_request(outcome.takes, request.pid, request.env, or_real=or_real, works=True)
-        # A task that takes no time is due now, and waits for its turn. Otherwise it would race with the first poll.
-        clock = socket if socket and (outcome.takes or is_shell(parent_of(request.pid))) else ""
-        return (clock, alarm, *outcome[:-1], dict(outcome.writes))
+        return _make_answer(request, outcome, socket, or_real=or_real)
+
+    def _pass_to_real_program(self, request: Request) -> tuple[Any, ...]:
+        if request.stdin is not None:
+            os.close(request.stdin)
+        if path := find_real_program(self.name, request.env, request.cwd):
+            return path, None, {}
+        problem = f"the function has called {self.name}, but there is no real program to run"
+        remedy = "install it, or return its results from the function, as in {'stdout': 'text'}"
+        error = FileNotFoundError(f"program({self.name!r}): {problem}; {remedy}")
+        return _make_answer(request, self._fail(error), "", or_real=False)
 
     def _join_launch(self, request: Request) -> tuple[Launch, int, str]:
         """Return the launch of a process, its rank, and the socket of its clock."""
@@ -361,7 +380,8 @@ class Program(Hinting):
         """Fail a process that would write to real files, because it runs outside the sandbox like the test."""
         if self._originals is not None and request.sandbox == own_directory():
             try:
-                self._originals.check_writes(self.name, request.cwd, outcome.writes)
+                for each in (outcome, *outcome.on_signal.values()):
+                    self._originals.check_writes(self.name, request.cwd, each.writes)
             except PermissionError as error:
                 return self._fail(error)
         return outcome
@@ -373,6 +393,26 @@ class Program(Hinting):
         self._errors.append(_safe_for_teardown(self.name, error))
         text = "".join(traceback.format_exception(error))
         return Outcome(status=stand_in.CANNOT_RUN, stderr=text.encode(errors="backslashreplace"))
+
+
+def _make_answer(request: Request, outcome: Outcome, socket: str, *, or_real: bool) -> tuple[Any, ...]:
+    """The message for the process: see ``_Answer`` in ``feature_support/stand_in.py``."""
+    is_task = bool(socket) and is_shell(parent_of(request.pid))
+
+    def describe(part: Outcome, *, or_real: bool, reacts: bool) -> tuple[Any, ...]:
+        alarm = clock_socket.alarm_request(
+            part.takes, request.pid, request.env, or_real=or_real, works=True, reacts=reacts
+        )
+        # A task that takes no time is due now, and waits for its turn. Otherwise it would race with the first poll.
+        clock = socket if part.takes or (is_task and not reacts) else ""
+        return clock, alarm, part.takes, part.status, part.stdout, part.stderr, dict(part.writes), part.resume
+
+    # Only the clock will know whether the signal has come to kill the job.
+    reactions = {
+        signum: describe(each, or_real=each.takes <= LONGEST_KILL, reacts=True)
+        for signum, each in outcome.on_signal.items()
+    }
+    return "", describe(outcome, or_real=or_real, reacts=False), reactions
 
 
 def _safe_for_teardown(name: str, error: BaseException) -> BaseException:

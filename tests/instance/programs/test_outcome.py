@@ -80,6 +80,26 @@ def test_only_the_leader_prints_and_ranks_override():
         (None, {"ranks": {"1": {}}}, "mapping from task ranks"),
         (None, {"ranks": {1: 3}}, "mapping from task ranks"),
         (None, {"ranks": {1: {"status": 300}}}, "program('solver'), rank 1: status=300"),
+        (None, {"on_signal": "USR1"}, "mapping from signals to keywords"),
+        (None, {"on_signal": {"USR1": 75}}, "mapping from signals to keywords"),
+        (None, {"on_signal": {"USR3": {}}}, "on_signal: signal 'USR3'"),
+        (None, {"on_signal": {0: {}}}, "signal 0: this system has no such signal"),
+        (None, {"on_signal": {True: {}}}, "expected a number, or a name"),
+        (None, {"on_signal": {9: {}}}, "no program can catch SIGKILL"),
+        (None, {"on_signal": {"stop": {}}}, "no program can catch SIGSTOP"),
+        (None, {"on_signal": {"TERM": {}, 15: {}}}, "has a reaction under another name"),
+        (
+            None,
+            {"on_signal": {"USR1": {"take": 1}}},
+            "on_signal['USR1']: unknown keyword 'take': did you mean 'takes'?",
+        ),
+        (None, {"on_signal": {"USR1": {"on_signal": {}}}}, "pass it to program() itself"),
+        (None, {"on_signal": {"USR1": {"resume": 1}}}, "resume=1: expected True or False"),
+        (None, {"on_signal": {"USR1": {"resume": True, "status": 75}}}, "status=75 has no effect with resume=True"),
+        (None, {"ranks": {1: {"on_signal": {"USR1": {"status": 300}}}}}, "rank 1, on_signal['USR1']: status=300"),
+        (None, {"resume": True}, "it belongs in a reaction"),
+        (lambda _: {"resume": True}, {}, "it belongs in a reaction"),
+        (lambda _: {"on_signal": {"KILL": {}}}, {}, "no program can catch SIGKILL"),
     ],
 )
 def test_mistakes(function, keywords, message):
@@ -122,6 +142,36 @@ def test_which_task_delivers_the_results(command, ranks, arrivals, writers):
         launch = launches.join(["x"], "/", {}, Origin((7,), rank))
         launch.plan = behaviour.decide(launch.call, 0, launch.size)
         found += [rank] if launch.outcome_of(rank).writes else []
+    assert found == writers
+
+
+def test_reactions_vary_from_launch_to_launch():
+    save = {"status": [0, 75], "resume": [True, False], "stdout": lambda call: call.argv[1]}
+    found = [outcome(number=number, on_signal=[{"sigterm": save}, {15: save}, {}]).on_signal for number in range(3)]
+    assert found == [{15: Outcome(stdout=b"7", resume=True)}, {15: Outcome(status=75, stdout=b"7")}, {}]
+
+
+@pytest.mark.parametrize(
+    ("ranks", "writers"),
+    [
+        ({}, [0]),
+        ({0: {"takes": 1}}, [1]),
+        ({0: {"on_signal": {"TERM": {"status": 75}}}}, [1]),
+        ({0: {"on_signal": {"TERM": {"resume": True}}}, 1: {"takes": 1}, 2: {"takes": 1}}, [1]),
+        ({2: {"status": 1}}, [0]),
+        ({2: {"on_signal": {"TERM": {"status": 1}}}}, []),
+        ({2: {"on_signal": {}}}, []),
+    ],
+)
+def test_which_task_delivers_the_results_of_a_reaction(ranks, writers):
+    _, launches = make_launches("x")
+    save = {"TERM": {"status": 75, "writes": {"state": ""}}}
+    behaviour = Behaviour("x", None, {"takes": 5, "on_signal": save, "ranks": ranks})
+    found = []
+    for rank in (2, 1, 0):
+        launch = launches.join(["x"], "/", {"FLUX_JOB_SIZE": "3"}, Origin((7,), rank))
+        launch.plan = behaviour.decide(launch.call, 0, launch.size)
+        found += [rank for each in launch.outcome_of(rank).on_signal.values() if each.writes]
     assert found == writers
 
 

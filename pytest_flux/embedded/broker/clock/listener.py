@@ -5,9 +5,10 @@ request:
 
 ``{"now": true}``
     The answer is the time, in microseconds since the epoch.
-``{"sleep": SECONDS, "pid": PID, "or_real": BOOLEAN, "watch": BOOLEAN, "works": BOOLEAN, "job": PATH, "task": RANK}``
-    The answer is sent when the time has passed. SECONDS is null for a sleep without end. ``watch`` marks a
-    ``timeout`` command, and ``works`` a stand-in. See ``sleepers.py`` and ``turns.py``.
+``{"sleep": SECONDS, "pid": PID, "job": PATH, "task": RANK, "or_real": BOOLEAN, ...}``
+    The answer is sent when the time has passed. SECONDS is null for a sleep without end. The flag ``watch`` marks a
+    ``timeout`` command, ``works`` a stand-in, and ``reacts`` its reaction to a signal. Around a reaction, a stand-in
+    sends ``{"paused": BOOLEAN}`` for the interrupted sleep. See ``sleepers.py`` and ``turns.py``.
 ``{"calling": PID, "thread": ID, "reads": BOOLEAN}``
     A stand-in is asking the test what to do, until it closes the connection. There is no answer. See ``table.py``.
 ``{"alarm": SECONDS, "pid": PID}``

@@ -93,6 +93,9 @@ class OverdueSleeps:
     def must_end(self, turn: Turn, number: int, *, is_driven: bool, is_in_step: bool) -> bool:
         """Whether the sleep ``number`` ends now. ``is_driven`` says that something other than steps moves time."""
         jobs = turn.job.lstrip("/").split("/")
+        if turn.is_reaction:
+            # Like the run that it interrupts, a reaction waits for the clock, unless that waits for the job's death.
+            return not self._keeper.killed_jobs().isdisjoint(jobs)
         if not is_driven:
             is_stepped = is_in_step or self._is_between_steps(jobs[0], number)
             if not is_stepped or self._watches_real_work(turn):

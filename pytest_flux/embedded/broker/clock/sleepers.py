@@ -6,6 +6,7 @@ import contextlib
 import os
 import signal
 from collections.abc import Callable, Collection
+from functools import partial
 
 from pytest_flux.embedded.broker.clock.turns import Turn, Turns
 from pytest_flux.protocol.record import NamedTuple
@@ -15,6 +16,8 @@ from pytest_flux.system.process_table import ancestors_of, start_time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.embedded.broker.clock.listener import Channel
     from pytest_flux.embedded.broker.clock.polling import Pause, Polling
     from pytest_flux.reactor.clock import Clock, Timer
@@ -25,10 +28,11 @@ class _Sleep(NamedTuple):
     pid: int
     job: str
     timers: dict[str, Timer]
+    is_reaction: bool
 
 
 class _Work:
-    """The virtual timer of a stand-in, which pauses while the process is suspended."""
+    """The virtual timer of a stand-in, which pauses while the process is suspended or reacts to a signal."""
 
     def __init__(self, clock: Clock, seconds: float, timers: dict[str, Timer], expire: Callable[[], None]) -> None:
         self._clock = clock
@@ -36,8 +40,11 @@ class _Work:
         self._expire = expire
         self._left = seconds
         self._since: float | None = clock.monotonic()
+        self._reasons: dict[str, bool] = {}
 
-    def set_paused(self, *, is_paused: bool) -> None:
+    def set_paused(self, reason: str, *, is_paused: bool) -> None:
+        self._reasons[reason] = is_paused
+        is_paused = any(self._reasons.values())
         now = self._clock.monotonic()
         if is_paused and self._since is not None:
             self._left, self._since = max(self._left - (now - self._since), 0.0), None
@@ -109,7 +116,8 @@ class Sleepers:
     @property
     def real_ends(self) -> dict[int, float]:
         """The real times at which processes wake even if the clock is never advanced."""
-        return {sleep.pid: sleep.timers["real"].when for sleep in self._sleeps.values() if "real" in sleep.timers}
+        sleeps = [each for each in self._sleeps.values() if "real" in each.timers and not each.is_reaction]
+        return {each.pid: each.timers["real"].when for each in sleeps}
 
     def set_alarm(self, pid: int, seconds: float) -> None:
         """Replace the alarm of a process, as alarm(2) does."""
@@ -132,7 +140,11 @@ class Sleepers:
     def pause_suspended(self, is_suspended: Callable[[int], bool]) -> None:
         """Called after each look at the processes. A solver makes no progress while it is suspended."""
         for channel, work in self._work.items():
-            work.set_paused(is_paused=is_suspended(self._sleeps[channel].pid))
+            work.set_paused("suspended", is_paused=is_suspended(self._sleeps[channel].pid))
+
+    def _pause_for_reaction(self, channel: Channel, message: dict[str, Any]) -> None:
+        if channel in self._work:
+            self._work[channel].set_paused("reacting", is_paused=bool(message["paused"]))
 
     def check_overdue(self) -> None:
         """Check now whether the sleeps whose length has passed in real time must end."""
@@ -200,11 +212,12 @@ class Sleepers:
                 timers["virtual"] = self._reactor.clock.call_later(seconds, expire)
             if turn.is_stand_in:
                 self._work[channel] = _Work(self._reactor.clock, seconds, timers, expire)
+                channel.on_message = partial(self._pause_for_reaction, channel)
             if or_real:
                 timers["real"] = self._reactor.call_later(seconds, overdue)
             elif not seconds:
                 timers["real"] = self._reactor.call_later(thresholds.INSTANT_TASK_DELAY, wake)
-        self._sleeps[channel] = _Sleep(pid, turn.job, timers)
+        self._sleeps[channel] = _Sleep(pid, turn.job, timers, turn.is_reaction)
         if turn.is_limit:
             self._watched[channel] = pid, ancestors_of(pid)
 

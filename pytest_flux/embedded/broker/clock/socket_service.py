@@ -73,7 +73,8 @@ class SocketService:
             channel.send(True)
         elif "sleep" in request:
             job, task = str(request.get("job", "")), str(request.get("task", ""))
-            turn = Turn(int(request["pid"]), job, task, bool(request.get("watch")), bool(request.get("works")))
+            flags = [bool(request.get(name)) for name in ("watch", "works", "reacts")]
+            turn = Turn(int(request["pid"]), job, task, *flags)
             self._sleepers.add(channel, turn, request["sleep"], or_real=bool(request.get("or_real")))
         elif "calling" in request:
             self._table.add_caller(channel, request)

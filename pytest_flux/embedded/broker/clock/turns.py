@@ -31,6 +31,7 @@ class Turn(NamedTuple):
     task: str = ""
     is_limit: bool = False
     is_stand_in: bool = False
+    is_reaction: bool = False
 
 
 def _group_of(turn: Turn) -> int:

@@ -52,12 +52,15 @@ def replacement(program: Program, descriptors: Collection[int], path: str) -> Ca
     if path in _brokers and list(program.argv[1:2]) == ["broker"]:
         _prepare_for_broker(program.environ)
         main = partial(_run_broker, _brokers[path], program)
+        signals = []
     elif _brokers and os.path.islink(link := path + stand_in.LINK_SUFFIX) and os.access(path, os.X_OK):
         argv = [os.path.basename(path), *program.argv[1:]]
-        main = partial(stand_in.main, os.readlink(link), argv, dict(program.environ))
+        with open(path + stand_in.SIGNALS_SUFFIX, "rb") as file:
+            signals = list(map(int, file.read().split()))
+        main = partial(stand_in.main, os.readlink(link), argv, signals, dict(program.environ))
     else:
         return None
-    return partial(exit_after, partial(_run, main, program, descriptors))
+    return partial(exit_after, partial(_run, main, program, descriptors, signals))
 
 
 def _prepare_for_broker(environ: Mapping[str, str]) -> None:
@@ -75,7 +78,9 @@ def _prepare_for_broker(environ: Mapping[str, str]) -> None:
     _environs.append(environ)
 
 
-def _run(main: Callable[[], int], program: Program, descriptors: Collection[int]) -> int:
+def _run(main: Callable[[], int], program: Program, descriptors: Collection[int], signals: list[int]) -> int:
+    # The task counts as started once the descriptors are closed, and can then get a signal that it reacts to.
+    signal.pthread_sigmask(signal.SIG_BLOCK, signals)
     # If inherited garbage were collected, its sockets would close descriptors whose numbers we have reused.
     gc.freeze()
     for descriptor in open_descriptors():
