@@ -413,6 +413,9 @@ class FluxInstance(Hinting):
         exits with code 126 and the exception is raised again at the end of the test; ``sys.exit()`` only sets the
         exit code.
 
+        ``on_signal`` maps signals to reactions, as in ``on_signal={"USR1": {"takes": "3m", "status": 75}}``. A
+        reaction has the keywords above, and replaces the rest of the run, unless it has ``"resume": True``.
+
         ``ranks`` maps task ranks to keywords that apply to these tasks alone, as in ``ranks={3: {"status": 1}}``.
         With ``reads_stdin=True``, the program waits for the end of its input before it starts.
         """
