@@ -358,7 +358,7 @@ CODES = {
         "Input for a job has been held back, because its pipe is still open and the command lacks ``--unbuffered``."
     ),
     "race-lost": _cause(
-        "`Pedantic mode <pedantic.rst>`_ has failed a request that came too early, or given it an outdated answer."
+        "A request came too early and `lost a race <pedantic.rst#races>`_: it failed, or got an outdated answer."
     ),
     "job-failed": _cause("A job of the test has failed."),
     "rejected-submission": _cause("A submission was rejected, and so left no job."),

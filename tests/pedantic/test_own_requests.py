@@ -104,13 +104,12 @@ def test_unrelated_failure_in_the_manual(pytester, page):
         assert text not in result.stdout.str()
 
 
-def test_only_the_fixture_lists_other_users_in_a_recovery(engine, monkeypatch, tmp_path):
-    monkeypatch.setenv("PATH", engine.environ()["PATH"])
+def test_only_the_fixture_lists_other_users_in_a_recovery(engine, tmp_path):
     with pytest_flux.start(broker="embedded", statedir=tmp_path) as first:
         job = first.submit(["true"])
         job.wait()
         key = kvs_key(job.id, "eventlog")
         first.kvs.put(key, first.kvs.get_text(key).replace(f'"userid":{os.getuid()}', f'"userid":{os.getuid() + 1}'))
-    with pytest_flux.start(broker=str(engine), recovery=tmp_path) as second:
+    with pytest_flux.start(broker=engine, recovery=tmp_path) as second:
         assert [each.id for each in second.jobs] == [job.id]
         assert second.run("flux jobs -an", check=True).stdout == ""
