@@ -11,6 +11,7 @@ from pytest_flux.environment import child_environment, environ_changes, login_no
 from pytest_flux.environment.login_shell import keep_directories, keep_our_flux, kept_directories
 from pytest_flux.feature_support.clock_socket import with_clock
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.rexec import FLAG_STDOUT
 from pytest_flux.system.unpatched import os, shutil
 
@@ -27,18 +28,25 @@ _OUR_COMMAND = f"{os.path.dirname(os.path.dirname(os.path.abspath(__file__)))}/e
 _SUBCOMMANDS = "/libexec/flux/cmd"
 
 
-def ask_environment(flux: Connection, timeout: float) -> dict[str, str]:
-    """Ask rank 0 to run a program that prints its environment. A guest may not, and only learns the PATH."""
+def ask_environment(flux: Connection, timeout: float, *, is_embedded: bool = False) -> dict[str, str]:
+    """Ask rank 0 to run a program that prints its environment. A guest may not, and only learns the PATH.
+
+    If the broker ``is_embedded`` and of this release, it answers without running the program.
+    """
     command = {"cmdline": ["/usr/bin/env", "-0"], "cwd": "/", "env": {}, "opts": {}, "channels": []}
-    rpc = flux.rpc("rexec.exec", {"cmd": command, "flags": FLAG_STDOUT}, nodeid=0, streaming=True, timeout=timeout)
     try:
-        output = "".join(answer.get("io", {}).get("data", "") for answer in rpc)
+        if is_embedded:
+            answers = [flux.rpc("rexec.environ", nodeid=0).get(timeout)]
+        else:
+            payload = {"cmd": command, "flags": FLAG_STDOUT}
+            answers = list(flux.rpc("rexec.exec", payload, nodeid=0, streaming=True, timeout=timeout))
     except FluxError as error:
         if error.errnum != errno.EPERM:
             raise
         from pytest_flux.client.system_instance import guest_path
 
         return {"PATH": guest_path(flux)}
+    output = os.fsdecode(b"".join(decode_io(answer["io"]).data for answer in answers if "io" in answer))
     pairs = (item.partition("=") for item in output.split("\0") if item)
     return {name: value for name, _, value in pairs}
 

@@ -396,7 +396,8 @@ class BrokerRun:
         from pytest_flux.client.environment import ask_environment
 
         if self._variables is None or self.is_over:
-            self._variables = ask_environment(self.client, self.timeout)
+            is_embedded = self.pid is not None and self.engine() == "embedded"
+            self._variables = ask_environment(self.client, self.timeout, is_embedded=is_embedded)
         return self._variables
 
     def highest_jobid(self) -> float:

@@ -16,7 +16,7 @@ from pytest_flux.protocol.stdlog import LOG_ERR
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
     from typing import Any
 
     from pytest_flux.embedded.broker.core.attributes import Attributes
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.lifecycle.runat import Runat
     from pytest_flux.embedded.broker.services.remote_process import RemoteProcess
-    from pytest_flux.protocol.rexec import Command
     from pytest_flux.reactor.reactor import Reactor
 
 _SHUTDOWN_TIMEOUT = 5.0
@@ -83,9 +82,9 @@ class RexecService(Service):
         """The ids of the running processes."""
         return [process.pid for process in self._processes if not process.is_complete]
 
-    def environ(self, command: Command, rank: int) -> dict[str, str]:
-        """The environment for a command: its own, or else the broker's. FLUX_URI always names this broker."""
-        environ = with_clock(command.env, os.environ) if command.env else self._program_environ()
+    def environ(self, own: Mapping[str, str], rank: int) -> dict[str, str]:
+        """The environment for a command: its ``own``, or else the broker's. FLUX_URI always names this broker."""
+        environ = with_clock(own, os.environ) if own else self._program_environ()
         environ["FLUX_URI"] = owner_uri(self._attributes)
         for name in _NEVER_PASSED_ON:
             environ.pop(name, None)
@@ -96,6 +95,14 @@ class RexecService(Service):
             environ[fake_node.HOST] = environ["HOSTNAME"] = os.environ[fake_node.HOST]
             environ.pop(fake_node.RANK, None)
         return environ
+
+    @method("environ")
+    def default_environ(self, request: Request) -> Answer:
+        """→ ``{io}``: what ``exec`` gives for ``env -0``. That would add a tenth to the cost of a test's instance."""
+        from pytest_flux.protocol.ioencode import encode_io
+
+        text = "".join(f"{name}={value}\0" for name, value in self.environ({}, request.message.nodeid).items())
+        return {"io": encode_io("stdout", str(self.router.rank), os.fsencode(text))}
 
     @method("exec")
     def exec(self, request: Request) -> Answer | Later:
@@ -135,7 +142,7 @@ class RexecService(Service):
         if not background and flags & FLAG_WAITABLE:
             raise FluxError(errno.EINVAL, "waitable flag only supported in background mode")
         try:
-            environ = self.environ(command, request.message.nodeid)
+            environ = self.environ(command.env, request.message.nodeid)
             self._processes.append(RemoteProcess(self, self._reactor, request, command, environ, flags, local_flags))
         except (OSError, ValueError) as error:
             errnum = getattr(error, "errno", None) or errno.EINVAL

@@ -12,14 +12,13 @@ from pytest_flux.protocol.message import ROLE_LOCAL, ROLE_OWNER
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Handler, Request
     from pytest_flux.protocol.message import Message
-    from pytest_flux.protocol.rexec import Command
     from pytest_flux.reactor.reactor import Reactor
 
 _KILL_TIMEOUT = 5.0
@@ -73,9 +72,9 @@ class ShellRexecService(RexecService):
                 self._end(process, signal.SIGKILL)
             self._reactor.call_later(_KILL_TIMEOUT, self._time_out)
 
-    def environ(self, command: Command, rank: int) -> dict[str, str]:
+    def environ(self, own: Mapping[str, str], rank: int) -> dict[str, str]:
         """See RexecService. The command has the rights of the job's tasks, and the name of their node."""
-        environ = super().environ(command, rank)
+        environ = super().environ(own, rank)
         environ["FLUX_URI"] = self._attributes.get("local-uri") or ""
         login_node.unblock(environ)
         if self._attributes.has_fake_nodes and (host := self._attributes.host_of(rank)) != "?":

@@ -78,10 +78,11 @@ class _Block:
 
 def _directory_of_mock(config: pytest.Config) -> str | None:
     """The directory of the first `flux` on PATH, if the suite has put it there and it is no installed Flux."""
-    environ = environ_changes.outside_blocks()
-    inherited = os.fsdecode(state_of(config).search_path).split(os.pathsep)
-    command = shutil.which("flux", path=environ.get("PATH", os.defpath))
-    if command is None or os.path.dirname(command) in inherited or is_installed(command):
+    inherited = os.fsdecode(state_of(config).search_path)
+    if os.environ.get("PATH") == inherited:
+        return None
+    command = shutil.which("flux", path=environ_changes.outside_blocks().get("PATH", os.defpath))
+    if command is None or os.path.dirname(command) in inherited.split(os.pathsep) or is_installed(command):
         return None
     return os.path.dirname(command)
 
@@ -172,4 +173,4 @@ class EnvironOfTests:
             if not is_ours and any(newest.lifecycle is each.lifecycle for each in instances):
                 return True
         others = {each.uri for each in instances if each is not held.instance and each.lifecycle.pid is not None}
-        return instance_uri(environ_changes.outside_blocks()) in others
+        return bool(others) and instance_uri(environ_changes.outside_blocks()) in others

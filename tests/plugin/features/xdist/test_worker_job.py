@@ -294,7 +294,7 @@ def hand_over():
 def test_pytest_ends_with_the_job_and_names_the_lost_tests(run: Run) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as keeper:
         keeper.bind("keeper")
-        result = run(SILENT, "-n1", "--flux-workers", *PLAIN)
+        result = run(SILENT, "-n1", "--flux-workers", "-oflux_isolate=false", *PLAIN)
     result.assert_outcomes(passed=1, failed=1)
     assert result.ret == pytest.ExitCode.TESTS_FAILED
     result.stdout.fnmatch_lines(["*flux: lost workers*", "*job * has ended", "*power failure*"])
