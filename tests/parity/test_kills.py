@@ -15,7 +15,7 @@ from typing import NamedTuple
 import psutil
 import pytest
 
-from tests.launcher.sessions import DEADLINE, PROMPT, brokers_of, remove_if_empty
+from tests.launcher.sessions import DEADLINE, PROMPT, remove_if_empty
 from tests.parity.differences import differs
 from tests.parity.instances import Engine
 
@@ -52,11 +52,16 @@ def of_round(mark: str) -> list[psutil.Process]:
     return found
 
 
+def children_named(parent: int, name: str) -> list[int]:
+    return sorted(child.pid for child in psutil.Process(parent).children() if child.name().startswith(name))
+
+
 def find(target: str, front: int) -> int:
     """The process id of a target; that of flux-start where there is no such broker (yet)."""
     with contextlib.suppress(psutil.Error, ValueError):
-        (supervisor,) = psutil.Process(front).children()
-        ranks = sorted(brokers_of(supervisor.pid))
+        # The sweeper and its children have no rank, and would ignore the signal.
+        (supervisor,) = children_named(front, "flux-supervisor")
+        ranks = children_named(supervisor, "flux-broker")
         if target == "rank 0" and ranks:
             return ranks[0]
         if target == "another rank" and len(ranks) > 1:
