@@ -334,7 +334,8 @@ _MEMORY_MAX = 256 << 20
 # The largest accepted ratio of decompressed to compressed size, and the decompressed size above which this limit
 # applies. Real dumps reach a ratio of 20; gzip reaches 1,000 for zeros.
 _RATIO_MAX, _GIVEN_MIN = 200, 2 << 30
-_FORMATS = (".tar", ".tar.gz", ".tgz", ".tar.bz2", ".tbz2", ".tar.xz", ".txz", ".tar.lz4")
+# The names of tar archives that flux-core writes. Reading depends on the content, not on the name.
+_FORMATS = (".tar", ".tar.gz", ".tgz", ".tar.bz2", ".tar.xz")
 
 
 def _inflate() -> Any:  # noqa: ANN401 - decompressors have no common type
@@ -393,23 +394,6 @@ class _Inflater:
     @property
     def unused_data(self) -> bytes:
         return bytes(self._decompressor.unused_data)
-
-
-class _Lz4File:
-    """A file that compresses what is written to it with LZ4."""
-
-    def __init__(self, file: IO[bytes]) -> None:
-        from pytest_flux.storage.lz4 import FrameEncoder
-
-        self._file = file
-        self._encoder = FrameEncoder()
-
-    def write(self, data: bytes) -> int:
-        self._file.write(self._encoder.compress(data))
-        return len(data)
-
-    def close(self) -> None:
-        self._file.write(self._encoder.flush())
 
 
 class Pieces:
@@ -515,13 +499,6 @@ def _compressor(path: str, file: IO[bytes]) -> Iterator[IO[bytes]]:
         import lzma
 
         made = lzma.LZMAFile(file, "wb")  # noqa: SIM115 - closed below
-    elif path.endswith("lz4"):
-        try:
-            from lz4.frame import LZ4FrameFile
-
-            made = LZ4FrameFile(file, "wb")
-        except ImportError:
-            made = _Lz4File(file)
     yield made
     if made is not file:
         made.close()

@@ -1,8 +1,8 @@
-"""LZ4: Flux compresses blobs with it in `content.sqlite`, and archives named ``.tar.lz4``.
+"""LZ4: Flux compresses blobs with it in `content.sqlite`, and can read archives in this format.
 
 The standard library does not support LZ4, and the package `lz4` has no wheel for some systems, such as Alpine. So
-that package is an optional extra, and this module replaces it where it is missing. The module decompresses about 40
-MB/s, and compresses about 4 MB/s. cramjam 2.15 has wheels everywhere, but cannot replace it: its incremental
+that package is an optional extra, and this module replaces it where it is missing. It only decompresses, at about
+40 MB/s. cramjam 2.15 has wheels everywhere, but cannot replace it: its incremental
 decompressor has no output limit, so a small hostile archive could exhaust memory.
 
 A block is a list of sequences. Each has literal bytes, and a match, which repeats earlier bytes:
@@ -16,8 +16,9 @@ from pytest_flux.protocol.errors import ProtocolError
 
 _MAGIC = b"\x04\x22\x4d\x18"
 _SHORTEST_MATCH = 4
-# A block ends with at least 5 literal bytes, and its last match begins at least 12 bytes before the end.
-_LAST_LITERALS, _LAST_MATCH = 5, 12
+_NOT_COMPRESSED = 1 << 31
+# The distance at which a match can begin in the previous block.
+_WINDOW = 1 << 16
 
 
 def decompress_block(data: bytes, limit: int, before: bytes = b"") -> bytes:
@@ -63,78 +64,6 @@ def _long(data: bytes, position: int) -> tuple[int, int]:
         length += 255
         position += 1
     return length + data[position], position + 1
-
-
-def compress_block(data: bytes) -> bytes:
-    """Compress at most 64 KiB to one block."""
-    out = bytearray()
-    seen: dict[bytes, int] = {}
-    written = position = 0
-    while position <= len(data) - _LAST_MATCH:
-        word = data[position : position + _SHORTEST_MATCH]
-        earlier = seen.get(word)
-        seen[word] = position
-        if earlier is None:
-            position += 1
-            continue
-        length, most = _SHORTEST_MATCH, len(data) - _LAST_LITERALS - position
-        while length < most and data[earlier + length] == data[position + length]:
-            length += 1
-        out += _sequence(data[written:position], position - earlier, length - _SHORTEST_MATCH)
-        written = position = position + length
-    return bytes(out + _sequence(data[written:]))
-
-
-def _sequence(literals: bytes, distance: int = 0, length: int = 0) -> bytes:
-    """Encode literals and the match after them. The last literals of a block have no match."""
-    token = bytes([min(len(literals), 15) << 4 | min(length, 15)])
-    match = distance.to_bytes(2, "little") + _rest(length) if distance else b""
-    return token + _rest(len(literals)) + literals + match
-
-
-def _rest(length: int) -> bytes:
-    """Encode the part of a length beyond 15. Empty for a length below 15, which fits into the token."""
-    if length < 15:
-        return b""
-    more, last = divmod(length - 15, 255)
-    return b"\xff" * more + bytes([last])
-
-
-# The header of a frame without checksums, whose blocks have 64 KiB and are independent of each other. Its last byte
-# is a checksum of the two bytes before.
-_HEADER = _MAGIC + b"\x60\x40\x82"
-_BLOCK = 1 << 16
-_NOT_COMPRESSED = 1 << 31
-
-
-class FrameEncoder:
-    """Compresses one frame. Has the methods of the compressors in the standard library."""
-
-    def __init__(self) -> None:
-        self._input = bytearray()
-        self._has_begun = False
-
-    def compress(self, data: bytes) -> bytes:
-        """Add content. Return the compressed bytes that are ready."""
-        self._input += data
-        blocks = [] if self._has_begun else [_HEADER]
-        self._has_begun = True
-        while len(self._input) >= _BLOCK:
-            blocks.append(_framed(bytes(self._input[:_BLOCK])))
-            del self._input[:_BLOCK]
-        return b"".join(blocks)
-
-    def flush(self) -> bytes:
-        """Finish the frame, and return the rest of its bytes."""
-        return self.compress(b"") + (_framed(bytes(self._input)) if self._input else b"") + bytes(4)
-
-
-def _framed(data: bytes) -> bytes:
-    """Compress a block, and put its size in front of it."""
-    block = compress_block(data)
-    if len(block) >= len(data):
-        return (len(data) | _NOT_COMPRESSED).to_bytes(4, "little") + data
-    return len(block).to_bytes(4, "little") + block
 
 
 class FrameDecoder:
@@ -206,6 +135,6 @@ class FrameDecoder:
             return True
         block = data if is_plain else decompress_block(data, self._block_max, self._before)
         if not self._flags & 32:
-            self._before = (self._before + block)[-_BLOCK:]
+            self._before = (self._before + block)[-_WINDOW:]
         self._output += block
         return True

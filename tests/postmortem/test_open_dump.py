@@ -17,7 +17,6 @@ import pytest_flux
 from pytest_flux.postmortem.dump import Dump
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.storage import content_sqlite
-from pytest_flux.storage.dump_archive import create
 
 DATA = Path(__file__).parent.parent / "conformance" / "data"
 RECORDED = DATA / "flux-0.88.0"
@@ -29,6 +28,10 @@ def dump(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     """What flux-core has written, with the package `lz4` and without it."""
     kind, _, lacking = request.param.partition(" ")
     path = RECORDED / "dump.tar"
+    if kind == "archive" and lacking:
+        frame = pytest.importorskip("lz4.frame", reason="the extra `lz4` is not installed")
+        path = tmp_path_factory.mktemp("archive") / "dump.tar.lz4"
+        path.write_bytes(frame.compress((RECORDED / "dump.tar").read_bytes()))
     with pytest.MonkeyPatch.context() as patch:
         if lacking:
             patch.setitem(sys.modules, "lz4.frame", None)
@@ -36,11 +39,6 @@ def dump(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         if kind == "statedir":
             path = tmp_path_factory.mktemp("state")
             shutil.copy(RECORDED / "content.sqlite", path)
-        elif lacking:
-            path = tmp_path_factory.mktemp("archive") / "dump.tar.lz4"
-            with create(str(path)) as file:
-                file.write((RECORDED / "dump.tar").read_bytes())
-            assert 0 < path.stat().st_size < (RECORDED / "dump.tar").stat().st_size / 4
         with pytest_flux.open_dump(path) as dump:
             yield dump
             assert dump.problems == []

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.storage.lz4 import FrameDecoder, FrameEncoder, compress_block, decompress_block
+from pytest_flux.storage.lz4 import FrameDecoder, decompress_block
 
 TEXTS = st.lists(st.binary(max_size=40), max_size=4).flatmap(
     lambda words: st.lists(st.sampled_from([*words, b"{}", bytes(300)]), max_size=60).map(b"".join)
@@ -31,17 +31,15 @@ def decode(data: bytes, step: int = 1 << 20) -> tuple[bytes, bytes]:
 
 @pytest.mark.slow
 @given(TEXTS)
-def test_blocks_and_frames(text: bytes) -> None:
-    assert decompress_block(compress_block(text), len(text)) == text
-    encoder = FrameEncoder()
-    assert decode(encoder.compress(text) + encoder.flush() + b"rest") == (text, b"rest")
+def test_frames(text: bytes) -> None:
+    frame = pytest.importorskip("lz4.frame", reason="the extra `lz4` is not installed")
+    assert decode(frame.compress(text) + b"rest") == (text, b"rest")
 
 
 @given(TEXTS)
 def test_blocks_of_the_package(text: bytes) -> None:
     block = pytest.importorskip("lz4.block", reason="the extra `lz4` is not installed")
     assert decompress_block(block.compress(text, store_size=False), len(text)) == text
-    assert block.decompress(compress_block(text), uncompressed_size=len(text)) == text
 
 
 @pytest.mark.parametrize(
@@ -56,8 +54,6 @@ def test_blocks_of_the_package(text: bytes) -> None:
 def test_frames_of_the_package(options: dict[str, int]) -> None:
     frame = pytest.importorskip("lz4.frame", reason="the extra `lz4` is not installed")
     assert decode(frame.compress(LONG, **options) + b"rest", 100) == (LONG, b"rest")
-    encoder = FrameEncoder()
-    assert frame.decompress(encoder.compress(LONG) + encoder.flush()) == LONG
 
 
 @pytest.mark.parametrize(
@@ -75,7 +71,8 @@ def test_an_empty_uncompressed_block_does_not_end_the_frame(frame, step):
 
 @given(TEXTS, st.data())
 def test_damaged_block_raises_protocol_error_or_stays_within_the_size_limit(text: bytes, data: st.DataObject) -> None:
-    block = bytearray(compress_block(text))
+    package = pytest.importorskip("lz4.block", reason="the extra `lz4` is not installed")
+    block = bytearray(package.compress(text, store_size=False))
     block[data.draw(st.integers(0, len(block) - 1))] = data.draw(st.integers(0, 255))
     del block[data.draw(st.integers(1, len(block))) :]
     try:
