@@ -44,6 +44,8 @@ sys.exit(main())
 START_FILE = ".flux.start"
 """If ``bin/flux`` is a link to ``libexec/flux``, this file beside it has the shell command that starts Python."""
 
+_PYTHON_COMMAND = "libexec/remote/flux-python"
+
 # A script that contains one of these lines was written by this package. Release 0.1.0 wrote the second one.
 _MARKS = (b"from pytest_flux.embedded.commands.flux import main\n", b"from pytest_flux.cli.flux import main\n")
 
@@ -78,9 +80,10 @@ def write_flux_script(rundir: str, python: str, system_uri: str | None = None) -
 
 def install_script(path: str, python: str, preamble: str) -> None:
     """Write a `flux_script`, so that it also works on a file system that runs no programs. Raises OSError."""
+    link_python_command(os.path.dirname(path))
     if forbids_programs(os.path.dirname(path)):
         write_script(f"{os.path.dirname(path)}/{START_FILE}", _shell_script(python, _program(preamble)))
-        _link_command(path)
+        _link(path, "libexec/flux")
     else:
         write_script(path, flux_script(python, preamble))
 
@@ -94,17 +97,32 @@ def _holds(path: str, content: bytes) -> bool:
         return False
 
 
-def _link_command(path: str) -> None:
-    """Make the command a link to our program, for rundirs that are mounted with noexec. Raises OSError."""
-    package = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-    temporary = f"{path}-{os.getpid()}"
-    os.symlink(f"{package}/embedded/libexec/flux", temporary)
+def link_python_command(directory: str) -> None:
+    """Add `flux-python`, which flux-core installs beside `flux`, unless the user has one there. Raises OSError."""
+    path = f"{directory}/flux-python"
+    if not os.path.lexists(path) or is_python_command(path):
+        _link(path, _PYTHON_COMMAND)
+
+
+def is_python_command(path: str) -> bool:
+    """Whether `link_python_command` has created this file."""
+    return os.path.islink(path) and os.readlink(path).endswith(f"/pytest_flux/embedded/{_PYTHON_COMMAND}")
+
+
+def _link(path: str, program: str) -> None:
+    """Make ``path`` a link to a program of this package. Links work even under the mount option noexec."""
+    temporary = _temporary_beside(path)
+    os.symlink(f"{os.path.dirname(os.path.abspath(__file__))}/{program}", temporary)
     os.rename(temporary, path)
+
+
+def _temporary_beside(path: str) -> str:
+    return os.path.join(os.path.dirname(path), f".flux-{os.getpid()}-{os.urandom(4).hex()}")
 
 
 def write_script(path: str, content: bytes) -> None:
     """Write a script from `flux_script` to ``path``, atomically. Raises OSError."""
-    temporary = os.path.join(os.path.dirname(path), f".flux-{os.getpid()}-{os.urandom(4).hex()}")
+    temporary = _temporary_beside(path)
     descriptor = os.open(temporary, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o755)
     try:
         with open(descriptor, "wb") as file:

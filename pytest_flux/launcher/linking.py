@@ -43,7 +43,7 @@ def link(directory: str, target: str | None) -> None:
     If FLUX_URI is not set, the `flux` command uses the instance that ``target`` names, as for ``--attach``. Raises
     LaunchError if the new file would hide an installed Flux, or replace a file that is not ours.
     """
-    from pytest_flux.embedded.flux_script import flux_script, is_flux_script, write_script
+    from pytest_flux.embedded.flux_script import flux_script, is_flux_script, link_python_command, write_script
 
     path = os.path.join(directory, "flux")
     real = installed_flux(os.environ)
@@ -57,6 +57,7 @@ def link(directory: str, target: str | None) -> None:
             raise LaunchError(f"--link={directory}: {path} exists and was not created by --link; remove it first")
         os.makedirs(directory, exist_ok=True)
         write_script(path, flux_script(sys.executable, preamble))
+        link_python_command(directory)
     except OSError as error:
         raise LaunchError(f"--link={directory}: {error.filename or path}: {error.strerror}") from None
     places = [os.path.realpath(place) for place in os.environ.get("PATH", os.defpath).split(os.pathsep)]

@@ -155,7 +155,7 @@ def test_many_brokers_write_it_at_once_while_it_runs(tree: Tree, rundir: Path, t
     finally:
         codes = [writer.wait() for writer in writers]
     assert codes == [0] * 4
-    assert sorted(os.listdir(rundir / "bin")) == ["flux", "pytest_flux"]
+    assert sorted(os.listdir(rundir / "bin")) == ["flux", "flux-python", "pytest_flux"]
 
 
 def test_a_link_is_replaced_not_written_through(rundir: Path, tmp_path: Path) -> None:

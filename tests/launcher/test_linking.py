@@ -102,7 +102,14 @@ def test_attach_is_the_instance_without_flux_uri(machine: Machine, instance: pyt
 def test_a_link_can_be_written_anew(machine: Machine) -> None:
     for _ in range(2):
         assert machine.flux_start(f"--link={machine.bin}").returncode == 0
-    assert os.listdir(machine.bin) == ["flux"]
+    assert sorted(os.listdir(machine.bin)) == ["flux", "flux-python"]
+
+
+def test_a_link_keeps_the_flux_python_of_the_user(machine: Machine) -> None:
+    machine.bin.mkdir(parents=True, exist_ok=True)
+    (machine.bin / "flux-python").write_text("mine")
+    assert machine.flux_start(f"--link={machine.bin}").returncode == 0
+    assert (machine.bin / "flux-python").read_text() == "mine"
 
 
 @pytest.mark.parametrize("kind", ["file", "directory", "dangling"])

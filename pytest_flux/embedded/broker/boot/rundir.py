@@ -14,7 +14,7 @@ import stat
 from contextlib import suppress
 
 from pytest_flux.embedded.broker.core.attributes import Attributes
-from pytest_flux.embedded.flux_script import START_FILE, is_flux_script
+from pytest_flux.embedded.flux_script import START_FILE, is_flux_script, is_python_command
 from pytest_flux.environment import scratch
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR, make_temporary_directory
 from pytest_flux.protocol.errors import FluxError
@@ -175,7 +175,7 @@ def remove_command(directory: str, *, with_directory: bool) -> None:
         for name in os.listdir(directory):
             if name == scratch.BINDINGS_LINKS and not os.path.islink(f"{directory}/{name}"):
                 Cleanup.of(f"{directory}/{name}").remove()
-            elif name == START_FILE:
+            elif name == START_FILE or is_python_command(f"{directory}/{name}"):
                 os.unlink(f"{directory}/{name}")
             elif name.startswith(".flux-") and name.split("-")[1].isdecimal():
                 # A broker was killed while it was writing the command.
