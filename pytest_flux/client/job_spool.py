@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import binascii
+import errno
 import json
 from contextlib import suppress
 
@@ -11,7 +12,7 @@ from pytest_flux.client.job_archive import read_key
 from pytest_flux.client.kvs import PRIMARY, Kvs
 from pytest_flux.client.releases import require_journal
 from pytest_flux.protocol import job_archive
-from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import encode_event
 from pytest_flux.protocol.fluid import kvs_key
 from pytest_flux.protocol.job_spool import SpoolEncoder, spool_path
@@ -49,10 +50,7 @@ def spool_in_background(uri: str, directory: str) -> None:
 def _encode_response(flux: Connection, encoder: SpoolEncoder, response: dict[str, Any]) -> Iterator[str]:
     jobid = response["id"]
     if "jobspec" in response:
-        # job-info does not know the job until its event log is committed. J is HEADER.JOBSPEC.SIGNATURE.
-        signed = Kvs(flux, PRIMARY).get_text(kvs_key(jobid, "J"))
-        original = system_attributes(json.loads(binascii.a2b_base64(signed.split(".")[1])))
-        yield encoder.submitted(jobid, response["jobspec"], original.get("environment"))
+        yield encoder.submitted(jobid, response["jobspec"], _read_environment(flux, jobid))
     if "R" in response:
         yield encoder.appended(jobid, "R", json.dumps(response["R"]))
     for event in response["events"]:
@@ -62,3 +60,16 @@ def _encode_response(flux: Connection, encoder: SpoolEncoder, response: dict[str
             for key in (job_archive.OUTPUT, job_archive.NESTED):
                 if (text := read_key(flux, jobid, key)) is not None:
                     yield encoder.appended(jobid, key, text)
+
+
+def _read_environment(flux: Connection, jobid: int) -> object:
+    try:
+        # job-info does not know the job until its event log is committed.
+        signed = Kvs(flux, PRIMARY).get_text(kvs_key(jobid, "J"))
+    except FluxError as error:
+        if error.errnum != errno.ENOENT:
+            raise
+        # The job has been rejected or purged since its submit event, and its keys have been removed.
+        return None
+    # J is HEADER.JOBSPEC.SIGNATURE.
+    return system_attributes(json.loads(binascii.a2b_base64(signed.split(".")[1]))).get("environment")

@@ -33,6 +33,9 @@ TRUNCATED = "truncated"
 LOST_OUTPUT = "lost-output"
 """This key is present in a record if the job's instance was killed before it could save the job's output."""
 
+INSTANCE_LOST = "instance-lost"
+"""The type of the exception that we add to a job that was active when its instance was killed."""
+
 MAX_OUTPUT = 1 << 20
 """The number of characters of a job's output log that are kept."""
 
@@ -64,7 +67,7 @@ def close_log(record: Record, timestamp: float) -> None:
     """End the event log of a job whose instance was killed, with a fatal exception at ``timestamp``."""
     last = decode_eventlog(record["eventlog"])[-1]
     if last["name"] != "clean":
-        context = {"type": "instance-lost", "severity": 0, "note": "its instance was killed"}
+        context = {"type": INSTANCE_LOST, "severity": 0, "note": "its instance was killed"}
         events = [("exception", context), ("clean", None)]
         timestamp = max(timestamp, last["timestamp"])
         record["eventlog"] += "".join(encode_event(make_event(*event, timestamp=timestamp)) for event in events)

@@ -75,4 +75,9 @@ def decode_spool(spool: bytes) -> dict[int, Record]:
     for record in records.values():
         if OUTPUT not in record and '"name":"start"' in record["eventlog"]:
             record[LOST_OUTPUT] = ""
-    return {jobid: record for jobid, record in records.items() if record["eventlog"] and "jobspec" in record}
+    return {jobid: record for jobid, record in records.items() if _is_job(record)}
+
+
+def _is_job(record: Record) -> bool:
+    # flux-core's journal also has the submissions that the job manager rejects, and ends them with `invalidate`.
+    return bool(record["eventlog"]) and "jobspec" in record and '"name":"invalidate"' not in record["eventlog"]

@@ -325,11 +325,18 @@ class NestedJobs(JobSource):
                 self.require_records()
                 if not isinstance(self._parent, NestedJobs):
                     require_journal(self._parent.connect())
+                if self._was_lost_with_parent():
+                    raise FluxError(errno.ENODATA, _LOST.format(f58(self._jobid)))
                 if not self._was_ended_during_start():
                     raise FluxError(errno.ENODATA, _NOT_ARCHIVED.format(f58(self._jobid)))
             self._archive = records or {}
             self._disconnect()
         return self._archive
+
+    def _was_lost_with_parent(self) -> bool:
+        """Whether the job was active when its own instance was killed, and took any archive with it."""
+        exceptions = [each["context"] for each in self._events_of_job() if each["name"] == "exception"]
+        return any(each["type"] == job_archive.INSTANCE_LOST for each in exceptions)
 
     def _was_ended_during_start(self) -> bool:
         """Whether the lack of a spool proves that the instance had no jobs: rc1 would have created one."""
@@ -379,6 +386,7 @@ _REMOVED = (
     "the instance's records of its jobs were removed from {}: look for a line that deletes too much, such as"
     " `rm -rf /tmp/*`, or `rm -rf $DIR/*` with an unset variable"
 )
+_LOST = "the jobs inside job {} were not archived: the instance around it was killed before it could save them"
 _NOT_ARCHIVED = (
     "the jobs inside job {} were not archived: its instance was killed while pytest was only attached, or it is an"
     " installed Flux and the job was submitted without FLUX_RC_EXTRA from flux_instance.env"

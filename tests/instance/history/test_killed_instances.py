@@ -68,6 +68,22 @@ def test_after_sigkill(engine, tmp_path):
         )
 
 
+@pytest.mark.slow
+def test_rejected_steps_and_an_exited_instance_after_sigkill(engine, tmp_path):
+    with pytest_flux.start(broker=engine) as flux:
+        flux.run(["mkfifo", tmp_path / "ready"], check=True)
+        script = "flux run -t9h true; flux run sh -c 'flux start flux run true; echo >ready; exec sleep inf'"
+        command = ["flux", "batch", "-n1", "-t1h", f"--env=TMPDIR={flux.rundir}", "--wrap", script]
+        flux.run(command, cwd=tmp_path, check=True)
+        flux.run(["cat", tmp_path / "ready"], check=True, timeout=100)
+        [batch] = flux.jobs
+        batch.kill("KILL")
+        batch.wait()
+        [step] = batch.jobs
+        with pytest.raises(pytest_flux.FluxError, match="the instance around it was killed"):
+            len(step.jobs)
+
+
 def test_time_out_leaves_the_request_alone():
     with pytest_flux.start(**SITE) as flux:
         flux.faults.add(time_out(job=1, at="20m"))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 from types import SimpleNamespace
 from unittest import mock
@@ -77,6 +78,15 @@ def test_the_follower_of_a_journal_writes_each_line_at_once(flux, tmp_path):
     seen, flux.rpc.return_value = [], journal(flux.rpc.return_value)
     follower.spool_in_background("", str(tmp_path))
     assert (seen, follower.read_key.call_count) == ([(NAMES, "{}", "text", False)], 2)
+
+
+def test_the_follower_goes_on_after_a_rejected_job(flux, tmp_path, monkeypatch):
+    get_text = mock.Mock(side_effect=[FluxError(errno.ENOENT), sign_none(b'{"attributes": {}}', 0)])
+    monkeypatch.setattr(follower, "Kvs", lambda *_: SimpleNamespace(get_text=get_text))
+    submit, invalidate = (make_event(name, timestamp=1) for name in ("submit", "invalidate"))
+    flux.rpc.return_value[:0] = [{"id": 2, "jobspec": {}, "events": [submit]}, {"id": 2, "events": [invalidate]}]
+    follower.spool_in_background("", str(tmp_path))
+    assert read_spool(tmp_path / "spool") == (NAMES, "{}", "text", False)
 
 
 def test_the_parent_of_the_follower_returns(flux, tmp_path):
