@@ -11,10 +11,12 @@ import json
 import shlex
 import stat
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.job_archive import archived_flux, nested_uri, read_key
+from pytest_flux.client.job_directory import directory_of_brokers, job_directory
 from pytest_flux.client.job_follow import JobResult
 from pytest_flux.client.kvs import Kvs, value_of
 from pytest_flux.client.mpi_mismatch import find_mismatch
@@ -52,16 +54,28 @@ _FAILURES = (OSError, ProtocolError, LookupError, TypeError, ValueError, Attribu
 
 
 def tell(
-    flux: Flux, jobid: int, job: dict[str, Any] | None = None, *, with_steps: bool = True, clock: ClockDetail = "all"
+    flux: Flux,
+    jobid: int,
+    job: dict[str, Any] | None = None,
+    *,
+    with_steps: bool = True,
+    clock: ClockDetail = "all",
+    find_base: Callable[[], str] | None = None,
 ) -> str:
-    """Describe a job in several lines. ``job`` holds its attributes from `job-list`, if the caller knows them."""
+    """Describe a job in several lines. ``job`` holds its attributes from `job-list`, if the caller knows them.
+
+    ``find_base`` returns the directory of the job's brokers, which cannot be asked once they have exited.
+    """
+    find_base = find_base or partial(directory_of_brokers, flux)
     if job is None:
         request = {"id": jobid, "attrs": ["all"]}
         job = _quietly(lambda: flux.rpc("job-list.list-id", request).get(_TIMEOUT)["job"], {})
-    return "\n".join(_lines(flux, jobid, job or {}, with_steps, clock))
+    return "\n".join(_lines(flux, jobid, job or {}, with_steps, clock, find_base))
 
 
-def _lines(flux: Flux, jobid: int, job: dict[str, Any], with_steps: bool, clock: ClockDetail) -> Iterator[str]:
+def _lines(
+    flux: Flux, jobid: int, job: dict[str, Any], with_steps: bool, clock: ClockDetail, find_base: Callable[[], str]
+) -> Iterator[str]:
     request = {"id": jobid, "keys": ["eventlog", "jobspec"], "flags": 0}
     values = _quietly(lambda: flux.rpc("job-info.lookup", request).get(_TIMEOUT), {})
     events = _quietly(lambda: decode_eventlog(values["eventlog"]), [])
@@ -76,7 +90,8 @@ def _lines(flux: Flux, jobid: int, job: dict[str, Any], with_steps: bool, clock:
             context = event["context"]
             text = f"exception {context['type']}, severity {context['severity']}: {context.get('note', '')}"
             yield text.rstrip(" :")
-    output = _quietly(lambda: _output(flux, jobid, jobspec, events), {})
+    directory = _quietly(lambda: job_directory(system_attributes(jobspec).get("cwd"), find_base), "")
+    output = _quietly(lambda: _output(flux, jobid, directory, events), {})
     for title, text in output.items():
         if text := text.rstrip("\n"):
             yield f"{title}:"
@@ -84,7 +99,7 @@ def _lines(flux: Flux, jobid: int, job: dict[str, Any], with_steps: bool, clock:
     if mismatch := _quietly(lambda: find_mismatch(jobspec, job.get("ntasks", 1), "".join(output.values())), None):
         yield f"hint: {mismatch}"
     if with_steps:
-        yield from _quietly(lambda: _inner_jobs(flux, jobid, events, clock), [])
+        yield from _quietly(lambda: _inner_jobs(flux, jobid, events, clock, directory), [])
 
 
 def _command(jobspec: Jobspec) -> str:
@@ -121,7 +136,7 @@ def _indented(text: str) -> str:
 # -- output
 
 
-def _output(flux: Flux, jobid: int, jobspec: Jobspec, events: list[Any]) -> dict[str, str]:
+def _output(flux: Flux, jobid: int, directory: str, events: list[Any]) -> dict[str, str]:
     """The job's output so far, by the name of the stream or file."""
     text = read_key(flux, jobid, job_archive.OUTPUT, _TIMEOUT)
     if text is None:
@@ -139,13 +154,14 @@ def _output(flux: Flux, jobid: int, jobspec: Jobspec, events: list[Any]) -> dict
             # The note of an exception often lacks the path and the true error. Every shell logs the same lines.
             logged[str(event["context"].get("message"))] = None
         elif event["name"] == "redirect":
-            path = os.path.join(system_attributes(jobspec).get("cwd", ""), event["context"]["path"])
+            path = os.path.join(directory, event["context"]["path"])
             redirects[path] = event["context"]
             files.setdefault(path, []).append(event["context"]["stream"])
     output = {stream: b"".join(pieces).decode(errors="replace") for stream, pieces in streams.items()}
     for path, names in files.items():
         # The files of a remote instance are on another host.
-        tail = _tail(path, redirects[path]) if flux.uri.startswith("local://") else "(not read)"
+        is_here = flux.uri.startswith("local://") and os.path.isabs(path)
+        tail = _tail(path, redirects[path]) if is_here else "(not read)"
         output[f"{' and '.join(dict.fromkeys(names))} (written to {path})"] = tail
     notes = {event["context"].get("note") for event in events if event["name"] == "exception"}
     return {"log of the job shell": "\n".join(line for line in logged if line not in notes), **output}
@@ -169,7 +185,7 @@ def _tail(path: str, redirect: dict[str, Any]) -> str:
 # -- the jobs inside a batch job or an allocation
 
 
-def _inner_jobs(flux: Flux, jobid: int, events: list[Any], clock: ClockDetail) -> list[str]:
+def _inner_jobs(flux: Flux, jobid: int, events: list[Any], clock: ClockDetail, directory: str) -> list[str]:
     """Describe the inner jobs that have failed or have not finished."""
     uri = nested_uri(events)
     if uri is None:
@@ -177,15 +193,17 @@ def _inner_jobs(flux: Flux, jobid: int, events: list[Any], clock: ClockDetail) -
     if not any(event["name"] == "finish" for event in events) and is_served(local_uri(uri).removeprefix("local://")):
         with connect(local_uri(uri), _TIMEOUT) as inner:
             listed = sorted(inner.jobs.list(timeout=_TIMEOUT), key=lambda job: job["id"])
-            return _tell_some([(inner, job["id"]) for job in listed if not job.get("success")], clock)
+            return _tell_some([(inner, job["id"]) for job in listed if not job.get("success")], clock, directory)
     archive = job_archive.decompress(read_key(flux, jobid, job_archive.NESTED, _TIMEOUT) or "")
     jobs = [(archived_flux(record), each) for each, record in sorted(job_archive.decode_jobs(archive).items())]
-    return _tell_some([(inner, each) for inner, each in jobs if not inner.jobs.so_far(each).success], clock)
+    return _tell_some(
+        [(inner, each) for inner, each in jobs if not inner.jobs.so_far(each).success], clock, directory
+    )
 
 
-def _tell_some(jobs: list[tuple[Flux, int]], clock: ClockDetail) -> list[str]:
+def _tell_some(jobs: list[tuple[Flux, int]], clock: ClockDetail, directory: str) -> list[str]:
     lines = [
-        f"inner job {f58(jobid)}:\n{_indented(tell(flux, jobid, clock=clock))}"
+        f"inner job {f58(jobid)}:\n{_indented(tell(flux, jobid, clock=clock, find_base=lambda: directory))}"
         for flux, jobid in jobs[:_MAX_INNER_JOBS]
     ]
     if len(jobs) > _MAX_INNER_JOBS:

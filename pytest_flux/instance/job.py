@@ -342,7 +342,9 @@ class Job(JobDetails):
     @own_requests()
     def _story(self, clock: ClockDetail) -> str:
         flux = self._source.connection_for(self.id)
-        return "its instance does not respond" if flux is None else tell(flux, self.id, clock=clock)
+        if flux is None:
+            return "its instance does not respond"
+        return tell(flux, self.id, clock=clock, find_base=self._directory_of_brokers)
 
     @own_requests()
     def _is_clock_stopped(self) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pytest_flux.client.job_directory import directory_of_brokers
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -23,35 +24,13 @@ def resolve_cwd(cwd: str, lifecycle: Lifecycle) -> str:
         ours = os.getcwd()
     except FileNotFoundError:
         return cwd
-    theirs = _directory_of_brokers(lifecycle)
+    theirs = directory_of_brokers(lifecycle.client, lifecycle.pid)
     if theirs == ours:
         return cwd
     sandbox = lifecycle.run.sandbox
     exists = os.path.isdir if sandbox is None else sandbox.has_directory
     # Keep "..", whose meaning depends on links.
     path = os.path.join(ours, *(part for part in cwd.split("/") if part not in ("", ".")))
-    if not exists(path) and (theirs is None or exists(os.path.join(theirs, cwd))):
+    if not exists(path) and (not theirs or exists(os.path.join(theirs, cwd))):
         return cwd
     return path
-
-
-def _directory_of_brokers(lifecycle: Lifecycle) -> str | None:
-    """The working directory of rank 0; None if it runs on another host or as another user."""
-    if not lifecycle.uri.startswith("local://"):
-        return None
-    try:
-        return _directory_of(lifecycle.pid or int(lifecycle.client.getattr("broker.pid")))
-    except OSError:
-        return None
-
-
-def _directory_of(pid: int) -> str | None:
-    # Prefer /proc: psutil would see the file system that a test has patched.
-    if os.path.islink(link := f"/proc/{pid}/cwd"):
-        return os.readlink(link)
-    import psutil
-
-    try:
-        return psutil.Process(pid).cwd() or None
-    except psutil.Error:
-        return None

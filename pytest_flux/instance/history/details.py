@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.job_archive import end_of_run, nested_uri
+from pytest_flux.client.job_directory import directory_of_brokers, job_directory
 from pytest_flux.client.job_follow import JobResult
 from pytest_flux.instance.history.sources import environment_of
 from pytest_flux.protocol import job_request
@@ -236,8 +237,18 @@ class JobDetails(Hinting):
 
     @property
     def cwd(self) -> str | None:
-        """The working directory, or None if the jobspec names none."""
+        """The working directory as the jobspec names it, or None."""
         return self._system().get("cwd")
+
+    @property
+    def _directory(self) -> str:
+        """The absolute path at which the job's relative paths start; empty if it is unknown."""
+        return job_directory(self.cwd, self._directory_of_brokers)
+
+    def _directory_of_brokers(self) -> str:
+        if self._enclosing is not None:
+            return self._enclosing._directory
+        return directory_of_brokers(self._source.connect())
 
     @property
     def env(self) -> dict[str, str]:

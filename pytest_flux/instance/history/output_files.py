@@ -27,7 +27,11 @@ def find_files(output: JobOutput, stream: str, job: JobDetails) -> list[str]:
     """Return the paths of the files that a stream went to, in the order of their tasks. Raises OSError."""
     paths = []
     for redirect in {each["path"]: each for each in output.redirects if each["stream"] == stream}.values():
-        path = locate_output(redirect, os.path.join(job.cwd or "", redirect["path"]))
+        path = os.path.join(job._directory, redirect["path"])
+        if not os.path.isabs(path):
+            # A file of that name in our own directory would be another one.
+            raise FileNotFoundError(errno.ENOENT, "the job's working directory is unknown", path)
+        path = locate_output(redirect, path)
         expanded = expand(path, _tag_values(job)) if _TAG.search(path) else [path]
         paths += [locate_output(redirect, each) for each in expanded]
     return paths

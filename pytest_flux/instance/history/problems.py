@@ -305,7 +305,7 @@ class _Search:
         if error is None:
             return None
         sandbox = self._source.find_sandbox()
-        exists = "/" in error.missing and describe_existing(error.missing, job.cwd or "", "", sandbox)
+        exists = "/" in error.missing and describe_existing(error.missing, job._directory, "", sandbox)
         is_sourced = "/" in error.missing and self._scripts_of(job).sources(error)
         remedy = "" if exists else remedy_for(error, self._stand_ins, sandbox, is_sourced=is_sourced)
         interpreter = job.command[0] if job.script is None else job.script.partition("\n")[0]
@@ -360,7 +360,7 @@ class _Search:
             if remedy and missing[2]:
                 return "to run it, make it executable"
             sandbox = self._source.find_sandbox()
-            return describe_existing(missing[1], job.cwd or "", job.env.get("PATH", ""), sandbox) or remedy
+            return describe_existing(missing[1], job._directory, job.env.get("PATH", ""), sandbox) or remedy
         if program in self._stand_ins or program == "flux":
             return ""
         remedy = remedy_for_task(program, self._stand_ins)
@@ -428,5 +428,6 @@ def _describe(job: JobDetails, problems: Sequence[tuple[JobDetails, Finding]]) -
         lines[_MAX_LINES:] = [f"and {len(lines) - _MAX_LINES} more"]
     for each in list(dict.fromkeys(examples))[:_MAX_STORIES]:
         if (flux := each._source.connection_for(each.id)) is not None:
-            lines += ["", f"{'job' if each == job else 'step'} {each}: {tell(flux, each.id, with_steps=False)}"]
+            story = tell(flux, each.id, with_steps=False, find_base=each._directory_of_brokers)
+            lines += ["", f"{'job' if each == job else 'step'} {each}: {story}"]
     return "\n".join(lines)

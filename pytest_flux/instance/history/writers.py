@@ -72,7 +72,7 @@ def path_of(job: JobDetails, stream: str) -> str:
     path = _option(job, stream, "path") or _option(job, "stdout", "path")
     if not isinstance(path, str) or path == os.devnull or re.search(r"\{\{(?:id|jobid|tmpdir)", path):
         return ""
-    return os.path.realpath(os.path.join(job.cwd or "", path.replace("{{name}}", job.name)))
+    return os.path.realpath(os.path.join(job._directory, path.replace("{{name}}", job.name)))
 
 
 def _option(job: JobDetails, *keys: str) -> object:

@@ -94,7 +94,7 @@ class JobScripts:
                 return run.text
         if _BATCH_SCRIPT.fullmatch(path):
             return self._job.script or ""
-        path = os.path.join(self._job.cwd or "", path)
+        path = os.path.join(self._job._directory, path)
         with suppress(OSError, ValueError):
             if (sandbox := self._job._source.find_sandbox()) is not None:
                 path = sandbox.locate(path)

@@ -58,7 +58,7 @@ def _describe_last(instance: FluxInstance, since: float, *, has_clock: bool) -> 
         yield f"it could not enter {last.cwd}"
         return
     with suppress(OSError):
-        sandbox, directory = instance.lifecycle.run.sandbox, last.cwd or ""
+        sandbox, directory = instance.lifecycle.run.sandbox, last._directory
         place = directory if sandbox is None else sandbox.locate(directory)
         files = _new_files(place, since) or "none"
         elsewhere = "" if os.getcwd() in (directory, os.path.realpath(place)) else f"; the test runs in {os.getcwd()}"

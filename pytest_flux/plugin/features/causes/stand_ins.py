@@ -123,7 +123,7 @@ def _callers(instance: FluxInstance) -> dict[str, set[Job | None]]:
 
 def _starts(job: Job, name: str) -> bool:
     """Whether the stand-in is a job's command. Without a call, the job was ended before its task could make one."""
-    return starts_stand_in(job.command[0], name, job.cwd or "")
+    return starts_stand_in(job.command[0], name, job._directory)
 
 
 def _examine_miss(instance: FluxInstance, job: Job, program: Program) -> Finding | None:
@@ -133,7 +133,7 @@ def _examine_miss(instance: FluxInstance, job: Job, program: Program) -> Finding
     # In other jobs, a shell or `env` misses a stand-in because of the job's own PATH.
     command = program_of(job.command) if is_earlier else job.command[0]
     end = job._current().t_cleanup
-    if not (starts_stand_in(command, name, job.cwd or "") and end and created.precedes(end, is_earlier=is_earlier)):
+    if not (starts_stand_in(command, name, job._directory) and end and created.precedes(end, is_earlier=is_earlier)):
         return None
     if (not is_earlier and _was_killed(job)) or not _is_meant_for(instance, program, job):
         return None
@@ -169,7 +169,7 @@ def _examine(
     if not is_called and (finding := _examine_commands(job, name, never)):
         # A test, or an earlier one in the same instance, may run the real program before it creates the stand-in.
         return finding._replace(is_guess=True) if _is_older(job, program) else finding
-    paths = (os.path.join(job.cwd or "", path) for path in _candidates(name, words, is_called=is_called))
+    paths = (os.path.join(job._directory, path) for path in _candidates(name, words, is_called=is_called))
     real = next((path for path in paths if _is_real_program(path) and not _is_hidden(instance, path)), None)
     if real is None and not is_called and _must_have_run(job, name, words):
         real = "the real program"
@@ -260,7 +260,7 @@ def _words_of(job: Job) -> list[str]:
     """The words of a job's script with their variables expanded, and ``;`` before each line."""
     script, words = _script_of(job), []
     # The environment takes a request of its own.
-    variables = {**job.env, "PWD": job.cwd or ""} if "$" in script else {}
+    variables = {**job.env, "PWD": job._directory} if "$" in script else {}
     for line in script.replace("\\\n", "").splitlines():
         lexer = shlex.shlex(f"; {line}", posix=True, punctuation_chars=True)
         lexer.whitespace_split = True
@@ -279,7 +279,7 @@ def _script_of(job: Job) -> str:
     if job.script or (command[0].endswith("sh") and command[1:2] in (["-c"], ["-lc"])):
         return job.script or "".join(command[2:3])
     texts = [shlex.join(command)]
-    for path in filter(os.path.isfile, (os.path.join(job.cwd or "", word) for word in command[:2])):
+    for path in filter(os.path.isfile, (os.path.join(job._directory, word) for word in command[:2])):
         with suppress(OSError), open(path, "rb") as file:
             if b"\0" not in (data := file.read(_MAX_SCRIPT)):
                 texts.append(data.decode(errors="replace"))
