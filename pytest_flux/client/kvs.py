@@ -22,7 +22,7 @@ from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Generator, Iterator
     from typing import Any
 
     from pytest_flux.client.connection import Connection, Rpc
@@ -186,15 +186,19 @@ class Kvs(Hinting):
         ``timeout`` applies to each wait (TimeoutError). Leaving the iteration ends the request.
         """
         flags = WATCH
-        for is_wanted, flag in (wait, WAITCREATE), (append, WATCH_APPEND), (full, WATCH_FULL), (uniq, WATCH_UNIQ):
+        for is_wanted, flag in (wait, WAITCREATE), (full, WATCH_FULL), (uniq, WATCH_UNIQ):
             if is_wanted:
                 flags |= flag
-        values = self._watch(key, flags, optional_seconds(timeout))
+        if append and (full or uniq):
+            # Flux would answer this combination with references to blobs, so compare whole values here.
+            values = _additions(key, self._watch(key, flags, optional_seconds(timeout)))
+        else:
+            values = self._watch(key, flags | (WATCH_APPEND if append else 0), optional_seconds(timeout))
         # Only a generator that has started ends its request when it is closed or dropped.
         next(values)
         return values
 
-    def _watch(self, key: str, flags: int, timeout: float | None) -> Iterator[bytes]:
+    def _watch(self, key: str, flags: int, timeout: float | None) -> Generator[bytes, None, None]:
         """Yield a placeholder when the subscription is in effect, and then the values."""
         # The key may be created between now and the first use.
         rpc = self.lookup(key, flags | WAITCREATE)
@@ -439,3 +443,16 @@ def _encode(value: bytes | str) -> bytes:
     if not isinstance(value, (str, bytes, bytearray, memoryview)):
         raise TypeError(f"{value!r}: expected str or bytes; use put_json() for other values")
     return value.encode("utf-8", "surrogateescape") if isinstance(value, str) else value
+
+
+def _additions(key: str, values: Generator[bytes, None, None]) -> Generator[bytes, None, None]:
+    """Yield what each value adds to the previous one. Raises FluxError if it replaces that one."""
+    previous = b""
+    try:
+        for value in values:
+            if not value.startswith(previous):
+                raise FluxError(errno.EINVAL, f"{key} is watched with append=True, but was overwritten")
+            yield value[len(previous) :]
+            previous = value
+    finally:
+        values.close()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.text import decode_plain_text
+from pytest_flux.protocol.text import decode_plain_text, decode_verbatim
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
@@ -20,8 +20,8 @@ def read_text(path: str | os.PathLike[str]) -> str:
 
 
 def read_stdin() -> str:
-    """The text on standard input. Raises OSError, ProtocolError."""
-    return decode_plain_text(sys.stdin.buffer.read(), "stdin")
+    """The text on standard input, with its carriage returns, as in flux-core. Raises OSError, ProtocolError."""
+    return decode_verbatim(sys.stdin.buffer.read(), "stdin")
 
 
 def read_input(path: str) -> str:

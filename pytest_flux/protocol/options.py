@@ -94,6 +94,11 @@ class Options:
             return default
         return self._values[name][-1] if self._values[name] else None
 
+    def text(self, name: str, default: str) -> str:
+        """The last argument, even an empty one, as from an unset shell variable; ``default`` if there is none."""
+        text = self.get(name)
+        return default if text is None else text
+
     def integer(self, name: str, default: int) -> int:
         """The last argument as a C int; without one, how often the option appeared (``-vv`` is 2).
 

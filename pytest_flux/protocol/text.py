@@ -43,22 +43,35 @@ def decode_names(error: UnicodeError) -> tuple[str, int]:
 
 def decode_text(data: bytes, name: str) -> str:
     """Decode the text of a file, and end all lines with a newline. Raises ProtocolError, with ``name`` and line."""
+    return with_newlines(_decode(data, name))
+
+
+def with_newlines(text: str) -> str:
+    """End all lines with a newline, as Python does when it opens a text file."""
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def _decode(data: bytes, name: str) -> str:
     encoding = encoding_of(data)
     if encoding != "utf-16" and b"\0" in data:
         raise _not_text(name, data.count(b"\n", 0, data.index(b"\0")) + 1, "binary data, or not utf-8 (byte 0x00)")
     try:
-        text = data.decode(encoding)
+        return data.decode(encoding)
     except UnicodeDecodeError as error:
         line, byte = error.object.count(b"\n", 0, error.start) + 1, error.object[error.start]
         raise _not_text(name, line, f"not {error.encoding} (byte {byte:#04x})") from None
-    return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 def decode_plain_text(data: bytes, name: str) -> str:
     """As :func:`decode_text`, for files that Flux's brokers and commands read. A byte order mark is refused."""
+    return with_newlines(decode_verbatim(data, name))
+
+
+def decode_verbatim(data: bytes, name: str) -> str:
+    """As :func:`decode_plain_text`, for the inputs in which flux-core keeps carriage returns."""
     if encoding_of(data) != "utf-8":
         raise ProtocolError(f"{name}: it begins with a byte order mark: save it as UTF-8 without one")
-    return decode_text(data, name)
+    return _decode(data, name)
 
 
 def _not_text(name: str, line: int, what: str) -> ProtocolError:

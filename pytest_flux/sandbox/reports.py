@@ -22,7 +22,9 @@ def report_lost_directory(jobid: int, cwd: str, reason: str) -> None:
     """
     fact = f"job {f58(jobid)} could not enter {cwd} ({reason}), so a cluster would run it in /tmp"
     remedy = ""
-    if not os.path.isabs(cwd):
+    if not cwd:
+        remedy = "the name of the directory is empty; look for an unset variable in --cwd"
+    elif not os.path.isabs(cwd):
         remedy = "give an absolute path: Flux does not resolve a relative one from the directory of the submission"
     elif reason == os.strerror(errno.ENOENT):
         remedy = "create that directory before the job starts; if it is one of the site's, name it in sandbox="

@@ -115,6 +115,27 @@ MISTAKES = {
     "mock job": (_MOCK, "ignored a signal"),
     "closed output": (_CLOSED_OUTPUT, "Broken pipe"),
     "hosts": (_HOSTS, ""),
+    "empty urgency": ("flux submit --urgency= true", "invalid literal"),
+    "empty output file": ("flux job status $(flux batch -n1 --output= --wrap true)", ""),
+    "empty signal": ("flux job killall --signal=", "Invalid signal"),
+    "empty encoding": ("flux job id --to= 1", "Unknown to="),
+    "empty format": ("flux resource list --format=", "No such format"),
+    "CR in inputs": (r": >a; printf 'a\r\n' | flux bulksubmit --wait test -e {}", "keeps the carriage returns"),
+    "CR in a hostfile": (
+        r"printf '%s\r\n' $(flux hostlist -n0 instance) >hosts; flux run --taskmap=hostfile:hosts true",
+        "has carriage returns",
+    ),
+    "two names of a file": (
+        'flux run --output=log --error="$(pwd -P)/log" sh -c "echo output; echo error >&2"; test $(wc -c <log) = 13',
+        "its streams overwrote each other",
+    ),
+    "file from a pipe": ("echo a | flux run --add-file=deck=/dev/stdin true", "cannot add a pipe"),
+    "dump suffix": ("flux dump a.tar.lz4 || flux dump a.txz || flux dump a.tbz2", "No such format"),
+    "append with uniq": (
+        """flux kvs put uniq=a; flux kvs get --watch --append --uniq --count=2 uniq |
+        { read _; flux kvs put --append uniq=b; read _; }""",
+        "if it has --uniq or --full",
+    ),
     "required host": ("flux start -s2 --test-hosts='a[0-1]' flux run --requires=host:a1 true", "unsatisfiable"),
     "host as property": ("flux run --requires=$(flux hostlist -n0 instance) true", "as a property"),
     "cores listed twice": (f"{_TWICE}; flux start -c a.toml true", "more than once"),

@@ -195,3 +195,14 @@ def test_load_json_rejects_a_byte_order_mark(tmp_path: Path) -> None:
     path.write_text(json.dumps(R), encoding="utf-8-sig")
     with pytest.raises(ProtocolError, match="/R: it begins with a byte order mark: save it as UTF-8 without one"):
         load_json(str(path))
+
+
+def test_standard_input_keeps_carriage_returns_except_for_a_script(tmp_path: Path) -> None:
+    path = tmp_path / "file"
+    path.write_bytes(b"a\r\nb\r\n")
+    listed = printed("bulksubmit", "--dry-run", r"--sep=\r\n", "echo", "{}")(path)
+    assert listed == "bulksubmit: submit echo a\nbulksubmit: submit echo b\n"
+    assert [line.command for line in parse_crontab("0 5 * * 1 true\r\n")] == ["true\r"]
+    path.write_bytes(b"#!/bin/sh\r\ntrue\r\n")
+    system = json.loads(printed("batch", "--dry-run", "-n1")(path))["attributes"]["system"]
+    assert system["files"]["script"]["data"] == "#!/bin/sh\ntrue\n"

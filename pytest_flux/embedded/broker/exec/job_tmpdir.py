@@ -6,6 +6,7 @@ import os
 
 from pytest_flux.embedded.broker.exec.options import ShellFailure
 from pytest_flux.environment import scratch
+from pytest_flux.protocol.jobspec import system_attributes
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.system.directories import discard_tree
 
@@ -29,7 +30,7 @@ def make_tmpdir(jobspec: dict[str, Any], cwd: str | None = None) -> str | None:
     wanted = value_at(jobspec, "attributes", "system", "environment", "TMPDIR")
     if not wanted or not isinstance(wanted, str):
         return None
-    cwd = cwd or str(value_at(jobspec, "attributes", "system", "cwd") or os.curdir)
+    cwd = cwd or str(system_attributes(jobspec).get("cwd", os.curdir))
     path = os.path.join(cwd, wanted)
     if not os.path.isabs(wanted) and not can_enter(cwd):
         return path

@@ -181,13 +181,11 @@ class Output:
             done(failure)
 
         for path, flags in wanted.items():
-            # Do not join an empty path with the directory: opening an empty path must fail.
-            full = path and os.path.join(self.directory, path)
-            if is_stream(full):
+            if is_stream(os.path.join(self.directory, path)):
                 explain(f"a job has {path} as its output file, which Flux's job shell cannot open; omit the option")
                 opened(path, 0, errno.ENXIO)
                 continue
-            self._process().open(full, flags, partial(opened, path))
+            self._process().open(path, flags, partial(opened, path), self.directory)
         if not wanted:
             finished()
 
@@ -240,14 +238,22 @@ class Output:
         def answered(is_overwriting: int, errnum: int) -> None:
             if is_overwriting and path not in self._shared:
                 self._shared.add(path)
-                fact = f"a job shared its output file {os.path.join(self.directory, path)} with another writer"
-                explain(f"{fact}, and overwrote its lines; put {{{{id}}}} in the name, or pass -o output.mode=append")
+                explain(self._describe_overwriting(path))
             written(is_overwriting, errnum)
             self._unwritten -= 1
             self._check_closed()
 
         self._unwritten += 1
-        self._process().write(os.path.join(self.directory, path), data, answered)
+        self._process().write(path, data, answered)
+
+    def _describe_overwriting(self, path: str) -> str:
+        full = os.path.join(self.directory, path)
+        for other in sorted(self._opened - {path}):
+            if os.path.realpath(os.path.join(self.directory, other)) == os.path.realpath(full):
+                fact = f"a job opened one output file as {path} and as {other}, so its streams overwrote each other"
+                return f"{fact}; spell the name in one way, or omit --error"
+        fact = f"a job shared its output file {full} with another writer, and overwrote its lines"
+        return f"{fact}; put {{{{id}}}} in the name, or pass -o output.mode=append"
 
     def end(self, stream: str, rank: int) -> None:
         """Report the end of a task's stream."""

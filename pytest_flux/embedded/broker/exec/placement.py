@@ -9,6 +9,7 @@ from itertools import chain, cycle, islice
 
 from pytest_flux.embedded.broker.core.files import read_regular
 from pytest_flux.embedded.broker.exec.options import ERROR, ShellFailure
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import HostRange, decode_host_ranges
 from pytest_flux.protocol.jobspec import jobspec_counts
@@ -16,7 +17,7 @@ from pytest_flux.protocol.limits import MAX_TASKS, check_limit
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import ResourceSet, lowest, text_of
 from pytest_flux.protocol.taskmap import Block, Taskmap, decode_taskmap
-from pytest_flux.protocol.text import decode_plain_text, numbered_lines
+from pytest_flux.protocol.text import decode_verbatim
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -265,7 +266,7 @@ def _by_hostfile(taskmap: Taskmap, path: str, directory: object, hosts: Sequence
     ranges: list[HostRange] = []
     try:
         data = read_regular(os.path.join(str(directory or ""), path), _MAX_HOSTFILE)
-        for _, line in numbered_lines(decode_plain_text(data, path)):
+        for line in decode_verbatim(data, path).split("\n"):
             ranges += decode_host_ranges(line)
     except ProtocolError as error:
         # Stop at the first error. flux-core reads all lines, but also reports only the first error.
@@ -280,6 +281,8 @@ def _by_hostfile(taskmap: Taskmap, path: str, directory: object, hosts: Sequence
     chosen = list(islice(cycle(names or [""]), taskmap.ntasks))
     for name in chosen:
         if name not in numbers:
+            if "\r" in name:
+                explain(f"the hostfile {path} has carriage returns, which Flux takes as part of a name; remove them")
             text = f"failed to map tasks with hostfile:{path}: host {name} not found in job nodelist"
             raise _hostfile_failure(text)
     mapped = Taskmap.compact(Block(numbers[name], 1, 1) for name in chosen)

@@ -26,10 +26,14 @@ class SharedFiles:
 
     def add(self, job_id: int, jobspec: dict[str, Any], resources: dict[str, Any]) -> None:
         """Record a job that is starting, and report the files that it shares."""
-        paths = _fixed_paths(jobspec)
+        by_name = _fixed_paths(jobspec)
+        paths = set(by_name.values())
         if not paths:
             return
         nnodes = len(ResourceSet.decode(resources))
+        if nnodes > 1 and len(paths) < len(by_name):
+            # flux-core opens the file under each name, so the job's own streams are two writers.
+            pedantic.mention("jobs share an output file", path=min(paths))
         others = set(self._paths) if nnodes > 1 else self._wide_jobs
         for other in others:
             if shared := paths & self._paths[other]:
@@ -45,17 +49,17 @@ class SharedFiles:
         self._wide_jobs.discard(job_id)
 
 
-def _fixed_paths(jobspec: dict[str, Any]) -> set[str]:
-    """The files that a job truncates, without devices and the names that have tags."""
+def _fixed_paths(jobspec: dict[str, Any]) -> dict[str, str]:
+    """The files that a job truncates, by name, without devices and the names that have tags."""
     system = value_at(jobspec, "attributes", "system")
     output = value_at(system, "shell", "options", "output")
     if value_at(output, "mode") == "append":
-        return set()
-    paths = set()
+        return {}
+    paths = {}
     for stream in ("stdout", "stderr"):
         name = value_at(output, stream, "path")
         if isinstance(name, str) and "{{" not in name:
-            path = os.path.normpath(os.path.join(str(value_at(system, "cwd") or ""), name))
+            path = os.path.abspath(os.path.join(str(value_at(system, "cwd") or ""), name))
             if os.path.dirname(path) not in ("/dev", "/dev/fd"):
-                paths.add(path)
+                paths[name] = path
     return paths

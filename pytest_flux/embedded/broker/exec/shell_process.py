@@ -156,9 +156,12 @@ class ShellProcess:
         request = ("spawn", _packed(program), self.cpus, cpus, tuple(streams), input_path)
         self._request(request, answered, tuple(streams.values()))
 
-    def open(self, path: str, flags: int, answered: Answer) -> None:
-        """Open a file. Use its path in calls of ``write``."""
-        self._request(("open", path, flags), answered)
+    def open(self, path: str, flags: int, answered: Answer, directory: str = "") -> None:
+        """Open a file, relative to ``directory``. Use ``path`` in calls of ``write``.
+
+        As in flux-core, a file is opened once for each of its names, and each name has its own offset.
+        """
+        self._request(("open", path, flags, directory), answered)
 
     def write(self, path: str, data: bytes, answered: Answer) -> None:
         """Write to an open file. The answer has 1 instead of a pid if that overwrites data of another writer."""
@@ -442,8 +445,9 @@ class _Server:
         del self._children[pid]
         self._socket.sendall(_NOTICE.pack(_EXIT, pid, status))
 
-    def _open(self, path: str, flags: int) -> None:
-        descriptor = os.open(path, flags, 0o644)
+    def _open(self, path: str, flags: int, directory: str) -> None:
+        # Opening an empty path must fail.
+        descriptor = os.open(path and os.path.join(directory, path), flags, 0o644)
         if path in self._files:
             os.close(self._files[path])
         self._files[path] = descriptor

@@ -109,7 +109,7 @@ class TaskSetup:
             lambda text: self.output.log(ERROR, text),
         )
         system = jobspec["attributes"].get("system", {})
-        self._cwd = str(system.get("cwd") or os.getcwd())
+        self._cwd = str(system["cwd"]) if "cwd" in system else os.getcwd()
         stdout, stderr = options.output_options(self._options)
         copy = self._stderr_copy() if stderr.path is not None or attributes.get("parent-uri") else None
         self.output = Output(clock, (stdout, stderr), self._tags, self._shell, self._cwd, send, process, copy)
@@ -373,6 +373,8 @@ def _write_file(path: str, file: dict[str, Any]) -> None:
     if mode & 0o170000 == 0o040000:
         os.makedirs(path, exist_ok=True)
         return
+    if mode & 0o170000 != 0o100000:
+        raise ValueError(f"unknown file type (mode=0{mode:o}); Flux cannot add a pipe or a device, so use a file")
     if encoding == "base64":
         content = base64.b64decode(data, validate=True)
     elif encoding in (None, "utf-8"):

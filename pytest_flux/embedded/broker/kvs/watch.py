@@ -133,13 +133,17 @@ class Watch:
             raise FluxError(errno.ENOENT)
         # Only wait for the first commit, as flux-core does. If the key is still missing then, the watch fails.
         self.waits = False
+        if in_pieces and found is not None and self._has_changed(found):
+            # With FULL or UNIQ, flux-core sends only the first value in pieces, and each later one as a tree object.
+            flags = self._flags = flags & ~tree.WATCH_APPEND | tree.TREEOBJ
+            in_pieces = False
         if found is None:
             pass
         elif in_pieces:
-            self._previous = found if flags & tree.STREAM else None
+            self._previous = found if flags & (tree.STREAM | tree.WATCH_FULL | tree.WATCH_UNIQ) else None
             self._tell_pieces(where, found, again=again)
         elif flags & (tree.WATCH_FULL | tree.WATCH_UNIQ):
-            if self._previous is None or found.encode() != self._previous.encode():
+            if self._previous is None or self._has_changed(found):
                 self._previous = found
                 self._say(found)
         else:
@@ -153,6 +157,9 @@ class Watch:
             # As in flux-core, a stream ends with ENODATA. A request that only waited for a key ends without an error,
             # because it has just got its only answer.
             self.fail(FluxError(errno.ENODATA) if flags & tree.STREAM else None)
+
+    def _has_changed(self, found: TreeObject) -> bool:
+        return self._previous is not None and found.encode() != self._previous.encode()
 
     def _say(self, value: TreeObject) -> None:
         self._told = True

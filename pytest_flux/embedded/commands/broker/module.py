@@ -195,7 +195,7 @@ def _remove(flux: Flux, name: str, options: Options) -> None:
 def reload(options: Options, context: Context) -> int:
     """Remove a module, and load it again."""
     with context.open() as flux:
-        _remove(flux, options.get("name") or options.arguments[0], options)
+        _remove(flux, options.text("name", options.arguments[0]), options)
         _load(flux, options)
     return 0
 

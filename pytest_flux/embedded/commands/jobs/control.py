@@ -160,7 +160,7 @@ def kill(options: Options, context: Context) -> int:
     ids, rest = _leading_ids(options.arguments)
     if rest:
         raise CommandError(f"invalid jobid: {rest[0]}")
-    signum = parse_signal_name(options.get("signal") or "SIGTERM", "kill")
+    signum = parse_signal_name(options.text("signal", "SIGTERM"), "kill")
     with context.open() as flux:
         return _for_each(ids, lambda jobid: flux.jobs.begin_kill(jobid, signum), context, "kill")
 
@@ -225,7 +225,7 @@ def raiseall(options: Options, context: Context) -> int:
 
 def killall(options: Options, context: Context) -> int:
     """Send a signal to many jobs."""
-    signum = parse_signal_name(options.get("signal") or "SIGTERM", "killall")
+    signum = parse_signal_name(options.text("signal", "SIGTERM"), "killall")
     request: dict[str, object] = {
         "dry_run": not options.has("force"),
         "userid": user_option(options),

@@ -82,7 +82,7 @@ def _ranks_of(target: str, hosts: HostMap) -> frozenset[int]:
 
 def list_jobs(options: Options, context: Context) -> int:
     """Print the jobs whose nodes are being cleaned up."""
-    output = Format(find_format(options.get("format") or "default", FORMATS, "flux-housekeeping"), HEADINGS)
+    output = Format(find_format(options.text("format", "default"), FORMATS, "flux-housekeeping"), HEADINGS)
     with connect() as flux:
         hosts, now = HostMap.of(flux), instance_time(flux)
         running = running_housekeeping(flux.rpc("job-manager.stats-get").get())

@@ -55,7 +55,7 @@ def list_inactive(options: Options, context: Context) -> int:
     """Print inactive jobs."""
     _begin(context, right_number=not options.arguments)
     try:
-        since = float(options.get("since") or 0.0)
+        since = float(options.text("since", "0"))
     except ValueError:
         raise CommandError("Option 'since' requires a floating point argument") from None
     return _print_jobs(context, {"states": [INACTIVE]}, options.integer("count", 0), since)
@@ -67,7 +67,7 @@ def list_ids(options: Options, context: Context) -> int:
 
     _begin(context, right_number=bool(options.arguments))
     try:
-        state = parse_state(options.get("wait-state") or "depend")
+        state = parse_state(options.text("wait-state", "depend"))
     except ValueError:
         raise CommandError("invalid job state specified") from None
     with context.open() as flux:
@@ -124,7 +124,7 @@ _MAX_SECONDS = 2**32 - 1
 
 def convert(options: Options, context: Context) -> int:
     """Print job ids in another form."""
-    form = options.get("to") or "dec"
+    form = options.text("to", "dec")
     words = options.arguments or [word for _, word in numbered_lines(read_stdin())]
     for word in words:
         try:

@@ -119,7 +119,7 @@ HOSTPIDS_OPTIONS = (
 
 def hostpids(options: Options, context: Context) -> int:
     """Print host and process id of each task of a running job."""
-    name, ranks = options.arguments[0], options.get("ranks") or "all"
+    name, ranks = options.arguments[0], options.text("ranks", "all")
     timeout = options.duration("timeout", 0.0) or None
     jobid = parse_id(name)
     try:

@@ -264,12 +264,12 @@ class _Wait:
 
 
 def _path(options: Options) -> str:
-    path = options.get("path") or MAIN
+    path = options.text("path", MAIN)
     return _PATHS.get(path, path)
 
 
 def _formatter(options: Options, context: Context) -> EventFormatter:
-    form, times = options.get("format") or "text", options.get("time-format") or "raw"
+    form, times = options.text("format", "text"), options.text("time-format", "raw")
     if options.has("human"):
         form, times = "text", "human"
     if form.lower() not in ("text", "json"):

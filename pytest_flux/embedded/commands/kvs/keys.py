@@ -11,6 +11,7 @@ from pytest_flux.client.kvs import NO_MERGE, READDIR, SYNC, Kvs, value_of
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, naming, print_error
 from pytest_flux.embedded.commands.kvs.namespace import NAMESPACE, open_kvs
 from pytest_flux.embedded.commands.stdio import encode, write
+from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
@@ -123,6 +124,9 @@ def _print(key: str, rpc: Rpc, options: Options, end: bytes = b"\n") -> bool:
     if options.has("treeobj"):
         write(label + value.encode() + b"\n")
         return True
+    if value.type != treeobj.VAL:
+        explain("`flux kvs get --watch --append` fails at the first change if it has --uniq or --full; omit those")
+        raise FluxError(errno.EINVAL)
     data = value.value()
     if options.has("raw"):
         write(label + data)

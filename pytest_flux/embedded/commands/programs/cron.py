@@ -217,7 +217,7 @@ class Line(NamedTuple):
 
 def parse_crontab(text: str) -> Iterator[Line]:
     """Yield the lines of a crontab. Raises CommandError for one that cannot be read, after the earlier ones."""
-    for line in text.splitlines():
+    for line in _split_lines(text):
         if not line.strip() or line.lstrip().startswith("#"):
             explain("`flux cron tab` rejects empty lines and lines that are comments; remove them")
             raise CommandError(f"Failed to process crontab line: {line}")
@@ -226,12 +226,17 @@ def parse_crontab(text: str) -> Iterator[Line]:
         words = (before if mark else line).split(None, len(_FIELDS))
         if len(words) <= len(_FIELDS):
             raise CommandError(f"Failed to process crontab line: {line}")
-        command = words.pop().rstrip()
+        command = words.pop().rstrip(" \t")
         if mark and (before[-1:].strip() or not _is_whole(command)):
             raise CommandError(
                 "flux-core treats the last # as the start of a comment: move the command into a script"
             )
         yield Line(dict(zip(_FIELDS, words, strict=True)), command)
+
+
+def _split_lines(text: str) -> list[str]:
+    """Unlike ``splitlines()``, keep carriage returns, which flux-core takes as part of the command."""
+    return text.removesuffix("\n").split("\n") if text else []
 
 
 def _is_whole(command: str) -> bool:

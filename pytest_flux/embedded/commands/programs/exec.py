@@ -264,7 +264,7 @@ def execute(options: Options, context: Context) -> int:
         ranks = [available[index] for index in chosen]
         if isinstance(target, int) and len(ranks) > 1:
             raise CommandError("--attach by pid requires a single target rank (use --rank)")
-        service = options.get("service") or service
+        service = options.text("service", service)
         commands = {} if command is None else {rank: _on_node(command, rank, fake_hosts) for rank in ranks}
         if options.has("bg"):
             return _run_in_background(flux, context, commands, service, waitable=options.has("waitable"))

@@ -140,7 +140,7 @@ class Queue:
 
 def list_queues(options: Options, context: Context) -> int:
     """Print queues and their limits."""
-    output = Format(find_format(options.get("format") or "default", FORMATS, "flux-queue", "list"), HEADINGS)
+    output = Format(find_format(options.text("format", "default"), FORMATS, "flux-queue", "list"), HEADINGS)
     with connect() as flux:
         call = flux.rpc("config.get")
         resources = Resources(flux).list()

@@ -260,7 +260,7 @@ def print_status(options: Options, context: Context, *, drained: bool) -> int:
         return 0
     states = _states("drain" if drained else text, context)
     formats, table = (DRAIN_FORMATS, "drain") if drained else (STATUS_FORMATS, "status")
-    output = Format(find_format(options.get("format") or "default", formats, "flux-resource", table), STATUS_HEADINGS)
+    output = Format(find_format(options.text("format", "default"), formats, "flux-resource", table), STATUS_HEADINGS)
     if not color:
         output = output.without(("color_up", "color_off"))
     status = _ask(options)
@@ -524,7 +524,7 @@ def status(options: Options, context: Context) -> int:
 
 def list_resources(options: Options, context: Context) -> int:
     """Print free, allocated and missing resources."""
-    print_list(options, options.get("states", "free,allocated,down") or "", options.get("format") or "default")
+    print_list(options, options.get("states", "free,allocated,down") or "", options.text("format", "default"))
     return 0
 
 

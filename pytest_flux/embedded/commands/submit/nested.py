@@ -27,7 +27,7 @@ from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.json_value import merge_tables
 from pytest_flux.protocol.options import Option, OptionExit
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.protocol.text import split_words
+from pytest_flux.protocol.text import split_words, with_newlines
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ def make_nested(request: Request, build: Callable[..., Jobspec], **how: Any) -> 
     if brokers:
         _add_brokers(request, config := config or {}, brokers, nodes)
     options = [word for text in request.all("broker-opts") for word in text.split(",")]
-    if request.has("dump"):
+    if request.has("dump") and request.get("dump") != "":
         options.append(f"-Scontent.dump={request.get('dump') or _DUMP}")
     jobspec = build(
         slots=slots,
@@ -80,7 +80,7 @@ def make_nested(request: Request, build: Callable[..., Jobspec], **how: Any) -> 
         exclusive=exclusive,
         broker_options=[*options, *how.pop("broker_options", ())],
         config=config,
-        cwd=request.get("cwd") or os.getcwd(),
+        cwd=request.directory(),
         unbuffered=request.has("unbuffered"),
         queue=request.get("queue"),
         bank=request.get("bank"),
@@ -172,7 +172,7 @@ def batch(options: Options, context: Context) -> int:
         script, name = " ".join(request.command) + "\n", request.command[0]
     else:
         name = request.command[0] if request.command else "stdin"
-        script = read_text(name) if request.command else read_stdin()
+        script = read_text(name) if request.command else with_newlines(read_stdin())
         request = _with_directives(script, name, request, context)
         if words and options.has_separator:
             explain(f"`flux batch` has -- before {name}, so the script gets its own name as $1; remove the --")
@@ -180,12 +180,12 @@ def batch(options: Options, context: Context) -> int:
             words = ["--", *words]
     if request.has("wrap"):
         script = _SHELL + script
-    job_name = request.get("job-name") or (words[0] if words else "batch")
+    job_name = request.text("job-name", words[0] if words else "batch")
     jobspec = make_nested(
         request,
         lambda **how: make.batch(script, job_name, words[1:], **how),
         stdin=request.get("input"),
-        stdout=request.get("output") or "flux-{{id}}.out",
+        stdout=request.text("output", "flux-{{id}}.out"),
         stderr=request.get("error"),
         label=request.has("label-io"),
     )

@@ -169,6 +169,16 @@ class Request:
         values = self.values.get(name)
         return values[-1] if values else None
 
+    def text(self, name: str, default: str) -> str:
+        """Return the last argument of the option, even an empty one; ``default`` if there is none."""
+        text = self.get(name)
+        return default if text is None else text
+
+    def directory(self) -> str:
+        """Return the job's working directory."""
+        cwd = self.get("cwd")
+        return os.getcwd() if cwd is None else cwd
+
     def all(self, name: str) -> list[str]:
         """Return all arguments of the option."""
         return self.values.get(name, [])
@@ -418,7 +428,7 @@ def _per_resource(request: Request, numbers: dict[str, int | None]) -> Jobspec:
 def _attributes(request: Request) -> dict[str, Any]:
     stdin = request.get("input")
     return {
-        "cwd": request.get("cwd") or os.getcwd(),
+        "cwd": request.directory(),
         "name": request.get("job-name"),
         "queue": request.get("queue"),
         "bank": request.get("bank"),

@@ -56,7 +56,7 @@ def submission_flags(request: Request) -> int:
 
 def urgency_of(request: Request) -> int:
     """Return the urgency for ``--urgency``. Raises ValueError."""
-    text = request.get("urgency") or "default"
+    text = request.text("urgency", "default")
     return URGENCIES[text] if text in URGENCIES else int(text)
 
 
@@ -336,7 +336,10 @@ def _read_inputs(path: str, separator: str | None) -> list[str]:
     else:
         with open(path, "rb") as file:
             text = os.fsdecode(file.read())
-    return [item for item in text.split(separator) if item]
+    inputs = [item for item in text.split(separator) if item]
+    if any(item.endswith("\r") for item in inputs):
+        explain("`flux bulksubmit` keeps the carriage returns of its standard input; pass --sep='\\r\\n'")
+    return inputs
 
 
 def combine(lists: list[list[str]], links: list[tuple[int, list[str]]]) -> list[list[str]]:

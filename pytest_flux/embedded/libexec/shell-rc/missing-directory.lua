@@ -14,7 +14,7 @@ end
 
 -- The shell has tried a relative path from the directory of its broker.
 local wanted = cwd:sub(1, 1) == "/" and cwd or ("/proc/%d/cwd/%s"):format(posix.getpid("ppid"), cwd)
-if not is_same(".", "/tmp") or is_same(wanted, "/tmp") then
+if not is_same(".", "/tmp") or (cwd ~= "" and is_same(wanted, "/tmp")) then
     return
 end
 local _, problem = io.open(wanted .. "/.")
@@ -44,7 +44,9 @@ local function report()
     local job = shell.getenv("FLUX_JOB_ID"):gsub("^f", "ƒ")
     local fact = ("job %s could not enter %s (%s), so a cluster would run it in /tmp"):format(job, cwd, reason)
     local remedy = ""
-    if wanted ~= cwd then
+    if cwd == "" then
+        remedy = "the name of the directory is empty; look for an unset variable in --cwd"
+    elseif wanted ~= cwd then
         remedy = "give an absolute path: Flux does not resolve a relative one from the directory of the submission"
     elseif reason == "No such file or directory" then
         remedy = "create that directory before the job starts; if it is one of the site's, name it in sandbox="
