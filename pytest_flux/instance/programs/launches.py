@@ -141,7 +141,7 @@ def _is_command_of_job(call: Call) -> bool:
     if call.job is None:
         return False
     with suppress(OSError), own_requests():
-        command, cwd = call.job.command, call.job.cwd or call.cwd
+        command, cwd = call.job.command, call.job._directory or call.cwd
         name, *arguments = call.argv
         if not command or os.path.basename(command[0]) != os.path.basename(name) or command[1:] != arguments:
             return False
