@@ -49,6 +49,9 @@ KINDS = [
             "test_convert", "call.argv =="),
         Bug("misspelled_program", "commands.py", '*options, "solver"', '*options, "solvr"', "test_submit", "solvr"),
         Bug("variable_not_passed", "commands.py", '"--env=THREADS=4", ', "", "test_convert", "THREADS"),
+        Bug("exit_code_swallowed_without_fixture", "commands.py", '["convert-mesh", name]',
+            '["sh", "-c", f"convert-mesh {name}; echo done"]', "test_failed_conversion_without_fixture",
+            "assert not"),
     ]),
     Kind("Request that the site rejects or cannot satisfy", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CAUGHT), [
         Bug("too_long_for_default_queue", "commands.py", '"--queue=batch", ', "",
@@ -73,9 +76,6 @@ KINDS = [
     Kind("Job wrapper that drops a nonzero exit code, on fake nodes", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, NOTICE), [
         Bug("exit_code_swallowed", "commands.py", '["convert-mesh", name]',
             '["sh", "-c", f"convert-mesh {name}; echo done"]', "test_failed_conversion", "assert not"),
-        Bug("exit_code_swallowed_without_fixture", "commands.py", '["convert-mesh", name]',
-            '["sh", "-c", f"convert-mesh {name}; echo done"]', "test_failed_conversion_without_fixture",
-            "assert not"),
     ]),
     Kind("Giving up after a number of polls or retries", Row(CAUGHT, CAUGHT, NOTICE, CAUGHT, CANNOT_RUN), [
         Bug("polls_are_counted", "api.py", "_poll in itertools.count()", "_poll in range(150)",
@@ -159,11 +159,11 @@ KINDS = [
     Kind("Script: here-document that never ends", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
         Bug("indented_end_marker", "job.sh", "\nEOF\n", "\n  EOF\n", "test_script", "here-document"),
     ]),
-    Kind("Script: step with the time limit of its batch job", Row(NOTICE, CAUGHT, NOTICE, CAUGHT, CANNOT_RUN), [
+    Kind("Script: step with the time limit of its batch job", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
         Bug("step_as_long_as_job", "job.sh", "--time-limit=150m", "--time-limit=3h", "test_script",
             "remaining instance lifetime"),
     ]),
-    Kind("Job whose working directory does not exist", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, MISSED), [
+    Kind("Job whose working directory does not exist", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CAUGHT), [
         Bug("directory_not_created", "commands.py", "os.makedirs(directory)", "", "test_convert", "ran-in-tmp"),
     ]),
     Kind("Job that runs the real program instead of its stand-in", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [

@@ -12,7 +12,6 @@ flux_stall_timeout = 60
 RECOMMENDED = """\
 [pytest]
 flux_preset = recommended
-flux_isolate = true
 flux_bindings = true
 """
 
@@ -73,9 +72,6 @@ EXCEPTIONS = {
     "output_after_submit_in_real_time": Escape(
         CHANCE, "the test runs on real brokers, which pedantic mode cannot delay", only_with_flux=True
     ),
-    "directory_not_created": Escape(
-        MISSED, "the test runs on real brokers, where only check() notices this", only_with_flux=True
-    ),
 }
 
 
@@ -93,7 +89,4 @@ def allowed_outcomes(bug, name):
     outcome = expected_outcome(bug, name)
     if outcome == CHANCE:
         return {CAUGHT, MISSED}
-    if bug.name == "step_as_long_as_job":
-        # If the batch job starts slowly, some virtual time passes, and every mode rejects the step.
-        return {outcome, CAUGHT}
     return {outcome}

@@ -18,15 +18,15 @@ HIDDEN = """
 
 @pytest.fixture
 def check(run):
-    """Run tests, and expect exactly those with "wrong" in their name to fail."""
+    """Run tests, and expect exactly those with "wrong" in their name to fail, or all of them."""
 
-    def run_tests(source, *options):
+    def run_tests(source, *options, all_fail=False):
         if "import flux" in source:
             pytest.importorskip("ply", reason="needs the extra `bindings`")
         result = run(PRELUDE + textwrap.dedent(source), "-v", *options)
         outcomes = dict(re.findall(r"^\S+::(\S+) (?:<- \S+ )?([A-Z]+)", result.stdout.str(), re.MULTILINE))
         assert outcomes
-        assert outcomes == {name: "FAILED" if "wrong" in name else "PASSED" for name in outcomes}
+        assert outcomes == {name: "FAILED" if all_fail or "wrong" in name else "PASSED" for name in outcomes}
         return result.stdout.str()
 
     return run_tests
@@ -135,6 +135,7 @@ def test_lost_connections_do_not_count(check):
                 site.clock.advance("6m")
             assert proxy.returncode == 129
 
+        @pytest.mark.flux(findings="ignore:missed-fault")
         def test_socket_is_gone(site):
             assert quiet("jobs", env={**os.environ, "FLUX_URI": f"{site.uri}-of-an-exited-broker"}) == 1
 
@@ -186,20 +187,21 @@ def test_the_page(run, pytester, workers):
 
 
 @pytest.mark.slow
-def test_notice_in_an_attached_instance(check):
+def test_not_examined_in_an_attached_instance(check):
     with pytest_flux.start(broker="embedded") as outer:
-        output = check(HIDDEN, BOTH, f"--flux-uri={outer.uri}")
+        output = check(HIDDEN, BOTH, f"--flux-uri={outer.uri}", all_fail=True)
     assert "error:command-failed, error:request-failed could not be checked: only embedded" in output
 
 
 @pytest.mark.slow
-def test_notice_if_the_record_is_lost(check):
+def test_not_examined_if_the_record_is_lost(check):
     source = """
         def test_tool(site):
             quiet("tree")
             os.unlink(site.lifecycle.findings.failed_calls._path)
     """
-    assert "could not be checked: the record of failed commands and requests could not be read" in check(source, BOTH)
+    output = check(source, BOTH, all_fail=True)
+    assert "could not be checked: the record of failed commands and requests could not be read" in output
 
 
 @pytest.mark.slow
@@ -219,14 +221,15 @@ def test_notice_on_bad_days(run):
 
 
 @pytest.mark.system_flux
-def test_notice_on_real_brokers(check, system_flux):
-    assert "could not be checked: only embedded" in check(HIDDEN, BOTH, f"--flux-broker={system_flux}")
+def test_not_examined_on_real_brokers(check, system_flux):
+    output = check(HIDDEN, BOTH, f"--flux-broker={system_flux}", all_fail=True)
+    assert "could not be checked: only embedded" in output
 
 
 @pytest.mark.slow
 @pytest.mark.system_flux
 @pytest.mark.parametrize("where", ["pytest", "program"])
-def test_notice_with_the_c_bindings(pytester, system_flux, monkeypatch, where):
+def test_not_examined_with_the_c_bindings(pytester, system_flux, monkeypatch, where):
     with pytest_flux.start(broker=system_flux) as real:
         library = real.run("flux python -c 'import flux; print(flux.__path__[0])'", check=True).stdout.strip()
     monkeypatch.setenv("PYTHONPATH", os.path.dirname(library), prepend=os.pathsep)
@@ -244,7 +247,7 @@ def test_notice_with_the_c_bindings(pytester, system_flux, monkeypatch, where):
     result = pytester.runpytest_subprocess(BOTH, "--flux-broker=embedded")
     if result.parseoutcomes().get("skipped"):
         pytest.skip("this Python cannot load the C bindings")
-    result.assert_outcomes(passed=1)
+    result.assert_outcomes(failed=1)
     result.stdout.fnmatch_lines(["*: error:request-failed could not be checked: the C bindings*"])
 
 

@@ -35,7 +35,7 @@ def test_missed_faults_and_broken_conditions_are_reported(run: Run) -> None:
                 time.sleep(60)
         """
     )
-    result.assert_outcomes(passed=3, failed=1)
+    result.assert_outcomes(passed=2, failed=2, errors=1)
     result.stdout.fnmatch_lines(
         [
             "*_ test_condition _*",

@@ -131,7 +131,7 @@ def test_marker_for_faults(run: Run, scope: str) -> None:
         """,
         f"--flux-scope={scope}",
     )
-    result.assert_outcomes(passed=5, failed=2)
+    result.assert_outcomes(passed=5, failed=2, errors=1)
     result.stdout.fnmatch_lines(
         [
             "E *pytest_flux.faults.ImpossibleFault: drain(rank=7, *no rank 7; valid ranks: 0-1",

@@ -34,7 +34,7 @@ def test_filters_see_a_stopped_instance(run):
             with flux_instance_factory() as flux:
                 flux.submit(["false"]).wait()
 
-        @pytest.mark.flux(findings=["error", "error:job-failed", "error:stand-in-unused"])
+        @pytest.mark.flux(findings="error,default:fixture-job-failed,error:job-failed,error:stand-in-unused")
         def test_correct(history, flux_instance):
             flux_instance.program("solver")
             flux_instance.stop()

@@ -240,7 +240,7 @@ def test_an_instance_of_the_library_is_reported(run):
             with bad_day(kill(job=1), size=1).instance():
                 pass
     """)
-    result.assert_outcomes(passed=1, warnings=0)
+    result.assert_outcomes(failed=1, warnings=0)
     result.stdout.fnmatch_lines(["*planned faults that never happened*", "test_it.py::test_it: kill(job=1*"])
 
 
