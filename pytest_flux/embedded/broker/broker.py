@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.clock.timekeeper import Timekeeper
     from pytest_flux.embedded.broker.core.node_socket import NodeSocket
     from pytest_flux.embedded.broker.guests.role import Role
+    from pytest_flux.embedded.broker.jobs.departure import Departure
 
 
 _WATCH = "PYTEST_FLUX_WATCH"
@@ -116,6 +117,7 @@ class Broker:
         self.subsystems = Subsystems(reactor, self.router, attributes, config, log, self.groups, modules)
         self._lazy = LazyServices(reactor, self.router, attributes, log, self.subsystems)
         self._step_wait = StepWait(reactor, self.router, self._waiting_pids, self.subsystems.existing_manager)
+        self._departure: Departure | None = None
         self._add_services()
         self.overlay.on_change.append(self._child_changed)
         log.add_follower(self._logged)
@@ -247,12 +249,15 @@ class Broker:
             killed_jobs=subsystems.killed_jobs,
             initial_program=self._initial_program,
             waits_for_site=subsystems.waits_for_site,
-            is_leaving=lambda: self._step_wait.is_waiting,
+            is_leaving=self._is_leaving,
         )
         self._timekeeper, services = make_timekeeper(
             self.reactor, self.router, self.overlay, self.attributes, self.log, workload
         )
         self._services += services
+
+    def _is_leaving(self) -> bool:
+        return self._step_wait.is_waiting or (self._departure is not None and self._departure.is_delayed)
 
     def _waiting_pids(self) -> list[int]:
         return [] if self._local is None else self._local.waiting_pids()
@@ -470,6 +475,7 @@ class Broker:
         if self.router.rank > 0:
             self.state_machine.kill(signum)
             return
+        self._delay_departure()
 
         def answered(message: Message) -> None:
             if message.errnum:
@@ -479,6 +485,17 @@ class Broker:
 
         everybody = {"dry_run": False, "userid": USERID_UNKNOWN, "signum": signum}
         self.router.rpc("job-manager.killall", everybody, answered)
+
+    def _delay_departure(self) -> None:
+        """A signal for a batch job has reached its other brokers too, and they shut down."""
+        script = self._initial_program()
+        has_jobs = all(name in self.subsystems.modules for name in ("job-manager", "job-exec", "resource"))
+        if "jobid" in self.attributes and self.overlay.online and script and has_jobs:
+            from pytest_flux.embedded.broker.jobs.departure import Departure
+
+            if self._departure is None:
+                self._departure = Departure(self.reactor, self.groups, self.subsystems, script)
+            self._departure.delay()
 
     # -- events from the parts
 

@@ -276,6 +276,8 @@ class JobExec:
         self._beginning: dict[int, tuple[str, int | None] | None] = {}
         self._online: set[int] = set()
         self._lost_brokers: set[int] = set()
+        # Given the id and the ranks of a job, return those ranks that no longer start it (``jobs/departure.py``).
+        self.find_departing: Callable[[int, list[int]], list[int]] | None = None
         self._has_mocks = False
         self._limit = ProcessLimit(attributes.get("rundir") or "") if attributes.has_fake_nodes else None
         groups.watch("broker.online", self._members_changed)
@@ -330,7 +332,7 @@ class JobExec:
                 if self._limit is not None and not execution.admit(self._limit):
                     return
                 self._shared_files.add(job_id, jobspec, resources)
-            execution.begin(self._lost_ranks(resources))
+            execution.begin(self._lost_ranks(job_id, resources))
             if exception is not None:
                 execution.terminate(*exception)
         except Exception as error:  # noqa: BLE001
@@ -495,9 +497,11 @@ class JobExec:
             for rank in sorted(ranks):
                 self._lose(rank)
 
-    def _lost_ranks(self, resources: dict[str, Any]) -> list[int]:
+    def _lost_ranks(self, job_id: int, resources: dict[str, Any]) -> list[int]:
         """The nodes of a job that have failed since they were allocated, for example during the prolog."""
         off, lost = self._router.powered_off, self._lost_brokers
+        if self.find_departing is not None:
+            lost = lost.union(self.find_departing(job_id, list(ResourceSet.decode(resources))))
         return [rank for rank in ResourceSet.decode(resources) if rank in off or rank in lost] if off or lost else []
 
     def _lose(self, rank: int) -> None:

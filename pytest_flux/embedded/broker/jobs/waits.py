@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 class Waits:
     """Answers requests that wait for jobs. Each waitable job is reported once, in the order in which the jobs end.
 
-    ``zombies`` are waitable jobs that have ended, but have not been reported yet.
+    ``zombies`` are waitable jobs that have ended, but have not been reported yet. ``departing`` are the ranks that
+    have asked to be told when they are vacant, because they are about to leave.
     """
 
     def __init__(self, table: JobTable, batch: Batch, alloc: Alloc) -> None:
@@ -39,6 +40,8 @@ class Waits:
         self._drains: list[Request] = []
         self._idles: list[Request] = []
         self._vacancies: dict[Request, set[int]] = {}
+        self.departing: set[int] = set()
+        self.on_departure: Callable[[], None] = lambda: None
 
     def activated(self, job: Job) -> None:
         """Called when a job has become active."""
@@ -130,6 +133,8 @@ class Waits:
     def vacant(self, request: Request, ranks: set[int]) -> None:
         """Answer when no job is running on these ranks."""
         self._vacancies[request] = ranks
+        self.departing.update(ranks)
+        self.on_departure()
         self.check()
 
     def _check_vacancies(self) -> None:

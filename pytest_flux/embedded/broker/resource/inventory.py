@@ -202,6 +202,8 @@ class Inventory:
         self.torpid: set[int] = set()
         self.excluded: set[int] = set()
         self.lost: set[int] = set()
+        self._members: set[int] = set()
+        self._override: set[int] | None = None
         # The router's set, which outlives a reload of the resource module.
         self._powered_off = powered_off
         self.is_muted = self._watching = False
@@ -465,7 +467,17 @@ class Inventory:
     # -- online and offline brokers
 
     def _online_changed(self, members: str) -> None:
-        now = (set(decode_idset(members)) | self._forced()) - self._powered_off
+        self._members = set(decode_idset(members))
+        self._update_online()
+
+    def override_online(self, ranks: set[int] | None) -> None:
+        """Treat exactly these brokers as online. With None, follow the real ones again."""
+        self._override = ranks
+        self._update_online()
+
+    def _update_online(self) -> None:
+        brokers = self._members if self._override is None else self._override
+        now = (brokers | self._forced()) - self._powered_off
         if not self.online and 0 in now:
             # As in flux-core, first report that only rank 0 is online, even if other ranks are online already.
             self._compare(self.online, {0}, "online", "offline")
