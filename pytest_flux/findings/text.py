@@ -9,7 +9,7 @@ from collections.abc import Callable, Container, Iterable, Iterator
 from pytest_flux.findings import Finding
 from pytest_flux.findings.codes import CODES, ERROR, MISTAKE, NOTICE, OBSERVED, OF_CALLS
 
-_MOST_OF_A_CODE = 3
+_AT_EACH_END = 2
 _LATEST_CALLS = 4
 _MOST_LINES_OF_A_FACT = 7
 _MOST_LINES_OF_A_NOTICE = 12
@@ -84,14 +84,17 @@ def lines(findings: list[Finding], *, is_verbose: bool = True) -> list[str]:
             shown.append(line(each, is_verbose=is_verbose))
         else:
             omitted[each.code] += 1
-    return shown + [f"[{code}] and {count} more (-v lists them)" for code, count in omitted.items()]
+        if counts[each.code] == totals[each.code] and omitted[each.code]:
+            shown.append(f"[{each.code}] and {omitted[each.code]} more (-v lists them)")
+    return shown
 
 
 def _is_in_short_list(code: str, number: int, total: int) -> bool:
     if code in OF_CALLS:
         # The first error often causes the others, but a tool may also start with harmless probes.
         return number == 1 or number > total - _LATEST_CALLS
-    return number <= _MOST_OF_A_CODE
+    # In a chain of jobs, the first failures may be planned, and the last one has ended it.
+    return number <= _AT_EACH_END or number > total - _AT_EACH_END
 
 
 def report_sections(

@@ -59,6 +59,27 @@ def test_only_a_test_that_lists_active_jobs_is_told_about_the_others():
         assert not has_hint_after(flux, "flux uptime")
 
 
+@pytest.mark.slow
+def test_a_failed_step_needs_no_details_of_the_last_job(tmp_path):
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.run("flux batch -n1 --wrap 'flux run false; true'", cwd=tmp_path, check=True)
+        flux.wait_all()
+        found = find_all(Scene({flux: "flux"}, 0.0, []))
+    [fact] = [each.fact for each in found if each.code == "all-jobs-completed"]
+    assert "despite unsuccessful steps" in fact
+    assert "it ran in" not in fact
+
+
+@pytest.mark.slow
+def test_a_wait_on_real_brokers_needs_the_embedded_broker_too(engine):
+    with pytest_flux.start(broker=engine) as flux:
+        job = flux.submit_mock("2h")
+        job.wait_event("start")
+        [remedy] = [each.remedy for each in find_all(Scene({flux: "flux"}, 0.0, [])) if each.code == "real-time-wait"]
+        job.cancel()
+    assert ("broker='embedded', clock='manual'" in remedy) == (str(engine) == "system")
+
+
 def names_the_directory_of_the_test(flux):
     [fact] = [each.fact for each in find_all(Scene({flux: "flux"}, 0.0, [])) if each.code == "all-jobs-completed"]
     assert "it ran in" in fact

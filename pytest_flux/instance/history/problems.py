@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 from pytest_flux.client.job_follow import JobFailed, JobResult
 from pytest_flux.client.story import tell
 from pytest_flux.findings import Finding, log, report
+from pytest_flux.instance.history.endings import USE_PARENT, find_cause, is_resubmission
 from pytest_flux.instance.history.missing_programs import (
     describe_existing,
     remedy_for,
@@ -206,7 +207,8 @@ class _Search:
         started = times.t_run or times.t_submit
         for rejection in self._rejections or ():
             if rejection.jobid == job.id and self._has_record and not self.ignores(str(rejection)):
-                yield job, Finding("rejected-submission", str(rejection), job=job.id, when=started)
+                remedy = USE_PARENT if is_resubmission(job, rejection) else ""
+                yield job, Finding("rejected-submission", str(rejection), remedy, job.id, started)
         if times.t_run is not None:
             for finding in (*self._printed_errors(job, has_finished=has_finished), *self._failed_commands(job)):
                 if not self.ignores(finding.fact):
@@ -226,7 +228,11 @@ class _Search:
                 # A pattern may name the limit that a step has requested, even if its allocation has cut it off.
                 is_ignored = self.ignores(failure.fact.replace(_describe_timeout(job), _describe_own_limit(job)))
             if not is_ignored:
-                yield job, failure._replace(fact=fact, job=job.id, when=times.t_cleanup or started)
+                cause = find_cause(job, result)
+                # A pattern may describe the failure with its cause or without it.
+                if not self.ignores(cause.prefix + fact, before=len(cause.prefix + failure.fact)):
+                    failure = failure._replace(fact=cause.prefix + fact, remedy=failure.remedy or cause.remedy)
+                    yield job, failure._replace(job=job.id, when=times.t_cleanup or started)
 
     def _printed_errors(self, job: JobDetails, *, has_finished: bool) -> Iterator[Finding]:
         text, gap = read_stderr(job, has_finished=has_finished)
@@ -342,15 +348,7 @@ class _Search:
             fact += "" if messages[0] in fact else f" ({messages[0]})"
         if remedy := self._missing_stand_in(job, result):
             return Finding("missing-program", fact, remedy)
-        if enclosing is None:
-            return Finding("job-failed", fact)
-        if result.status not in ("FAILED", "TIMEOUT") and enclosing._partial_result().succeeded:
-            remedy = "a script must wait for the steps that it submits, as with `flux queue drain`"
-            if result.status == "CANCELED":
-                # The cleanup of an instance cancels its steps with the same request as a script.
-                pattern = rf"\({re.escape(job.name)}\) was canceled"
-                remedy = f"if that is intended, pass ignore={pattern!r} to check(); otherwise, {remedy}"
-        return Finding("step-failed", fact, remedy)
+        return Finding("job-failed" if enclosing is None else "step-failed", fact)
 
     def _missing_stand_in(self, job: JobDetails, result: JobResult) -> str:
         """Name the stand-in that a failed job lacks; empty if it has failed for another reason."""

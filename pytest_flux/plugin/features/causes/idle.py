@@ -34,16 +34,24 @@ def find(
         outside = "" if has_environ else ", and the test is not inside `with flux_instance.environ():`"
         yield Finding("no-jobs", f"no job has reached this instance{outside}", is_guess=True)
     elif active.isdisjoint(map(int, jobs)) and all(job.status == "COMPLETED" for job in some_jobs(instance)):
-        lines = [_describe_all(instance, commands), *_describe_last(instance, since, has_clock=has_clock)]
+        if _has_unsuccessful_steps(instance):
+            # Other findings name these steps, so details of the last job would only distract.
+            lines = [_describe_all(instance, " despite unsuccessful steps, because only a script's exit code counts")]
+        else:
+            lists_active = any(map(_LISTS_ACTIVE_JOBS.search, commands))
+            remark = ", so `flux jobs` lists them only with -a" if lists_active else ""
+            lines = [_describe_all(instance, remark), *_describe_last(instance, since, has_clock=has_clock)]
         yield Finding("all-jobs-completed", "\n".join(lines), is_guess=True)
 
 
-def _describe_all(instance: FluxInstance, commands: Iterable[str]) -> str:
-    jobs = instance._new_jobs
-    remark = ", so `flux jobs` lists them only with -a" if any(map(_LISTS_ACTIVE_JOBS.search, commands)) else ""
+def _has_unsuccessful_steps(instance: FluxInstance) -> bool:
     with suppress(OSError):
-        if any(step.status != "COMPLETED" for job in some_jobs(instance) for step in job.jobs):
-            remark = " despite unsuccessful steps, because only a script's exit code counts"
+        return any(step.status != "COMPLETED" for job in some_jobs(instance) for step in job.jobs)
+    return False
+
+
+def _describe_all(instance: FluxInstance, remark: str) -> str:
+    jobs = instance._new_jobs
     return f"all jobs ({len(jobs)}) are INACTIVE and COMPLETED{remark}; the last was {jobs[-1]} ({jobs[-1].name})"
 
 

@@ -15,6 +15,7 @@ from pytest_flux.client.pending_reason import why_active
 from pytest_flux.feature_support import rejection_log
 from pytest_flux.findings import Finding
 from pytest_flux.instance.history.details import read_details
+from pytest_flux.instance.history.endings import USE_PARENT, is_resubmission
 from pytest_flux.instance.history.stderr import lineage, read_stderr
 from pytest_flux.plugin.features.causes import errors, processes
 from pytest_flux.plugin.features.causes.unknown import OF_ACTIVE_JOBS, OF_FAILED_JOBS, OF_STDERR, OF_STEPS, Unknown
@@ -37,7 +38,7 @@ _CANNOT_EXECUTE = (126, 127)
 
 _USE_A_CLOCK = (
     "this instance has no virtual clock, so takes=, mock jobs, sleep and begin times need real time; use "
-    "@pytest.mark.flux(clock='manual'), and wait with wait_all() or inside `with flux_instance.clock.follow():`"
+    "@pytest.mark.flux({}), and wait with wait_all() or inside `with flux_instance.clock.follow():`"
 )
 _OF_EXCEPTIONS = {
     "alloc": ("unsatisfiable", "request less, or get more with cores=, gpus=, size= or cluster= in the marker"),
@@ -174,7 +175,10 @@ def _rejections(
             remedy = errors.remedy_for_rejection(each.reason)
             when, highest = times.get(each.command, (0.0, 0))
             is_retried = each.command in accepted and accepted[each.command] > (when, highest)
-            yield Finding("rejected-submission", str(each), remedy, each.jobid, when, is_guess=is_retried)
+            fact = str(each)
+            if any(job.id == each.jobid and is_resubmission(job, each) for job in jobs):
+                fact += f"; {USE_PARENT}"
+            yield Finding("rejected-submission", fact, remedy, each.jobid, when, is_guess=is_retried)
 
 
 def _problems(instance: FluxInstance, job: Job, retries: _Retries, records: Records) -> Iterator[Finding | Unknown]:
@@ -312,7 +316,7 @@ def _reasons(instance: FluxInstance, job: Job, *, has_clock: bool) -> Iterator[F
     info, events = job.info(), decode_eventlog(job._lookup("eventlog")["eventlog"])
     reason = why_active(job._source.connect(), info, job._current().jobspec, events, _TIMEOUT)
     if not has_clock and any(each.startswith("begin-time=") for each in info.get("dependencies", ())):
-        yield Finding("real-time-wait", "waiting for its begin time", _USE_A_CLOCK)
+        yield Finding("real-time-wait", "waiting for its begin time", _advise_clock(instance))
     elif reason.code == "resources-busy" and (submitter := _running_submitter(job)):
         remedy = (
             f"job {submitter} has submitted it, and keeps its own resources; to run jobs on those, use `flux batch`"
@@ -324,8 +328,15 @@ def _reasons(instance: FluxInstance, job: Job, *, has_clock: bool) -> Iterator[F
         pids = processes.list_of_job(job)
         obstacles = list(processes.of_job(job, pids))
         if not obstacles and not has_clock and (wait := _timed_wait(instance, job, pids)):
-            obstacles = [Finding("real-time-wait", wait, _USE_A_CLOCK)]
+            obstacles = [Finding("real-time-wait", wait, _advise_clock(instance))]
         yield from obstacles or [reason._replace(fact=f"still {reason.fact}{processes.describe(pids)}")]
+
+
+def _advise_clock(instance: FluxInstance) -> str:
+    """Real brokers have no virtual clock, so a test that asks them for one is skipped."""
+    if instance.lifecycle.engine() == "embedded":
+        return _USE_A_CLOCK.format("clock='manual'")
+    return _USE_A_CLOCK.format("broker='embedded', clock='manual'")
 
 
 def _running_submitter(job: Job) -> Job | None:
