@@ -490,11 +490,12 @@ class Broker:
         """A signal for a batch job has reached its other brokers too, and they shut down."""
         script = self._initial_program()
         has_jobs = all(name in self.subsystems.modules for name in ("job-manager", "job-exec", "resource"))
-        if "jobid" in self.attributes and self.overlay.online and script and has_jobs:
+        has_others = self.overlay.online or self.attributes.condensed_size
+        if "jobid" in self.attributes and has_others and script and has_jobs:
             from pytest_flux.embedded.broker.jobs.departure import Departure
 
             if self._departure is None:
-                self._departure = Departure(self.reactor, self.groups, self.subsystems, script)
+                self._departure = Departure(self.reactor, self.router, self.groups, self.subsystems, script)
             self._departure.delay()
 
     # -- events from the parts

@@ -79,6 +79,11 @@ def is_resubmission(job: JobDetails, rejection: Rejection) -> bool:
     return is_own_script and "job not found" in rejection.reason
 
 
+def has_lost_node(result: JobResult) -> bool:
+    """Whether a job has lost a node. If that is fatal, only the note tells it from other exceptions of type exec."""
+    return result.exception is not None and bool(_LOST_NODE.search(result.exception[2] or ""))
+
+
 def _describe_end(step: JobDetails, result: JobResult, enclosing: JobDetails) -> Cause:
     program = "the allocation's command" if enclosing.script is None else "the script"
     if warning := _find_deadly_warning(enclosing, enclosing._partial_result()):
@@ -135,7 +140,7 @@ def _find_deadly_warning(job: JobDetails, result: JobResult) -> _Warning | None:
 
 
 def _find_warning_that_took_nodes(step: JobDetails, result: JobResult, enclosing: JobDetails) -> _Warning | None:
-    if result.exception is not None and _LOST_NODE.search(result.exception[2] or ""):
+    if has_lost_node(result):
         lacks_nodes = True
     elif result.fatal_exception == "alloc" or result.state == "SCHED":
         lacks_nodes = _needs_other_nodes(step, enclosing)

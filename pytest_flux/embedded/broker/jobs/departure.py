@@ -7,18 +7,22 @@ Our brokers leave about as fast as a command starts, so the result would vary. R
 * The scheduler learns of the departure only when the brokers have gone and the script is blocked, or when a step has
   failed because of it. Virtual time stands still meanwhile.
 * A step that was submitted after the signal never starts on a departing node, however short it is.
+
+The other nodes of a condensed instance have no brokers, so rank 0 switches them off itself, once the signal handlers
+of the steps are blocked too.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from pytest_flux.protocol.idset import decode_idset
+from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.simtime.holds import WAITING
 from pytest_flux.simtime.inspection.activity import ProcessWatch
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.services.groups import GroupsService
     from pytest_flux.embedded.broker.subsystems import Subsystems
     from pytest_flux.reactor.reactor import Reactor
@@ -37,12 +41,17 @@ _LIMIT = 5.0
 class Departure:
     """Rank 0's view of the other ranks' departure. ``script`` is the process id of the initial program."""
 
-    def __init__(self, reactor: Reactor, groups: GroupsService, subsystems: Subsystems, script: int) -> None:
+    def __init__(
+        self, reactor: Reactor, router: Router, groups: GroupsService, subsystems: Subsystems, script: int
+    ) -> None:
         self._reactor = reactor
+        self._router = router
         self._groups = groups
         self._subsystems = subsystems
         self._script = script
         self._departing = subsystems.manager.waits.departing
+        self._without_broker = range(router.size, router.apparent_size)
+        self._departing.update(self._without_broker)
         self._last_before = subsystems.newest_job()
         self._has_failed_step = False
         self._reaction: _Reaction | None = None
@@ -58,9 +67,14 @@ class Departure:
     def delay(self) -> None:
         """Keep the nodes that are online now schedulable until the script has reacted."""
         if self._reaction is None and not self._has_failed_step:
-            self._reaction = _Reaction(self._script, self._reactor.monotonic)
+            self._reaction = _Reaction(self._roots, self._reactor.monotonic)
             self._subsystems.inventory.override_online(self._online())
             self._reactor.call_later(_PAUSE, self._look)
+
+    def _roots(self) -> list[int]:
+        if self._without_broker:
+            return [self._script, *self._subsystems.shell_pids(spare=False)]
+        return [self._script]
 
     def _online(self) -> set[int]:
         return set(decode_idset(self._groups.members("broker.online")))
@@ -68,9 +82,12 @@ class Departure:
     def _look(self) -> None:
         assert self._reaction is not None
         have_left = self._departing.isdisjoint(self._online())
-        if self._reaction.is_over(is_settled=have_left and self._subsystems.is_settled):
+        is_settled = have_left and self._subsystems.is_settled
+        if (have_left and self._has_failed_step) or self._reaction.is_over(is_settled=is_settled):
             self._reaction = None
             self._subsystems.inventory.override_online(None)
+            if self._without_broker:
+                self._router.rpc("resource.fake-power", {"ranks": encode_idset(self._without_broker), "on": False})
         else:
             self._reactor.call_later(_PAUSE, self._look)
 
@@ -86,20 +103,20 @@ class Departure:
 
 
 class _Reaction:
-    """Watches the processes of the script, until they are blocked or have had enough time."""
+    """Watches the trees of processes below ``roots``, until they are blocked or have had enough time."""
 
-    def __init__(self, script: int, now: Callable[[], float]) -> None:
-        self._script = script
+    def __init__(self, roots: Callable[[], list[int]], now: Callable[[], float]) -> None:
+        self._roots = roots
         self._now = now
         self._deadline = now() + _LIMIT
         self._quiet_looks = 0
         self._watch = ProcessWatch()
-        self._watch.look([script], (), ())
+        self._watch.look(roots(), (), ())
         self._cpu_before = dict(self._watch.cpu)
 
     def is_over(self, *, is_settled: bool) -> bool:
         """Look again. Unless the instance ``is_settled``, it may be about to wake the script."""
-        holds = self._watch.look([self._script], (), ())
+        holds = self._watch.look(self._roots(), (), ())
         if is_settled and all(hold.kind == WAITING for hold in holds):
             self._quiet_looks += 1
         else:

@@ -20,6 +20,7 @@ from pytest_flux.embedded.broker.exec.task_command import program_of
 from pytest_flux.feature_support import stand_in_list
 from pytest_flux.feature_support.stand_in_links import find_executable, starts_stand_in
 from pytest_flux.findings import Finding
+from pytest_flux.instance.history.endings import has_lost_node
 from pytest_flux.instance.history.missing_programs import only_tasks
 from pytest_flux.instance.history.stderr import lineage
 from pytest_flux.plugin.features.causes.jobs import (
@@ -149,6 +150,8 @@ def _examine_miss(instance: FluxInstance, job: Job, program: Program) -> Finding
 def _was_killed(job: Job) -> bool:
     """Whether a job may have been ended before its stand-in could report the call."""
     result = job._partial_result()
+    if has_lost_node(result):
+        return True
     return result.fatal_exception not in (None, "exec") or not 0 <= result.returncode < _FIRST_OF_SIGNALS
 
 

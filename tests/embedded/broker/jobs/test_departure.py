@@ -20,7 +20,9 @@ def steps_of_trap(flux, directory, trap):
 
 @pytest.mark.parametrize("before", [":", "wait"])
 def test_fluxion_chooses_a_departing_node(flux_instance, tmp_path, before):
-    assert steps_of_trap(flux_instance, tmp_path, f"{before}; flux run -N1 touch saved") == [("FAILED", [2])]
+    """The stand-in is never called, but that is no bypass, which would fail this test."""
+    flux_instance.program("save", writes={"saved": ""})
+    assert steps_of_trap(flux_instance, tmp_path, f"{before}; flux run -N1 save") == [("FAILED", [2])]
     assert not (tmp_path / "saved").exists()
 
 
@@ -42,3 +44,20 @@ def test_a_signal_for_rank_0_alone_leaves_all_nodes(flux_instance, tmp_path):
     job = submit(flux_instance, tmp_path, "kill -USR1 $(flux getattr broker.pid)\nflux run -N3 true", "-N3 -t1h")
     flux_instance.wait_all()
     job.check()
+
+
+@pytest.mark.flux(conf={**FLUXION, "fake-resources": {"nnodes": 200, "cores-per-node": 1}})
+@pytest.mark.parametrize(
+    ("reaction", "before", "statuses"),
+    [
+        ({"status": 0}, "wait", ["COMPLETED", "FAILED"]),
+        ({"status": 0, "takes": "3m"}, "wait; sleep 10", ["FAILED", "COMPLETED"]),
+    ],
+    ids=["quick", "slow"],
+)
+def test_the_nodes_of_a_condensed_instance_depart_too(flux_instance, tmp_path, reaction, before, statuses):
+    flux_instance.program("solver", takes="10h", on_signal={"USR1": reaction})
+    script = f"trap '{before}; flux run -N1 true; exit' USR1\nflux run -N200 solver &\nwait"
+    job = submit(flux_instance, tmp_path, script, "-N200 -t1h --signal=USR1@5m")
+    flux_instance.wait_all()
+    assert [step.status for step in job.jobs] == statuses
