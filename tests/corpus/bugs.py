@@ -119,7 +119,7 @@ KINDS = [
     Kind("Falling into one of flux-core's pitfalls", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CAUGHT), [
         Bug("removed_command", "commands.py", '"cancel", job', '"job", "cancel", job',
             "test_cancel", "CalledProcessError"),
-        Bug("iso_begin_time", "commands.py", "%d %H", "%dT%H", "test_begin_time", "localtime"),
+        Bug("iso_begin_time", "commands.py", "%d %H", "%dT%H", "test_begin_time", "CalledProcessError"),
         Bug("null_directory", "api.py", "jobspec.cwd = os.getcwd()", 'jobspec.setattr("system.cwd", None)',
             "test_run", "api.run"),
         Bug("dev_stderr", "commands.py", ">&2", ">/dev/stderr", "test_log", "CalledProcessError"),
