@@ -91,8 +91,8 @@ def test_the_prompt_is_no_change_of_the_environment(flux_instance, tmp_path, mon
 
 
 def test_both_brokers_name_the_causes(engine, tmp_path):
-    script = "flux run -t1h --signal=USR1@3598s sleep inf\nflux submit --wait-event=start sleep inf\nexit 75"
+    script = "flux run -t1h --signal=USR1@3598s sleep inf\nflux submit --urgency=hold true\nexit 75"
     with pytest_flux.start(broker=engine) as flux:
         found = problems(run(flux, tmp_path, script, "-N1"))
     assert found[0].startswith("the warning signal (--signal=USR1@3598s) was sent, so step ")
-    assert found[1].startswith("when the script ended, step ")
+    assert found[1].startswith("the script ended first, so step ")
