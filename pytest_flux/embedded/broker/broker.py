@@ -59,8 +59,8 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.clock.timekeeper import Timekeeper
     from pytest_flux.embedded.broker.core.node_socket import NodeSocket
+    from pytest_flux.embedded.broker.departure import Departure
     from pytest_flux.embedded.broker.guests.role import Role
-    from pytest_flux.embedded.broker.jobs.departure import Departure
 
 
 _WATCH = "PYTEST_FLUX_WATCH"
@@ -492,7 +492,7 @@ class Broker:
         has_jobs = all(name in self.subsystems.modules for name in ("job-manager", "job-exec", "resource"))
         has_others = self.overlay.online or self.attributes.condensed_size
         if "jobid" in self.attributes and has_others and script and has_jobs:
-            from pytest_flux.embedded.broker.jobs.departure import Departure
+            from pytest_flux.embedded.broker.departure import Departure
 
             if self._departure is None:
                 self._departure = Departure(self.reactor, self.router, self.groups, self.subsystems, script)

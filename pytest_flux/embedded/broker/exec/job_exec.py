@@ -276,7 +276,7 @@ class JobExec:
         self._beginning: dict[int, tuple[str, int | None] | None] = {}
         self._online: set[int] = set()
         self._lost_brokers: set[int] = set()
-        # Given the id and the ranks of a job, return those ranks that no longer start it (``jobs/departure.py``).
+        # Given the id and ranks of a job, return those that no longer start it (``embedded/broker/departure.py``).
         self.find_departing: Callable[[int, list[int]], list[int]] | None = None
         self._has_mocks = False
         self._limit = ProcessLimit(attributes.get("rundir") or "") if attributes.has_fake_nodes else None
