@@ -471,7 +471,7 @@ def _command(options: Options) -> tuple[str, ...]:
         raise LaunchError(f"--report={options.get('report')}: {what}: expected a file in an existing directory")
     from pytest_flux.report import page
 
-    if page.is_program(path):
+    if page.is_other_file(path):
         raise LaunchError(f"--report={options.get('report')}: {page.NOT_A_REPORT}")
     program = os.path.join(os.path.dirname(EMBEDDED_BROKER), "flux-report")
     return (sys.executable, program, path, *command)

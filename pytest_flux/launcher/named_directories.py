@@ -39,9 +39,11 @@ def _is_sticky(path: str) -> bool:
     return os.path.isdir(path) and bool(os.stat(path).st_mode & stat.S_ISVTX)
 
 
-def check_removable(path: str, option: str) -> None:
-    """Raise LaunchError if the removal that ``option`` asks for would include the home or working directory."""
-    places = (("home", os.path.expanduser("~")), ("home", _home_of_account()), ("working", os.curdir))
+def check_removable(path: str, option: str, recovered: str | None = None) -> None:
+    """Raise LaunchError if ``option`` would remove the home or working directory, or the ``recovered`` state."""
+    places = [("home", os.path.expanduser("~")), ("home", _home_of_account()), ("working", os.curdir)]
+    if recovered:
+        places.append(("recovery", recovered if os.path.isdir(recovered) else os.path.dirname(recovered)))
     for kind, place in places:
         if _contains(path, place):
             raise LaunchError(

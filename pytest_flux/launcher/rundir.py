@@ -166,7 +166,7 @@ def prepare_rundir(spec: LaunchSpec) -> Rundir:
     if spec.rundir_cleanup and not spec.rundir_is_ours:
         from pytest_flux.launcher.named_directories import check_removable
 
-        check_removable(path, "--test-rundir-cleanup")
+        check_removable(path, "--test-rundir-cleanup", spec.recovery_target)
     cleanup = spec.rundir is None or spec.rundir_cleanup
     token = "" if spec.rundir is None or spec.rundir_is_ours else os.urandom(8).hex()
     return Rundir(path, cleanup, os.path.realpath(path), (status.st_dev, status.st_ino), token, is_new=is_new)

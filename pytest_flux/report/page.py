@@ -11,19 +11,16 @@ from __future__ import annotations
 
 import errno
 import json
+import re
 from contextlib import suppress
 from typing import Any
 
-from pytest_flux.system.replacing import replacing
+from pytest_flux.system.replacing import named_descriptor, replacing
 from pytest_flux.system.unpatched import open, os
 
-NOT_A_REPORT = "refusing to overwrite a Python file or script; expected a file name such as report.html"
+NOT_A_REPORT = "refusing to overwrite a file that is not an HTML page; expected a file name such as report.html"
 
-_START_OF_PAGE = b"<!DOCTYPE html>"
-_SCRIPT_SUFFIXES = frozenset(
-    ".py .pyi .ipynb .sh .bash .zsh .ksh .csh .tcsh .sbatch .slurm .lua .pl .rb .r .jl".split()
-)
-_DOCUMENT_SUFFIXES = frozenset(".html .htm .xhtml .txt .log".split())
+_START_OF_PAGE = re.compile(rb"\s*<(!doctype )?html", re.IGNORECASE)
 _ESCAPES = {ord("<"): "\\u003c", ord(">"): "\\u003e", ord("&"): "\\u0026"}
 _RUN_PAGE = os.path.join(os.path.dirname(__file__), "page")
 
@@ -33,28 +30,23 @@ def write(path: str, data: dict[str, Any], template: str = _RUN_PAGE) -> None:
 
     ``template`` is the path of an HTML file and its script, without ``.html`` and ``.js``.
     """
-    if is_program(path):
+    if is_other_file(path):
         raise FileExistsError(errno.EEXIST, NOT_A_REPORT, path)
     with replacing(path) as file:
         file.write(render(data, template).encode())
 
 
-def is_program(path: str) -> bool:
-    """Whether a file is a test, a script or an executable. ``--report`` takes it if it is mistaken for a flag."""
-    if not os.path.isfile(path):
+def is_other_file(path: str) -> bool:
+    """Whether a report would destroy something else. ``--report`` takes the next word if it is mistaken for a flag."""
+    suffix = os.path.splitext(os.path.realpath(path))[1].lower()
+    # /dev/stdout may lead to a log, which is not replaced.
+    if not os.path.isfile(path) or suffix in (".html", ".htm") or named_descriptor(path) is not None:
         return False
-    start = b""
+    start = b"unreadable"
     with suppress(OSError), open(path, "rb") as file:
-        start = file.read(len(_START_OF_PAGE))
-    if start == _START_OF_PAGE:
-        return False
-    suffixes = {os.path.splitext(name)[1].lower() for name in (path, os.path.realpath(path))}
-    if start.startswith(b"#!") or suffixes & _SCRIPT_SUFFIXES:
-        return True
-    # On some file systems, every file is executable.
-    if not start or start.lstrip().startswith(b"<") or suffixes & _DOCUMENT_SUFFIXES:
-        return False
-    return os.access(path, os.X_OK)
+        start = file.read(100)
+    # An empty file comes from mktemp, unless it is a module such as __init__.py.
+    return not _START_OF_PAGE.match(start) if start else suffix == ".py"
 
 
 def render(data: dict[str, Any], template: str = _RUN_PAGE) -> str:

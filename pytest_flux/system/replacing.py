@@ -22,7 +22,7 @@ def replacing(path: str, new_mode: int = 0o666) -> Iterator[IO[bytes]]:
     descriptors, such as /dev/stdout, which may have been redirected to a log.
     """
     # A pipe is opened again, because our descriptor of it may be non-blocking.
-    if (descriptor := _named_descriptor(path)) is not None and os.path.isfile(path):
+    if (descriptor := named_descriptor(path)) is not None and os.path.isfile(path):
         with open(descriptor, "wb", closefd=False) as file:
             yield file
         return
@@ -44,7 +44,8 @@ def replacing(path: str, new_mode: int = 0o666) -> Iterator[IO[bytes]]:
         raise
 
 
-def _named_descriptor(path: str) -> int | None:
+def named_descriptor(path: str) -> int | None:
+    """The descriptor for a path such as /dev/stdout; None for other paths."""
     directory, name = os.path.split(path)
     if directory in ("/dev/fd", "/proc/self/fd") and name.isdecimal():
         return int(name)

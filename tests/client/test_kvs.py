@@ -331,7 +331,7 @@ def test_a_state_that_cannot_be_read_ends_the_start(embedded: Engine, tmp_path: 
     (tmp_path / "content.sqlite").write_bytes(b"not a database" * 100)
     outcome = embedded.run("-s1", f"-Sstatedir={tmp_path}", "true")
     assert outcome.code == 1
-    assert "not a database" in outcome.stderr
+    assert "the database has no valid header" in outcome.stderr
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ from tests.findings.support import recorded
 
 def test_a_step_of_a_batch_job_reaches_the_summary_under_xdist(pytester, run_pytest):
     pytester.makepyfile(
-        step="from pytest_flux.findings import Finding, log; log.record(Finding('missed-fault', 'fact', 'remedy'))",
+        step="from pytest_flux.findings import Finding, log; log.record(Finding('stale-worker', 'fact', 'remedy'))",
         test_it="""
         import sys
 

@@ -91,3 +91,10 @@ def test_cleanup_of_home_or_working_directory_is_refused(short_path, options, ki
     assert done.returncode == 1
     assert f"would remove your {kind} directory" in done.stderr
     assert os.listdir(home) == os.listdir(work) == ["precious"]
+
+
+def test_cleanup_of_the_recovered_state_is_refused(short_path):
+    assert flux_start("embedded", short_path, "-s1", "-Sstatedir=state", "true").returncode == 0
+    options = ("-s1", "--recovery=state", "--rundir=state", "--test-rundir-cleanup", "true")
+    assert "would remove your recovery directory" in flux_start("embedded", short_path, *options).stderr
+    assert (short_path / "state/content.sqlite").exists()

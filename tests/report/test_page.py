@@ -47,9 +47,12 @@ def test_file_is_written_whole_or_not_at_all(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("name", "text", "mode"),
-    [("test_it.py", "", 0o644), ("job.sh", "true", 0o644), ("job", "#!/bin/sh", 0o644), ("a.out", "\x7fELF", 0o755)],
+    [
+        *(("test_it.py", "", 0o644), ("job.sh", "true", 0o644), ("a.out", "\x7fELF", 0o755)),
+        *(("site.toml", "[queues]", 0o644), ("notes.txt", "old", 0o644), ("junit.xml", "<testsuites>", 0o644)),
+    ],
 )
-def test_programs_are_not_overwritten(tmp_path, name, text, mode):
+def test_other_files_are_not_overwritten(tmp_path, name, text, mode):
     (path := tmp_path / name).write_text(text)
     path.chmod(mode)
     with pytest.raises(FileExistsError, match="refusing to overwrite"):
@@ -57,7 +60,7 @@ def test_programs_are_not_overwritten(tmp_path, name, text, mode):
     assert path.read_text() == text
 
 
-@pytest.mark.parametrize(("name", "text"), [("report", "<html>"), ("report.txt", "old"), ("report.html", "old")])
+@pytest.mark.parametrize(("name", "text"), [("report", "<html>"), ("report.txt", ""), ("report.html", "old")])
 def test_an_executable_document_is_replaced(tmp_path, name, text):
     """The report overwrites an old document even if it is executable, because on some file systems every file is."""
     (path := tmp_path / name).write_text(text)

@@ -317,7 +317,7 @@ def pytest_flux_sessionstart(config: pytest.Config) -> None:
     path = os.path.abspath(os.path.join(config.invocation_params.dir, os.path.expanduser(given)))
     if os.path.isdir(path):
         raise pytest.UsageError(f"--flux-report={given}: is a directory; expected a file name")
-    if page.is_program(path):
+    if page.is_other_file(path):
         raise pytest.UsageError(f"--flux-report={given}: {page.NOT_A_REPORT}")
     if not hasattr(config, "workerinput"):
         _check_place(given, os.path.dirname(path))

@@ -42,7 +42,7 @@ def test_an_unused_statedir_can_be_recovered(tmp_path: Path) -> None:
 
 def test_an_empty_database_is_reported(tmp_path: Path) -> None:
     (tmp_path / "content.sqlite").touch()
-    done = _start(f"-Sstatedir={tmp_path}", "true", cwd=tmp_path)
+    done = _start(f"-Sstatedir={tmp_path}", "--allow-damaged", "true", cwd=tmp_path)
     assert done.returncode == 0
     assert "content.sqlite is empty: its data has been lost" in done.stderr
 

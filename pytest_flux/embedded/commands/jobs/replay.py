@@ -10,7 +10,7 @@ import sys
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.options import Option
-from pytest_flux.report.page import NOT_A_REPORT, is_program
+from pytest_flux.report.page import NOT_A_REPORT, is_other_file
 from pytest_flux.traces.destination import check_destination, open_table
 from pytest_flux.traces.files import read_trace
 from pytest_flux.traces.formats import FORMATS
@@ -61,7 +61,7 @@ def replay(options: Options, context: Context) -> int:
     page = options.get("report")
     if page is not None and (os.path.isdir(page) or not os.access(os.path.dirname(os.path.abspath(page)), os.W_OK)):
         raise CommandError(f"--report={page}: cannot write to that path")
-    if page is not None and is_program(page):
+    if page is not None and is_other_file(page):
         raise CommandError(f"--report={page}: {NOT_A_REPORT}")
     try:
         jobs = _read_dump(path, context) if is_dump else read_trace(path, kind, timezone)

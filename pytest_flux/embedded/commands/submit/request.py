@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import sys
-from functools import cache
 
 from pytest_flux import pedantic
 from pytest_flux.client import jobspec as make
@@ -318,10 +317,14 @@ def _fill_option(name: str, text: str, inputs: Sequence[Input], names: Mapping[s
         raise _refusal(f"Replacement key {error} not found in '{shown}{text}'") from None
 
 
-@cache
+_reported: set[str] = set()
+
+
 def _report_resources(name: str) -> None:
     """Report an option once for all jobs. Ignoring it is a bug of one release, so we do not imitate that."""
-    pedantic.mention("bulksubmit accepts more", option=f"--{name}")
+    if name not in _reported:
+        _reported.add(name)
+        pedantic.mention("bulksubmit accepts more", option=f"--{name}")
 
 
 def _fill_resources(name: str, text: str, inputs: Sequence[Input], names: Mapping[str, object]) -> str:

@@ -1,8 +1,8 @@
 """Find out whether a suite uses pytest-flux, without running any of its code.
 
 The result must not depend on which of the suite's tests are selected. So besides pytest's arguments, we read the
-``testpaths``, the whole top-level directory that contains each argument, and the files directly in the root
-directory. The rest of that may be a home directory, or full of data.
+top-level directory that contains each, the files directly in the root directory, and all that a plain ``pytest`` would
+collect there. Without an ini file, we leave out that last part, because the root may be a home directory.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import re
 import warnings
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from difflib import get_close_matches
 from glob import escape, glob
 from pathlib import Path  # noqa: TID251 - runs before any test
 
@@ -25,7 +26,7 @@ from pytest_flux.system.unpatched import os
 _FIXTURES = frozenset({"flux_executor", "flux_instance", "flux_instance_async", "flux_instance_factory"})
 _HOOKS = frozenset(name for name in vars(hooks) if name.startswith("pytest_"))
 _KEYS = frozenset(setting.key for setting in OPTIONS.values())
-_WORTH_PARSING = re.compile(rb"pytest_flux|flux_instance|flux_executor|mark\.flux|option\.flux_")
+_WORTH_PARSING = re.compile(rb"pytest_flux|flux.?in[st]|flux_executor|mark\.flux|option\.flux_")
 _SIGNS_OF_ENVIRONMENT = ("pyvenv.cfg", "conda-meta")
 
 
@@ -41,7 +42,9 @@ def finds_use(config: pytest.Config) -> bool:
             requested.update(_requested_by(node))
             defined.update(_defined_by(node))
     # A suite may have a fixture of its own with the name of one of ours.
-    return not _FIXTURES.isdisjoint(requested - defined)
+    missing = [name for name in requested - defined if name.startswith("flux")]
+    # A misspelled name fails its test, but the other fixtures still run.
+    return not _FIXTURES.isdisjoint(missing) or bool(get_close_matches("flux_instance", missing, cutoff=0.9))
 
 
 # -- the files
@@ -53,6 +56,8 @@ def _files(config: pytest.Config) -> Iterator[Path]:
     places = [Path(os.path.abspath(config.invocation_params.dir / word)) for word in arguments]
     places = [place for place in places if os.path.exists(place)]
     of_ini = [place for pattern in config.getini("testpaths") for place in _matches(root, pattern)]
+    if config.inipath is not None and not of_ini:
+        of_ini = [root]
     if not places and not (of_ini and config.invocation_params.dir == root):
         places = [config.invocation_params.dir]
     tops = [root / place.relative_to(root).parts[0] for place in places if root in place.parents]
