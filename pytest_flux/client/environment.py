@@ -7,7 +7,7 @@ import itertools
 import sys
 
 from pytest_flux import _host
-from pytest_flux.environment import child_environment, environ_changes, login_node, python_path, topology
+from pytest_flux.environment import child_environment, login_node, python_path, topology
 from pytest_flux.environment.login_shell import keep_directories, keep_our_flux, kept_directories
 from pytest_flux.feature_support.clock_socket import with_clock
 from pytest_flux.protocol.errors import FluxError
@@ -60,7 +60,6 @@ def enter(
     instance, and are ignored. ``others`` has the names of further variables to take from ``inside``.
     """
     result = {"PATH": os.defpath, **environ}
-    result.pop(environ_changes.IMPLICIT, None)
     login_node.log_out(result)
     if environ.get("FLUX_URI") != uri and environ.get("FLUX_KVS_NAMESPACE", "").startswith("job-"):
         # We are in a job of another instance. The instance at `uri` does not have the KVS namespace of that job.

@@ -65,6 +65,7 @@ class _Block(Protocol):
     @property
     def lifecycle(self) -> object: ...
 
+    is_implicit: bool
     original: dict[str, str | None]
     assigned: dict[str, str | None]
 
@@ -78,8 +79,19 @@ def outside_blocks(environ: Mapping[str, str] | None = None) -> dict[str, str]:
 
     New instances start in this environment. Otherwise, they would get the broker and the scheduler of another one.
     """
-    result = dict(os.environ if environ is None else environ)
-    for block in open_blocks[::-1]:
+    return _without(os.environ if environ is None else environ, open_blocks)
+
+
+def outside_implicit_blocks(environ: Mapping[str, str]) -> dict[str, str]:
+    """The same for the blocks that a test has not asked for, which must not affect the jobs of other instances."""
+    result = _without(environ, [block for block in open_blocks if block.is_implicit])
+    result.pop(IMPLICIT, None)
+    return result
+
+
+def _without(environ: Mapping[str, str], blocks: list[_Block]) -> dict[str, str]:
+    result = dict(environ)
+    for block in blocks[::-1]:
         for name, original in list(block.original.items()):
             value = _without_change(name, result.pop(name, None), original, block.assigned.get(name))
             if value is not None:

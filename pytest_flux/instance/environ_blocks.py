@@ -43,7 +43,7 @@ class _Block:
         self.test = _host.current().current_test()
         # Closing this stack ends the block. Closing it again does nothing.
         self.stack = ExitStack()
-        self.is_over = False
+        self.is_over = self.is_implicit = False
         # Set when the block's instance is released: whether a value of FLUX_URI may lead to the user's own Flux.
         self.is_user_uri: Callable[[str | None], bool] | None = None
         self.has_fake_hosts = HOSTS_FILE in inside

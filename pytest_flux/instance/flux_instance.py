@@ -358,6 +358,7 @@ class FluxInstance(Hinting):
         """Add the variables of the instance to ``environ``."""
         from pytest_flux.client.environment import enter
 
+        environ = environ_changes.outside_implicit_blocks(environ)
         self.lifecycle.findings.failed_calls.note_client()
         # `wrap` may contain `env NAME=VALUE`. Then NAME has that value in the brokers, so programs get it as well.
         wrapped = [word.partition("=")[0] for word in wrap_words(self.settings) if "=" in word]
@@ -647,12 +648,11 @@ class FluxInstance(Hinting):
 
             lock_all()
         # A complete jobspec has its own environment.
-        submission = Submission(
-            command,
-            how,
-            {} if isinstance(command, dict) else self.lifecycle.job_environ(without_inherited(os.environ)),
-            self._resolve_cwd,
-        )
+        environ = {}
+        if not isinstance(command, dict):
+            inherited = environ_changes.outside_implicit_blocks(without_inherited(os.environ))
+            environ = self.lifecycle.job_environ(inherited)
+        submission = Submission(command, how, environ, self._resolve_cwd)
         submission.jobspec = self.lifecycle.history.with_mark(submission.jobspec)
         return submission
 

@@ -257,6 +257,8 @@ def run(argv: Sequence[str], *, is_lenient: bool = False) -> int:
 
             spec = with_cluster(spec, [_expand_home(path) for path in options.all("cluster")])
         validate(spec)
+        if is_lenient:
+            spec = _with_installed_broker(spec)
         if is_lenient and (spec.setattrs or spec.broker_opts):
             from pytest_flux.launcher.named_directories import with_kept_directories
 
@@ -359,6 +361,18 @@ def _check_saved_state(spec: LaunchSpec, *, is_lenient: bool) -> None:
 
         if finding := check_state(spec):
             report(f"Warning: {finding}")
+
+
+def _with_installed_broker(spec: LaunchSpec) -> LaunchSpec:
+    """Keep ``auto`` from finding the embedded broker of a test's instance, which the test has not asked to enter."""
+    # The name of the variable is in environment/environ_changes.py, which is too slow to import here.
+    if spec.broker == "auto" and "PYTEST_FLUX_IMPLICIT" in os.environ and "FLUX_JOB_ID" not in os.environ:
+        from pytest_flux.launcher.engine import installed_flux
+        from pytest_flux.launcher.requirements import falls_back
+
+        if installed_flux(os.environ) and not falls_back(spec, find_engine("system", os.environ), os.environ):
+            return spec._replace(broker="system")
+    return spec
 
 
 def _choose_engine(spec: LaunchSpec) -> Engine:

@@ -37,7 +37,7 @@ def write(path: str, data: dict[str, Any], template: str = _RUN_PAGE) -> None:
 
 
 def is_other_file(path: str) -> bool:
-    """Whether a report would destroy something else. ``--report`` takes the next word if it is mistaken for a flag."""
+    """Whether a report would destroy something else. ``--report`` takes a word if it is mistaken for a flag."""
     suffix = os.path.splitext(os.path.realpath(path))[1].lower()
     # /dev/stdout may lead to a log, which is not replaced.
     if not os.path.isfile(path) or suffix in (".html", ".htm") or named_descriptor(path) is not None:

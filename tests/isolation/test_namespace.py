@@ -89,6 +89,10 @@ class TestOnEmbeddedBrokers:
         )
         cluster.python("-m", "pytest", option, PYTEST_FLUX_ISOLATE_BY=variable).assert_outcomes(passed=1)
 
+    def test_a_sweep_stays_outside_the_namespace(self, cluster, pytester):
+        pytester.makeconftest("import os\nassert os.path.exists('/run/flux/local') and 'FLUX_URI' in os.environ")
+        assert cluster.python("-m", "pytest", "--flux-sweep", TMPDIR=str(pytester.mkdir("own"))).ret == 0
+
     def test_an_invalid_variable_is_rejected(self, cluster):
         result = cluster.python("-m", "pytest", "--flux-size=2", PYTEST_FLUX_ISOLATE_BY="1")
         result.stderr.fnmatch_lines(["*PYTEST_FLUX_ISOLATE_BY=1: *namespace*variables*"])

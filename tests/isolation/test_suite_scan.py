@@ -82,6 +82,11 @@ def test_files_of_the_suite(pytester, user, arguments, is_found):
     assert finds_use(pytester.parseconfig(*arguments)) == is_found
 
 
+def test_the_value_of_a_conftests_option_is_not_taken_for_the_suite(pytester):
+    write(pytester.path, {"data/input.txt": "", "tests/test_a.py": "import pytest_flux"})
+    assert finds_use(pytester.parseconfig("data")) is True
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", [0, 1])
 def test_a_suite_that_does_not_use_us_keeps_its_flux(cluster, pytester, workers):

@@ -7,7 +7,7 @@ import pytest
 from pytest_flux.environment import environ_changes
 
 HEAD = """
-import os, subprocess, pytest, pytest_flux
+import os, subprocess, sys, pytest, pytest_flux
 from unittest import mock
 
 def size():
@@ -24,6 +24,15 @@ def test_changes_inside_a_block_count_for_new_instances(flux_instance, monkeypat
     assert outside.get("FLUX_URI") != flux_instance.uri
     monkeypatch.setenv("PATH", f"/first:{os.environ['PATH']}:/last")
     assert environ_changes.outside_blocks() == {**outside, "PATH": f"/first:{outside['PATH']}:/last"}
+
+
+@pytest.mark.flux(broker="embedded", clock="manual")
+def test_the_jobs_of_another_instance_get_nothing_from_the_block(flux_instance):
+    other = flux_instance(clock=None)
+    assert "PYTEST_FLUX_CLOCK" in os.environ
+    for environ in (other.env, other.submit(["true"]).env):
+        assert "PYTEST_FLUX_CLOCK" not in environ
+        assert "libexec/clock" not in environ["PATH"]
 
 
 @pytest.mark.slow
@@ -82,5 +91,8 @@ def test_further_instances_get_the_installed_flux(run, system_flux, monkeypatch)
 def test_it(flux_instance):
     with pytest_flux.start() as started:
         assert [each.lifecycle.engine() for each in (started, flux_instance(broker="auto"))] == ["system"] * 2
+        assert "embedded" not in started.submit(["flux", "start", "flux", "version"]).output(text=True).stdout
+    start = [sys.executable, "-m", "pytest_flux", "-s1", "flux", "version"]
+    assert "embedded" not in subprocess.check_output(start, text=True)
 """
     run(source).assert_outcomes(passed=1)

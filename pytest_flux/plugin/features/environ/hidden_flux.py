@@ -33,6 +33,9 @@ def wants_namespace(config: pytest.Config) -> bool:
     """Whether a system instance must be covered, if there is one. Raises UsageError."""
     if not options.early_value(config, "isolate") or _method(config) == "variables":
         return False
+    # A sweep runs no tests, and could not examine the processes of other runs from a new namespace.
+    if options.early_value(config, "sweep"):
+        return False
     given = options.early_value(config, "uri")
     if not given and options.early_value(config, "attach"):
         given = users_flux.enclosing_uri(config)

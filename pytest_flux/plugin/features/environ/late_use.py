@@ -21,7 +21,7 @@ class LateUse:
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
         self._session: pytest.Session | None = None
-        self._is_used = False
+        self._is_used = self._has_stopped = False
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_collection(self, session: pytest.Session) -> None:
@@ -46,9 +46,10 @@ class LateUse:
     def _stop(self) -> None:
         from pytest_flux.plugin.features.environ import hidden_flux
 
-        # A conftest may have turned the isolation off.
-        if not options.value_of(self._config, "isolate"):
+        # A conftest may have turned the isolation off. A second failure could come while pytest makes a report.
+        if self._has_stopped or not options.value_of(self._config, "isolate"):
             return
+        self._has_stopped = True
         if not state_of(self._config).is_isolated:
             # Teardowns and exit handlers are still to come.
             hidden_flux.hide(self._config, with_namespace=False)

@@ -47,7 +47,6 @@ class _Block:
         self._config = config
         self._instance = instance
         self.stack = ExitStack()
-        self.records: list[object] = []
         if is_alive:
             self._enter()
         else:
@@ -59,7 +58,7 @@ class _Block:
     def _enter(self) -> None:
         mocks = _directory_of_mock(self._config)
         self.stack.enter_context(self._instance.environ())
-        self.records.append(environ_changes.open_blocks[-1])
+        environ_changes.open_blocks[-1].is_implicit = True
         self.stack.enter_context(pytest.MonkeyPatch.context()).setenv(environ_changes.IMPLICIT, "1")
         if mocks is not None:
             child_environment.contribute(os.environ, "flux", mocks)
@@ -169,8 +168,7 @@ class EnvironOfTests:
         instances = [each for each in users.instances_of(item) if enclosing is None or each is not enclosing.instance]
         if environ_changes.open_blocks:
             newest = environ_changes.open_blocks[-1]
-            is_ours = any(newest in block.records for block in self._entered.values())
-            if not is_ours and any(newest.lifecycle is each.lifecycle for each in instances):
+            if not newest.is_implicit and any(newest.lifecycle is each.lifecycle for each in instances):
                 return True
         others = {each.uri for each in instances if each is not held.instance and each.lifecycle.pid is not None}
         return bool(others) and instance_uri(environ_changes.outside_blocks()) in others

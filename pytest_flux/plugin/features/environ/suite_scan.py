@@ -1,8 +1,8 @@
 """Find out whether a suite uses pytest-flux, without running any of its code.
 
 The result must not depend on which of the suite's tests are selected. So besides pytest's arguments, we read the
-top-level directory that contains each, the files directly in the root directory, and all that a plain ``pytest`` would
-collect there. Without an ini file, we leave out that last part, because the root may be a home directory.
+top-level directory that contains each, and all that a plain ``pytest`` would collect. Without an ini file, the root
+may be a home directory, so of that we read only its own files and the directories whose names start with "test".
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def _files(config: pytest.Config) -> Iterator[Path]:
         places = [config.invocation_params.dir]
     tops = [root / place.relative_to(root).parts[0] for place in places if root in place.parents]
     seen: set[Path] = set()
-    for place in [*places, *of_ini, *tops]:
+    for place in [*places, *of_ini, *tops, *root.glob("test*/")]:
         yield from _below(place, config.getini("norecursedirs"), seen)
     yield from (path for path in root.glob("*.py") if path not in seen)
 

@@ -82,6 +82,8 @@ def _serve(connection: socket.socket, signals: _Signals) -> bool:
         while worker.poll() is None:
             if _is_readable(connection, HUNG_UP, None, signals):
                 _end(worker, _END_LIMIT)
+                # An interrupted worker leaves the programs of its test. We survive this, because we have a handler.
+                os.killpg(0, signal.SIGTERM)
                 return False
         is_wanted = not _is_readable(connection, HUNG_UP, _FAREWELL, signals)
     except _Terminated:

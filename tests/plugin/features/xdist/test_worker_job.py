@@ -307,6 +307,7 @@ import os, pytest, pytest_flux, signal, subprocess, time
 shared = pytest_flux.flux_instance(size=1, shared=True)
 
 def test(flux_instance, shared, worker_id):
+    subprocess.Popen(["sleep", "1000"])
     with open("told", "w") as fifo:
         fifo.write(f"{worker_id} {os.getpid()}\\n")
     time.sleep(1000)
