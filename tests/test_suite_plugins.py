@@ -54,6 +54,7 @@ def test_skips_are_counted_by_reason(pytester, run_pytest):
 @pytest.mark.needs("bubblewrap")
 def test_only_refused_guests_are_skipped_on_a_login_node(pytester, monkeypatch):
     monkeypatch.delenv(BESIDE_SYSTEM, raising=False)
+    monkeypatch.setenv("PYTEST_FLUX_ISOLATE_BY", "variables")
     pytester.makepyfile(
         """
         import pytest_flux

@@ -43,7 +43,8 @@ def install() -> ExitStack:
     for name in _PATCHES.keys() & sys.modules.keys():
         _PATCHES[name](stack, sys.modules[name])
     finder = _PatchingFinder(stack)
-    sys.meta_path.insert(0, finder)
+    # pyfakefs removes its finder by position, so that one must stay first.
+    sys.meta_path.insert(int(type(sys.meta_path[0]).__module__.startswith("pyfakefs.")), finder)
     stack.callback(sys.meta_path.remove, finder)
     return stack
 

@@ -134,7 +134,10 @@ def announce_start(config: pytest.Config, instance: FluxInstance) -> None:
 def register_by_options(config: pytest.Config) -> None:
     """Register the plugins of WITH_OPTIONS. Beside a Flux of the user, the isolation needs no option."""
     if may_reach_flux(config):
-        _register(config, ["features.environ.isolation"])
+        from pytest_flux.plugin.session import users_flux
+
+        if users_flux.default_uri(config) or users_flux.is_hidden_by_controller():
+            _register(config, ["features.environ.isolation"])
     _register(config, [module for module, keys in WITH_OPTIONS.items() if interface.is_given_early(config, *keys)])
 
 

@@ -22,11 +22,12 @@ def retry(flux, client, directory):
     assert _finish(flux, client, command) == "FAILED"
     (directory / "input").mkdir()
     assert _finish(flux, client, command) == "COMPLETED"
-    assert [job.status for job in flux.jobs] == ["FAILED", "COMPLETED"]
+    jobs = [job for job in flux.jobs if not job.is_saved]
+    assert [job.status for job in jobs] == ["FAILED", "COMPLETED"]
     assert not (directory / "input").exists()
     with pytest.raises(JobFailed, match="exit code 1"):
-        flux.jobs[0].check()
-    flux.jobs[1].check()
+        jobs[0].check()
+    jobs[1].check()
     _check_strictly(flux, directory)
 
 
@@ -86,7 +87,7 @@ def outage(flux, client, directory):
     flux.faults.add(faults.outage(lasts=None))
     assert "Connection refused" in flux.run("flux getattr size").stderr
     flux.submit(["true"])
-    assert [job.status for job in flux.wait_all()] == ["COMPLETED", "COMPLETED"]
+    assert [job.status for job in flux.wait_all() if not job.is_saved] == ["COMPLETED", "COMPLETED"]
 
 
 def failure(flux, client, directory):

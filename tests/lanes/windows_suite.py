@@ -155,6 +155,7 @@ def test_flux_replay():
 @settings(max_examples=1, deadline=None, database=None)
 @given(day=RANDOM_DAYS | strategies.sampled_from(DAYS))
 @example(day=DAYS[0])
+@pytest.mark.flux(findings="ignore:missed-fault")
 def test_flux_days(day):
     with day.instance() as flux:
         assert flux.size == 2

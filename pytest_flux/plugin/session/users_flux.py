@@ -27,6 +27,11 @@ def inherited_uri(config: pytest.Config) -> str:
     return "" if dead_uri.is_dead(uri) else uri
 
 
+def is_hidden_by_controller() -> bool:
+    """Whether this is a worker of pytest-xdist whose controller has hidden the address before it started."""
+    return "PYTEST_XDIST_WORKER" in os.environ and INHERITED in os.environ
+
+
 def system_uri(config: pytest.Config) -> str:
     """The instance to which Flux connects without FLUX_URI; '' if there is none."""
     if _SYSTEM_URI not in config.stash:

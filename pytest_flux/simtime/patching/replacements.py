@@ -31,7 +31,8 @@ class Replacements:
 
     def apply(self) -> None:
         """Replace the attributes."""
-        sys.meta_path.insert(0, self)
+        # pyfakefs removes its finder by position, also between the phases of a test, so that one must stay first.
+        sys.meta_path.insert(int(type(sys.meta_path[0]).__module__.startswith("pyfakefs.")), self)
         for name in dict.fromkeys(name for table in self._tables for name in table):
             if sys.modules.get(name) is not None:
                 self._patch_module(name, sys.modules[name])

@@ -74,7 +74,7 @@ def test_looking_for_flux_loads_no_more_of_the_plugin(pytester, monkeypatch):
     pytester.makepyfile(test_it=UNRELATED)
     loaded = set(pytester.run(sys.executable, "-c", MAIN).outlines[-1].split()[1:])
     assert "launcher.engine" in loaded
-    assert [name for name in loaded - LOADED if name.startswith("plugin")] == []
+    assert [name for name in loaded - LOADED if name.startswith("plugin")] == ["plugin.session.users_flux"]
 
 
 @pytest.mark.parametrize("variable", ["PATH", "FLUX_EXEC_PATH", "FLUX_EXEC_PATH_PREPEND"])

@@ -4,7 +4,7 @@ A suite that uses pytest-flux is isolated from its first conftest on, and one th
 left alone. So the decision must precede the first line of the suite's code, and rests on the settings and on the text
 of its files (``suite_scan.py``). If that misses a use, ``late_use.py`` stops the run.
 
-Suites that do not use us load this module on every machine with Flux, so it imports little.
+Suites that do not use us load this module wherever the user has a Flux, so it imports little.
 """
 
 from __future__ import annotations
@@ -26,8 +26,7 @@ def pytest_flux_before_conftests(config: pytest.Config) -> None:
     state = state_of(config)
     if state.is_isolated or not options.early_value(config, "isolate"):
         return
-    # The controller of pytest-xdist has hidden the address before it started this worker.
-    is_worker = "PYTEST_XDIST_WORKER" in os.environ and users_flux.INHERITED in os.environ
+    is_worker = users_flux.is_hidden_by_controller()
     if is_worker:
         state.inherited_uri = os.environ[users_flux.INHERITED]
     if is_worker or interface.is_given_early(config, "flux_isolate"):
