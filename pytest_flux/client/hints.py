@@ -12,7 +12,10 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
     from typing import ClassVar
 
-EMBEDDED_MARKER = 'To run a test on the embedded broker, add @pytest.mark.flux(broker="embedded")'
+EMBEDDED_MARKER = (
+    'To use the embedded broker, pass broker="embedded" to start(); for a fixture, '
+    'add @pytest.mark.flux(broker="embedded")'
+)
 """The end of the error message of a call that real brokers cannot serve."""
 
 

@@ -132,6 +132,14 @@ def test_a_stand_in_that_is_the_command_of_a_job_is_not_bypassed(tmp_path):
         assert [each.code for each in stand_ins.find_bypassed(flux)] == ["stand-in-bypassed"]
 
 
+@pytest.mark.parametrize(("name", "is_guess"), [("run.sh", False), ("solve/run.sh", True)])
+def test_another_path_with_the_same_base_name_is_only_a_guess(tmp_path, name, is_guess):
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.program(name)
+        flux.submit(["prepare/run.sh"], cwd=tmp_path).wait()
+        assert [each.is_guess for each in stand_ins.find_bypassed(flux)] == [is_guess]
+
+
 def test_an_unused_stand_in_for_an_absolute_path_names_the_sandbox():
     with pytest_flux.start(broker="embedded") as flux:
         flux.program("/opt/vendor/tool")

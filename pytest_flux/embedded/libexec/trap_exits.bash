@@ -9,8 +9,11 @@ declaration="((local|declare|typeset|export|readonly)$blank(-[[:alpha:]]+$blank)
 # Neither of these two matches after `&&` or `||`, where the assignment may not happen.
 assigns_number="^$declaration?([[:alnum:]_]+)=$number"
 saves_status_in_trap="^trap$blank'([[:alnum:]_]+)=[\$][?]"
-assigns="(^|[&|)'][[:blank:]]*)$declaration?([[:alnum:]_]+)=(.*)"
-computes_status="(^|$start)(exit|return)$blank(--$blank)?(([\$\`]|\"[\$][{][[:alnum:]_]+\[@).*)"
+# In an action with double quotes, a backslash delays the expansion until the trap runs.
+saves_escaped_status="^(trap$blank\")?([[:alnum:]_]+)=[\\][\$][?]"
+assigns="(^|[&|)'][[:blank:]]*|^trap$blank\")$declaration?([[:alnum:]_]+)=(.*)"
+expansion='[\]?([$`]|"[\]?[$]([{]?@|[{][[:alnum:]_]+\[@))'
+computes_status="(^|$start)(exit|return)$blank(--$blank)?($expansion.*)"
 plain_variable='^[$]([[:alpha:]_][[:alnum:]_]*|[{][[:alpha:]_][[:alnum:]_]*[}])'
 
 # Set `actions` to the text of all `trap` commands, up to their signals.
@@ -59,9 +62,12 @@ read_piece() {
         numbers[${#blocks}]+="${BASH_REMATCH[4]} "
     elif [[ $1 =~ $saves_status_in_trap ]]; then
         numbers[${#blocks}]+="${BASH_REMATCH[1]} "
+    elif [[ $1 =~ $saves_escaped_status ]]; then
+        # Only an escaped use of the variable sees this value.
+        numbers[${#blocks}]+="\\${BASH_REMATCH[2]} "
     elif [[ $1 =~ $assigns ]]; then
         local name=${BASH_REMATCH[5]}
-        [[ ${BASH_REMATCH[6]} =~ ^$number ]] || doubtful+="$name "
+        [[ ${BASH_REMATCH[6]//\\} =~ ^$number ]] || doubtful+="$name "
     fi
 }
 
@@ -95,13 +101,14 @@ may_lack_status() {
         read_piece "$piece"
         [[ $piece =~ $computes_status ]] || continue
         argument=${BASH_REMATCH[4]}
-        [[ $argument =~ ^$number ]] && continue
+        [[ ${argument//\\} =~ ^$number ]] && continue
         # No trap reaches a command outside functions, actions and sourced files.
         [[ $files == 1 && $blocks != *f* && $actions != *"${argument%%[\'\"[:blank:]]*}"* ]] && continue
-        [[ $argument =~ $plain_variable ]] || return 0
+        [[ ${argument#\\} =~ $plain_variable ]] || return 0
         name=${BASH_REMATCH[1]//[\{\}]/}
         used+=("$name")
         [[ ${numbers[*]:1} == *" $name "* ]] && continue
+        [[ $argument == \\* && ${numbers[*]} == *" \\$name "* ]] && continue
         # A local variable would hide the one that was set outside.
         [[ $code =~ $start(local|declare|typeset)$blank($rest$blank)?$name($blank|$end) ]] && return 0
         [[ ${numbers[0]} == *" $name "* ]] || unset_names+=("$name")

@@ -35,6 +35,11 @@ _VIRTUAL_SHUTDOWN = 0.9
 """On a virtual clock it needs no time, except while the clock runs at real speed."""
 
 _LOST_NODE = re.compile("node failure|lost contact with job shell")
+_NEEDS_PARENT = re.compile("job not found|exceeds remaining instance lifetime")
+_BATCH_OF_COPY = re.compile(r"flux batch .*/jobtmp-[^/]+/script'?")
+"""Flux runs a copy of a batch script, so this is `flux batch $0`."""
+
+_BATCH_ELSEWHERE = re.compile(r"^[^#\n]*\bflux +(?:--parent|--root|-p|-r) +batch", re.MULTILINE)
 
 _WARN_THE_STEP = "to keep the nodes, pass --signal to `flux run` instead"
 _WAIT_FOR_STEPS = "a script must wait for the steps that it submits, as with `flux queue drain`"
@@ -74,9 +79,12 @@ def find_cause(job: JobDetails, result: JobResult) -> Cause:
 
 
 def is_resubmission(job: JobDetails, rejection: Rejection) -> bool:
-    """Whether a script has submitted itself to its own instance, with a dependency on a job of the parent."""
+    """Whether a script has submitted itself to its own instance, which lacks the dependency or the time."""
+    if job.script is None or _BATCH_ELSEWHERE.search(job.script):
+        return False
     is_own_script = rejection.command == shlex.join(["flux", "batch", job.name])
-    return is_own_script and "job not found" in rejection.reason
+    is_own_script = is_own_script or bool(_BATCH_OF_COPY.fullmatch(rejection.command))
+    return is_own_script and bool(_NEEDS_PARENT.search(rejection.reason))
 
 
 def has_lost_node(result: JobResult) -> bool:

@@ -82,6 +82,14 @@ def test_a_script_resubmits_itself_without_parent(flux_instance, tmp_path, optio
     assert any("`flux --parent batch`" in each for each in problems(run(flux_instance, tmp_path, script, "-N1")))
 
 
+@pytest.mark.parametrize(("name", "is_named"), [("job.sh", True), ("$0", True), ("--wrap true", False)])
+def test_a_resubmission_outlasts_its_own_instance(flux_instance, tmp_path, name, is_named):
+    script = f"if true; then\nflux batch -N1 -t2h {name}\nelse\nexit 1\nfi"
+    rejection, failure = problems(run(flux_instance, tmp_path, script, "-N1 -t1h"))
+    assert ("`flux --parent batch`" in rejection) == is_named
+    assert f"(`flux batch -N1 -t2h {name}`)" in failure
+
+
 def test_the_prompt_is_no_change_of_the_environment(flux_instance, tmp_path, monkeypatch):
     monkeypatch.setenv("PS1", "$ ")
     monkeypatch.setenv("PSM2_DEVICES", "self")

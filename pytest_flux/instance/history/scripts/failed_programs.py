@@ -7,12 +7,21 @@ counts only if we can tell which program has failed, and nothing in the script s
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import cache
+from itertools import pairwise
 from typing import TYPE_CHECKING
 
-from pytest_flux.instance.history.scripts.ordinary_statuses import is_ordinary, reports_a_step
+from pytest_flux.instance.history.scripts.ordinary_statuses import (
+    is_broken_pipe,
+    is_ordinary,
+    programs_of,
+    reports_a_step,
+)
 from pytest_flux.instance.history.scripts.outline import Command, Outline
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -29,6 +38,11 @@ _BUILTINS = frozenset(
 )
 """All but ``command``, which runs a program."""
 
+SHELL = r"(?:ba|da|z|k|t?c)?sh"
+
+_MAX_DEPTH = 4
+"""The number of nested helper scripts through which we follow a status."""
+
 _SOURCE = ("source", ".")
 _VARIABLE = re.compile(r"\$(\w+)|\$\{(\w+)(?::?-(.*))?\}")
 _PROGRAM = re.compile(r"(?:.*/)?[\w.+-]+")
@@ -37,26 +51,38 @@ _REDIRECTION = re.compile(r"(?:(?<!\S)(\d+)|(&))?>(?:[>|]|(&))? ?(\S+)")
 
 
 class FailedPrograms:
-    """The failed programs in the ``runs`` of a job's scripts. ``outline_of`` takes the path of a script."""
+    """The failed programs in the ``runs`` of a job's scripts. The functions take the path of a script."""
 
-    def __init__(self, job: JobDetails, runs: list[Run], outline_of: Callable[[str], Outline]) -> None:
+    def __init__(
+        self, job: JobDetails, runs: list[Run], text_of: Callable[[str], str], outline_of: Callable[[str], Outline]
+    ) -> None:
         self._job = job
         self._runs = runs
+        self._text_of = text_of
         self._outline_of = outline_of
         self._is_expected = cache(self._find_expectation)
 
     def __iter__(self) -> Iterator[Failure]:
         for run in self._runs:
             for failure in dict.fromkeys(run.failures):
-                if (command := self._culprit(failure)) is not None and self._counts(run, failure, command):
+                command = self._culprit(failure)
+                # A failure that ends a script is reported as the job, or as the line that has run the script.
+                if command is None or ends_script(run, failure, command):
+                    continue
+                if command.keyword and _has_own_record(run, failure, command):
+                    continue
+                suspects = self._suspects(command, failure.path)
+                if suspects and all(self._counts(failure, each) for each in suspects):
                     yield failure
 
-    def _counts(self, run: Run, failure: Failure, command: Command) -> bool:
-        words = self._words(command, failure.path)
-        if not words or is_ordinary(words, failure.status) or _feeds_head(command):
+    def _counts(self, failure: Failure, command: Command) -> bool:
+        outline = self._outline_of(failure.path)
+        words = self._words(command, outline)
+        if not words or self._is_spared(words, failure.status):
             return False
-        # These are reported in their own right: as a step, as the job, or as the line that has run the script.
-        if self._is_step(words, failure.status) or _ends_script(run, failure, command):
+        pipeline = command.pipeline()
+        readers = pipeline[pipeline.index(command) + 1 :]
+        if any(is_broken_pipe(failure.status, self._words(each, outline)) for each in readers):
             return False
         return not self._is_expected(command, failure.path)
 
@@ -65,6 +91,11 @@ class FailedPrograms:
     def _culprit(self, failure: Failure) -> Command | None:
         """The command whose status bash has recorded; None if that of a function or block may have been passed on."""
         outline = self._outline_of(failure.path)
+        if re.match(r"\((?!\()", failure.command):
+            subshells = [each for each in outline.at(failure.line) if each.keyword == "(" and not each.function]
+            if len(subshells) == len(failure.statuses) == 1:
+                return subshells[0]
+            return None
         pipelines = list(dict.fromkeys(each.pipeline() for each in outline.at(failure.line) if not each.keyword))
         # ERR traps skip the others.
         pipelines = [
@@ -87,12 +118,28 @@ class FailedPrograms:
         failed = [each for each, status in zip(named[0], failure.statuses, strict=True) if status]
         return failed[-1] if failed else None
 
-    def _words(self, command: Command, path: str) -> list[str]:
+    def _suspects(self, culprit: Command, path: str) -> list[Command]:
+        """The culprit itself, or the commands whose status a subshell may have passed on; empty if we cannot tell."""
+        if not culprit.keyword:
+            return [culprit]
+        inside = [each for each in self._outline_of(path).commands if culprit in each.lineage()]
+        if any(each.name in ("exit", "exec", "return", "set", *_SOURCE) for each in inside):
+            return []
+        # The shell reports a failure of these builtins itself.
+        return [
+            each
+            for each in inside
+            if each.parent is culprit and each.end_of_chain().following is None and each.name not in ("cd", "echo")
+        ]
+
+    def _words(self, command: Command, outline: Outline) -> list[str]:
         """The program and its arguments; empty for another kind of command, or if we cannot know the program."""
         if command.keyword or not command.name:
             return []
-        outline = self._outline_of(path)
-        first, *arguments = map(_unquote, command.words[command.words.index(command.name) :])
+        words = command.words[command.words.index(command.name) :]
+        if command.name == "exec" and len(words) > 1 and not re.search("[<>]", words[1]):
+            del words[0]
+        first, *arguments = map(_value_of, words)
         words = [*self._expand(first, outline), *arguments]
         if not words or words[0] in _BUILTINS or not _PROGRAM.fullmatch(words[0]):
             return []
@@ -114,19 +161,62 @@ class FailedPrograms:
                 return value.split()
         return (self._job.env.get(name) or match[3] or word).split()
 
-    def _is_step(self, words: list[str], status: int, depth: int = 0) -> bool:
-        """Whether a status is that of a step, which a script that the job has run may have passed on."""
+    # -- whether the status is ordinary, or that of a step
+
+    def _is_spared(self, words: list[str], status: int, depth: int = 0, *, is_certain: bool = True) -> bool:
+        """Whether a status is ordinary, or is reported as a step. A helper script may have passed it on."""
+        if is_ordinary(words, status):
+            return True
         if reports_a_step(words):
-            return self._job._current().is_instance
-        for run in self._runs:
-            if depth < len(self._runs) and _names(words, run.path) and run.failures:
-                last = run.failures[-1]
-                command = self._culprit(last)
-                if command is not None and last.status == status and _ends_script(run, last, command):
-                    inner = self._words(command, last.path)
-                    if inner and self._is_step(inner, status, depth + 1):
-                        return True
+            return self._job._current().is_instance and (is_certain or self._may_have_failed_step())
+        if depth == _MAX_DEPTH:
+            return False
+        for command, outline, is_recorded in self._last_commands(words, status):
+            inner = self._words(command, outline)
+            if inner and self._is_spared(inner, status, depth + 1, is_certain=is_certain and is_recorded):
+                return True
         return False
+
+    def _may_have_failed_step(self) -> bool:
+        with suppress(FluxError):
+            return any(not step._partial_result().succeeded for step in self._job.jobs)
+        return True
+
+    def _last_commands(self, words: list[str], status: int) -> Iterator[tuple[Command, Outline, bool]]:
+        """Yield the commands with which a helper script may have ended, and whether bash has recorded that."""
+        runs = [run for run in self._runs if not run.gap and _names(words, run.path)]
+        if not runs:
+            outline = Outline(self._unwatched_script(words))
+            for each in _possible_ends(outline):
+                yield each, outline, False
+        for run in runs:
+            if run.failures and (last := run.failures[-1]).status == status:
+                culprit = self._culprit(last)
+                if culprit is not None and ends_script(run, last, culprit):
+                    for each in self._suspects(culprit, last.path):
+                        yield each, self._outline_of(last.path), True
+                    continue
+            outline = self._outline_of(run.path)
+            for each in _possible_ends(outline):
+                # ERR traps skip only these.
+                if each.name == "exec" or each.pipeline()[-1].operator == "&&":
+                    yield each, outline, False
+
+    def _unwatched_script(self, words: list[str]) -> str:
+        """The text of the shell script that a command runs, from a file or from ``-c``; empty if there is none."""
+        programs = programs_of(words)
+        for index, word in enumerate(words):
+            if os.path.basename(word) not in programs:
+                continue
+            if re.fullmatch(SHELL, os.path.basename(word)):
+                arguments = words[index + 1 :]
+                for option, text in pairwise(arguments):
+                    if re.fullmatch(r"-[a-z]*c[a-z]*", option):
+                        return text
+                return next(filter(None, map(self._text_of, arguments)), "")
+            if "/" in word and re.match(rf"#!.*\b{SHELL}\b", text := self._text_of(word)):
+                return text
+        return ""
 
     # -- whether the script expects it
 
@@ -158,6 +248,13 @@ def _unquote(word: str) -> str:
     return re.sub(r"""["'\\]""", "", word)
 
 
+def _value_of(word: str) -> str:
+    """Remove only the outer quotes, because the word may be a script."""
+    with suppress(ValueError):
+        return " ".join(shlex.split(word))
+    return _unquote(word)
+
+
 def _squeeze(text: str) -> str:
     """Bash prints a command with other blanks than the script has."""
     return "".join(text.split())
@@ -173,24 +270,42 @@ def _may_run_in_trap(outline: Outline, command: Command) -> bool:
     return "trap" in names and names.isdisjoint(_SOURCE) and any(each.function for each in command.lineage())
 
 
-def _feeds_head(command: Command) -> bool:
-    """A program that ignores SIGPIPE, as Python does, exits with a status of its own when the reader leaves."""
-    pipeline = command.pipeline()
-    return any(each.name == "head" for each in pipeline[pipeline.index(command) + 1 :])
+def _has_own_record(run: Run, failure: Failure, subshell: Command) -> bool:
+    """Whether the failure of a subshell was also recorded inside it, as it is under ``set -E``."""
+    return any(
+        each.is_in_subshell
+        and each != failure
+        and (each.path, each.status) == (failure.path, failure.status)
+        and subshell.first <= each.line <= subshell.last
+        for each in run.failures
+    )
 
 
-def _ends_script(run: Run, failure: Failure, command: Command) -> bool:
+def _possible_ends(outline: Outline) -> list[Command]:
+    """The commands whose status a script may exit with."""
+    return [
+        each
+        for each in outline.commands
+        if each.name == "exec"
+        or (each.operator not in ("|", "|&", "&") and not each.is_condition and _is_last(each.end_of_chain()))
+    ]
+
+
+def ends_script(run: Run, failure: Failure, command: Command) -> bool:
     """Whether a script has exited with the status of a failure."""
     if failure.is_in_subshell:
         return False
-    if failure.has_errexit:
-        return True
-    for each in command.pipeline()[-1].lineage():
+    return failure.has_errexit or _is_last(command.pipeline()[-1], is_sourced=failure.path != run.path)
+
+
+def _is_last(command: Command, *, is_sourced: bool = False) -> bool:
+    """Whether a script exits after a command, with its status."""
+    for each in command.lineage():
         if each.following is not None:
             return each.following.text == "exit"
         if each.function or each.keyword in ("for", "while", "until"):
             return False
-    return failure.path == run.path
+    return not is_sourced
 
 
 def _earlier(command: Command, outline: Outline, name: str) -> list[Command]:

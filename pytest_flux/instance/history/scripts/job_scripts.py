@@ -11,7 +11,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from pytest_flux.environment.login_shell import keep_directories
-from pytest_flux.instance.history.scripts.failed_programs import FailedPrograms
+from pytest_flux.instance.history.scripts.failed_programs import SHELL, FailedPrograms, ends_script
 from pytest_flux.instance.history.scripts.outline import Command, Outline
 from pytest_flux.instance.history.scripts.records import InlineShell, Run
 from pytest_flux.instance.history.stderr import lineage
@@ -26,7 +26,6 @@ _MAX_SCRIPT = 256 << 10
 _MAX_QUOTE = 200
 _MAX_EXITS = 3
 
-_SHELL = r"(?:ba|da|z|k|t?c)?sh"
 _BATCH_SCRIPT = re.compile(r".*/jobtmp-[^/]+/script")
 _SUBSTITUTION = re.compile(r"[$<>]\((?!\()|`")
 _ERREXIT = re.compile(r"(?:\bset|^#!).* -[a-zA-Z]*e|errexit")
@@ -64,7 +63,7 @@ class JobScripts:
             return "script", self._job.script
         command = self._job.command
         for index, word in enumerate(command):
-            if re.fullmatch(_SHELL, os.path.basename(word)):
+            if re.fullmatch(SHELL, os.path.basename(word)):
                 arguments = command[index + 1 :]
                 for option, text in pairwise(arguments):
                     if re.fullmatch(r"-[a-z]*c[a-z]*", option):
@@ -77,7 +76,7 @@ class JobScripts:
         if command[0] in lineage(self._job)[0]._source.stand_ins() or "/" not in command[0]:
             return None
         text = self._text_of(command[0])
-        return (command[0], text) if re.match(rf"#!.*\b{_SHELL}\b", text) else None
+        return (command[0], text) if re.match(rf"#!.*\b{SHELL}\b", text) else None
 
     @cached_property
     def _main_runs(self) -> list[Run]:
@@ -127,7 +126,7 @@ class JobScripts:
 
     def _line_of(self, error: ShellError) -> tuple[Outline, list[Command]]:
         """The script that an error names, and the commands on its line."""
-        is_inline = re.fullmatch(rf"{_SHELL}|environment", os.path.basename(error.script))
+        is_inline = re.fullmatch(rf"{SHELL}|environment", os.path.basename(error.script))
         if is_inline and self._main is not None and self._main[0].endswith(" -c"):
             outline = self._parse(self._main[1])
         else:
@@ -149,7 +148,7 @@ class JobScripts:
 
     def failed_programs(self) -> Iterator[tuple[Failure, str]]:
         """Like :meth:`unhandled`, but only for programs whose failure is certainly a problem."""
-        failures = FailedPrograms(self._job, self._runs, self._outline_of)
+        failures = FailedPrograms(self._job, self._runs, self._text_of, self._outline_of)
         return self._with_places([each for each in failures if not self._is_inherited(each)])
 
     def _with_places(self, failures: list[Failure]) -> Iterator[tuple[Failure, str]]:
@@ -199,7 +198,7 @@ class JobScripts:
         """Yield the reasons why a command may have failed without a record."""
         if self._main is not None and not self._main_runs:
             name, text = self._main
-            is_shell = name.endswith(" -c") or re.match(rf"#!.*\b{_SHELL}\b", text)
+            is_shell = name.endswith(" -c") or re.match(rf"#!.*\b{SHELL}\b", text)
             # The status of a single command, as with `flux batch --wrap`, is that of the job.
             if not is_shell or len(self._parse(text).commands) > 1:
                 need = "it must be a file that bash 4.4 or later runs with the test's environment, and not as sh"
@@ -239,7 +238,11 @@ class JobScripts:
         for run in self._main_runs:
             if run.failures and (last := run.failures[-1]).status == status and not last.is_in_subshell:
                 is_at_end = last.path == run.path and any(each.first <= last.line for each in ends)
-                if last.has_errexit or (is_at_end and not any(each.first > last.line for each in exits)):
+                is_at_end = is_at_end and not any(each.first > last.line for each in exits)
+                # An `exit` on a later line may be in another branch.
+                commands = self._outline_of(last.path).at(last.line)
+                commands = [each for each in commands if not (each.keyword or each.is_condition)]
+                if last.has_errexit or is_at_end or (commands and ends_script(run, last, commands[-1])):
                     return f"at {_place(last.path, self._outline_of(last.path), last.line)}"
         # No trap sees `exit`. But under `set -e`, any line that was not watched may have ended the script too.
         has_functions = any(each.function for each in outline.commands)

@@ -191,6 +191,7 @@ def _is_older(job: Job, program: Program) -> bool:
 
 def _examine_commands(job: Job, name: str, never: str) -> Finding | None:
     """Look for a stand-in that was never called among the commands of a job and its steps."""
+    guess = None
     for each in (job, *filterfalse(is_mock, known_steps(job))):
         if each.runtime is None:
             # Without resources, it has started no program.
@@ -201,8 +202,13 @@ def _examine_commands(job: Job, name: str, never: str) -> Finding | None:
             return Finding("stand-in-bypassed", fact, job=job.id, is_guess=_was_killed(each))
         if os.path.basename(command) == os.path.basename(name) and not _starts(each, name):
             cause = f"the command of job {each} is {command}: to replace it, call flux_instance.program({command!r})"
-            return Finding("stand-in-bypassed", never, cause, job.id)
-    return None
+            if "/" not in name:
+                return Finding("stand-in-bypassed", never, cause, job.id)
+            # Different programs may share a base name, as prepare/run.sh and solve/run.sh do.
+            guess = guess or Finding(
+                "stand-in-bypassed", f"{name} was never called; {cause}", job=job.id, is_guess=True
+            )
+    return guess
 
 
 def _commands(words: list[str]) -> set[str]:

@@ -28,6 +28,7 @@ def run(tmp_path):
         command = [*shell.split(), "./job"]
         done = subprocess.run(command, env=environ, cwd=tmp_path, input=b"", capture_output=True, timeout=60)
         job = SimpleNamespace(id=1, script=None, command=command, cwd=str(tmp_path), env=environ, _enclosing=None)
+        job._directory = str(tmp_path)
         job._current, job._source = (
             lambda: SimpleNamespace(is_instance=False),
             SimpleNamespace(find_sandbox=lambda: None),

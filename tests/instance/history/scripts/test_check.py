@@ -63,6 +63,17 @@ def test_a_failed_step_counts_once(site, tmp_path):
     job.check(ignore=[r"\(false\) failed", "cp absent"])
 
 
+def test_a_step_of_a_wrapper_counts_once(site, tmp_path):
+    (tmp_path / "launch").write_text('exec flux run "$@"\n')
+    job = run_script(site, 'bash launch false\nbash -c "flux run false"\n(cd . && flux run false)\ntrue')
+    assert [each.split()[0] for each in problems_of(job)] == ["step"] * 3
+
+
+def test_a_wrapper_that_fails_before_its_step_is_reported(site):
+    job = run_script(site, 'bash -c "cp absent b && flux run true"\ntrue')
+    assert ["cp absent b" in each for each in problems_of(job)] == [True]
+
+
 def test_a_program_that_is_missing_or_ends_the_script_counts_once(site):
     for text, problem in (("absent\ntrue", "command not found"), ("cp absent b", "failed with exit code 1")):
         job = run_script(site, text)
