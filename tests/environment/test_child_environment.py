@@ -63,11 +63,15 @@ def test_every_route_gives_the_same_environment(request, monkeypatch, tmp_path, 
         names = {"/user": "user", NODE_COMMANDS: "node", CLOCK_COMMANDS: "clock"}
         names |= {os.path.dirname(program.path): program.name for program in programs}
         names |= {place: "flux" for place in instance.env["PATH"].split(":") if os.path.exists(f"{place}/flux")}
+        python_path = f"{bindings.directory()}:/user"
+        if "conf" in settings:
+            # Our sitecustomize gives Python programs the host names of the site.
+            python_path = f"{STARTUP}:{python_path}"
         for route, run in ROUTES.items():
             path, *others = run(instance, ["sh", "-c", REPORT, sys.executable]).splitlines()
             order = " ".join(names[place] for place in path.split(":") if place in names)
             assert order == (outside_jobs if route == "run" else in_jobs), route
-            assert others == [f"{bindings.directory()}:/user", "connected", programs[0].path], route
+            assert others == [python_path, "connected", programs[0].path], route
 
 
 def test_the_order_of_contributions_does_not_matter():

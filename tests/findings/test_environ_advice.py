@@ -71,7 +71,7 @@ def test_inherited_address(flux_instance):
 @avoids("no-flux-uri")
 def test_advice_fits_the_place_of_the_failure(pytester, run_pytest):
     pytester.makepyfile(test_it=SOURCE)
-    result = run_pytest("--flux-broker=embedded", "--tb=short")
+    result = run_pytest("--flux-broker=embedded", "--flux-environ=no", "--tb=short")
     result.assert_outcomes(failed=10)
     parts = re.split(r"^_+ test_(\w+) _+$", result.stdout.str().partition("= flux:")[0], flags=re.MULTILINE)
     reports = dict(zip(parts[1::2], parts[2::2], strict=True))

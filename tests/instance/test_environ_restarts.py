@@ -4,6 +4,7 @@ import multiprocessing
 import os
 import shutil
 import subprocess
+from contextlib import ExitStack
 
 import pytest
 
@@ -13,6 +14,13 @@ from pytest_flux.instance import environ_blocks
 from tests.findings.support import recorded
 
 pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def start():
+    """Start embedded instances that the plugin does not enter, so that the test's blocks are the only ones."""
+    with ExitStack() as stack:
+        yield lambda **settings: stack.enter_context(pytest_flux.start(broker="embedded", **settings))
 
 
 def restart(flux):
@@ -42,6 +50,8 @@ def test_a_block_follows_restarts(engine, short_path, rundir):
 
 
 def test_a_block_follows_a_simulated_site(flux_instance_factory):
+    # The plugin enters the first instance, and its block would follow the restarts too.
+    flux_instance_factory(broker="embedded")
     flux = flux_instance_factory(2, broker="embedded", role="guest", clock="manual", hosts="node[1-2]", pedantic=True)
     flux.program("solver")
     check_like_a_new_block(flux)
@@ -50,14 +60,14 @@ def test_a_block_follows_a_simulated_site(flux_instance_factory):
         assert subprocess.check_output([shutil.which("flux"), "getattr", "size"], env={}) == b"2\n"
 
 
-def test_a_block_of_the_owner_loses_the_socket_of_an_outage(flux_instance_factory):
-    flux = flux_instance_factory(broker="embedded")
+def test_a_block_of_the_owner_loses_the_socket_of_an_outage(start):
+    flux = start()
     flux.faults.add(outage(lasts="1h"))
     check_like_a_new_block(flux.owner)
 
 
-def test_a_newer_block_stays_and_restores_the_new_address(flux_instance_factory):
-    first, second = flux_instance_factory(broker="embedded"), flux_instance_factory(broker="embedded")
+def test_a_newer_block_stays_and_restores_the_new_address(start):
+    first, second = start(), start()
     before = dict(os.environ)
     with first.environ():
         with first.environ(), second.environ():
@@ -79,15 +89,19 @@ def test_the_values_of_the_test_stay():
         assert (os.get_exec_path()[0], len(os.get_exec_path())) == ("/wrappers", length)
 
 
-def test_a_patch_brings_back_no_address(pytester, monkeypatch):
+@pytest.mark.parametrize("mode", ["no", "test"])
+def test_a_patch_brings_back_no_address(pytester, monkeypatch, mode):
     monkeypatch.delenv("FLUX_URI", raising=False)
     pytester.makepyfile(
         """
         import os, pytest
 
+        @pytest.fixture(autouse=True)
+        def no_address():
+            assert "FLUX_URI" not in os.environ
+
         @pytest.mark.parametrize("patched_run", [0, 1, 2, None])
         def test_it(flux_instance, monkeypatch, patched_run):
-            assert "FLUX_URI" not in os.environ
             with flux_instance.environ():
                 for run in range(3):
                     flux_instance.start()
@@ -96,7 +110,8 @@ def test_a_patch_brings_back_no_address(pytester, monkeypatch):
                     flux_instance.stop()
         """
     )
-    pytester.runpytest_subprocess("--flux-broker=embedded", "-p", "no:randomly").assert_outcomes(passed=4)
+    result = pytester.runpytest_subprocess("--flux-broker=embedded", f"--flux-environ={mode}", "-p", "no:randomly")
+    result.assert_outcomes(passed=4)
 
 
 def test_the_block_of_a_test_is_entered_again_only_for_new_settings(pytester):
@@ -118,8 +133,8 @@ def test_the_block_of_a_test_is_entered_again_only_for_new_settings(pytester):
     pytester.runpytest_subprocess("--flux-broker=embedded", "--flux-environ=test").assert_outcomes(passed=1)
 
 
-def test_an_abandoned_block_keeps_its_dead_address(flux_instance_factory):
-    flux = flux_instance_factory(broker="embedded")
+def test_an_abandoned_block_keeps_its_dead_address(start):
+    flux = start()
     uri, abandon = flux.uri, environ_blocks.make_finalizer(flux.lifecycle, lambda _: False)
     with flux.environ():
         abandon()

@@ -191,6 +191,7 @@ class Generator:
         is_pair = first.root is not second.root and "failing_setup" not in (first.body, second.body)
         used = [first, second] if is_pair and self.chance(0.3) else [first]
         marker = self.random.choice(MARKERS) if self.chance(0.25) else ""
+        has_only_factories = all(fixture.root.body for fixture in used)
         body = [line for fixture in used for line in self.use(test, fixture, marker)]
         if first.body != "failing_setup" and self.chance(0.15):
             name_of_last = used.pop().name
@@ -202,6 +203,8 @@ class Generator:
             outcomes["call"] = "planned"
             body.append("raise bodies.Planned")
         arguments = ["self"] * is_class + [each.name for each in used] + ["flux_instance_factory", "request"]
+        if marker and has_only_factories:
+            marker += ", findings='ignore:marker-ignored'"
         decorators = [f"@pytest.mark.flux({marker})"] if marker else []
         return [*decorators, f"def {name}({', '.join(arguments)}):", *(f"    {line}" for line in body), ""]
 

@@ -21,11 +21,12 @@ def test(flux_instance, monkeypatch):
 """
 NO_PATH = "monkeypatch.setenv('PATH', '/nowhere'); "
 NOT_FOUND = "subprocess.check_call('echo {} >&2; exit 127', shell=True)"
+KEEP_PATH = "pass env=flux_instance.env to the process, or keep PATH"
 MISTAKES = {
-    "no environ()": (None, NO_PATH + "subprocess.run(['flux', 'jobs'])", "with flux_instance.environ():"),
-    "no environ() for a shell": (None, NO_PATH + "subprocess.check_call('flux jobs', shell=True)", ".environ():"),
-    "no environ() for zsh": (None, NOT_FOUND.format("zsh:1: command not found: flux"), ".environ():"),
-    "no environ() in German": (None, NOT_FOUND.format("sh: Zeile 1: flux: Kommando nicht gefunden."), ".environ():"),
+    "no flux": (None, NO_PATH + "subprocess.run(['flux', 'jobs'])", KEEP_PATH),
+    "no flux for a shell": (None, NO_PATH + "subprocess.check_call('flux jobs', shell=True)", KEEP_PATH),
+    "no flux for zsh": (None, NOT_FOUND.format("zsh:1: command not found: flux"), KEEP_PATH),
+    "no flux in German": (None, NOT_FOUND.format("sh: Zeile 1: flux: Kommando nicht gefunden."), KEEP_PATH),
     "no clock": (None, "flux.submit_mock('2h').wait('RUN'); flux.wait_all(0.1)", "clock='manual'"),
     "too few nodes": (None, "flux.submit(['true'], nodes=4).check()", "size= or cluster="),
     "held job": ("manual", "flux.submit(['true'], urgency=0); flux.wait_all()", "flux job urgency"),

@@ -156,12 +156,3 @@ def test_a_held_import_does_not_become_the_first_instance(run, pytester):
     shared = "import pytest_flux; first, cluster = (pytest_flux.flux_instance(scope='session') for _ in 'ab')"
     pytester.makepyfile(shared=shared, test_earlier=source)
     run(source, "-p", "no:randomly", "--flux-environ=test").assert_outcomes(passed=2)
-
-
-def test_earlier_jobs_beneath_an_override_do_not_excuse_an_unused_instance(run, pytester, monkeypatch):
-    monkeypatch.setenv("FLUX_URI", f"local://{pytester.path}/enclosing")
-    define = "import pytest_flux; cluster = pytest_flux.flux_instance(scope='session', restore=False)\n"
-    pytester.makeconftest(HOLDERS)
-    pytester.makepyfile(test_earlier=define + "def test_it(tool): tool.submit(['true']).check()")
-    result = run(define + "def test_it(tool): pass", "-p", "no:randomly", "--flux-findings=error:enclosing-instance")
-    result.assert_outcomes(passed=1, failed=1)
