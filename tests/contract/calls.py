@@ -305,6 +305,7 @@ MAPPINGS = {
     "jobspec": VALUES["jobspec"],
     "limits": lambda w: {"q": {"jobs": 1}},
     "memo": VALUES["memo"],
+    "on_signal": lambda w: {"USR1": {"status": 75, "writes": {"a": "1"}}},
     "payload": lambda w: {"name": "size"},
     "ranks": lambda w: {0: {"status": [1, 2]}},
     "shell_options": lambda w: {"a": {"b": 1}, "a.c": 2},

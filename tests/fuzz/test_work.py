@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import itertools
-import json
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -46,8 +45,6 @@ def instance() -> Iterator[FluxInstance]:
 @pytest.mark.slow
 def test_malformed_work(instance: FluxInstance, tmp_path: Path, count: int) -> None:
     flux = instance.client
-    good = tmp_path / "good.json"
-    good.write_text(json.dumps(flux.rpc("resource.get").get()["R"]))
     pid = int(flux.getattr("broker.pid"))
     assert flux.jobs.run(["echo", "before"], timeout=TIMEOUT).stdout == b"before\n"
     before = 0
@@ -59,14 +56,15 @@ def test_malformed_work(instance: FluxInstance, tmp_path: Path, count: int) -> N
         for (topic, payload), rpc in [(request, flux.rpc(*request)) for request in chosen]:
             message = rpc.take(TIMEOUT)
             outcomes[message.errnum] += 1
-            if message.errnum and message.errnum not in ERRORS:
+            # Resources cannot be reloaded while a scheduler is loaded.
+            is_busy = (topic, message.errnum) == ("resource.reload", errno.EBUSY)
+            if message.errnum and message.errnum not in ERRORS and not is_busy:
                 surprises.append((errno.errorcode.get(message.errnum), message.payload, topic, payload))
         before = before or psutil.Process(pid).memory_info().rss
     assert not surprises, "\n".join(map(repr, surprises[:8]))
     assert sum(outcomes.values()) - outcomes[0] > count // 2, outcomes
     # What was not refused, was done, and is remembered.
     assert psutil.Process(pid).memory_info().rss - before < GROWTH + outcomes[0] * REMEMBERED
-    flux.rpc("resource.reload", {"path": str(good), "xml": False, "force": True})
     flux.rpc(
         "job-manager.raiseall", {"dry_run": False, "userid": 0xFFFFFFFF, "states": 63, "severity": 0, "type": "x"}
     )

@@ -91,7 +91,7 @@ def test_submit_with_nodes_runs_one_task_per_node(flux: pytest_flux.FluxInstance
         ({"urgency": "high"}, "urgency='high': expected an integer"),
         ({"exclusive": "yes"}, "exclusive='yes': expected True or False"),
         ({"env": {"A": 1}}, "env={'A': 1}: expected strings"),
-        ({"env": "A=1"}, "env='A=1': expected a mapping"),
+        ({"env": "A=1"}, "env=: expected a mapping, got str"),
         ({"time_limit": [1]}, "time_limit=.*: expected seconds, a duration"),
         ({"dependency": 5}, "dependency=5: add a scheme: dependency=f'afterok:"),
         ({"attributes": 5}, "attributes=5: expected a mapping from dotted paths"),

@@ -109,13 +109,15 @@ def test_a_killed_broker_leaves_no_copy(start, state, temporary):
     assert list(temporary.iterdir()) == []
 
 
-def test_a_copy_that_does_not_fit(engine, state, disk):
+@pytest.mark.usefixtures("disk")
+def test_a_copy_that_does_not_fit(engine, state, temporary):
     """The check comes first: filling the disk would harm other programs."""
     with (state / "content.sqlite-wal").open("wb") as log:
         log.write(b"x" * (64 << 20))
     command = shlex.join([*FLUX_START, f"--broker={engine}", "-s1", f"--recovery={state}", "echo", "started"])
     path = shlex.quote(os.environ["PATH"])
-    done = on_small_disk(disk, f"PATH={path} TMPDIR={disk} {command}; echo $?; ls -A {disk}")
+    # The mount point must be short, because a TMPDIR that is too long for sockets is not used.
+    done = on_small_disk(temporary, f"PATH={path} TMPDIR={temporary} {command}; echo $?; ls -A {temporary}")
     assert done.stdout == "1\nstate\n", done.stderr
     for text in ("needs 64.", "TMPDIR", "--recovery-in-place"):
         assert text in done.stderr

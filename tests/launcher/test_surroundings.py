@@ -71,7 +71,8 @@ def test_batch_jobs_below_a_place_with_a_blank(place: Path) -> None:
     program = (
         "flux batch -n1 --output=out --wrap flux getattr size >id && flux job attach $(cat id) 2>/dev/null; cat out"
     )
-    done = run(program=program, cwd=place, environ={"TMPDIR": str(place / "with a blank")})
+    # Without SHLVL, a bash whose input is a socket assumes rshd and reads ~/.bashrc, as it does on flux-core.
+    done = run(program=program, cwd=place, environ={"TMPDIR": str(place / "with a blank"), "SHLVL": "1"})
     assert (done.stdout, done.stderr) == ("1\n", "")
 
 

@@ -174,7 +174,7 @@ def test_a_restore_that_fails_changes_nothing(tmp_path: Path) -> None:
     (tmp_path / "bad.tar").write_bytes(RECORDED.read_bytes()[:5000])
     done = shell("-s1", f"-Sstatedir={state}", "-Scontent.restore=bad.tar", script="true", cwd=tmp_path)
     assert done.code == 1
-    assert "content.restore: bad.tar: the archive is truncated: after 5 members" in done.stderr
+    assert "may be missing from bad.tar: the archive is truncated: after 5 members" in done.stderr
     assert os.listdir(state) == ["content.sqlite"]
     done = shell("-s1", f"-Sstatedir={state}", script="flux kvs get a", cwd=tmp_path)
     assert (done.code, done.stdout) == (0, "1\n")

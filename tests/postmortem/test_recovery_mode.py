@@ -62,7 +62,7 @@ def test_peers_are_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_flux_jobs_lists_jobs_of_other_users_in_recovery_with_a_warning(tmp_path: Path) -> None:
+def test_flux_jobs_lists_jobs_of_other_users_in_recovery_only_on_request(tmp_path: Path) -> None:
     """The user who inspects a dump from a cluster usually has a different uid than the owners of its jobs."""
     shell("-s1", "-Scontent.dump=here.tar", script="flux run true; flux run false", cwd=tmp_path)
     ours, theirs = f'"userid":{os.getuid()},'.encode(), b'"userid":4711,'
@@ -73,12 +73,9 @@ def test_flux_jobs_lists_jobs_of_other_users_in_recovery_with_a_warning(tmp_path
             member.size = len(data)
             there.addfile(member, io.BytesIO(data))
     done = shell("-s1", "--recovery=there.tar", script="flux jobs -a -n -o '{userid} {status}'", cwd=tmp_path)
-    assert done.code == 0
-    (report,) = done.stderr.splitlines()
-    assert report.endswith("flux-core only lists them with `flux jobs -A`")
-    assert done.stdout.splitlines() == ["4711 FAILED", "4711 COMPLETED"]
+    assert (done.code, done.stdout, done.stderr) == (0, "", "")
     portable = shell("-s1", "--recovery=there.tar", script="flux jobs -A -a -n -o '{userid} {status}'", cwd=tmp_path)
-    assert (portable.stdout, portable.stderr) == (done.stdout, "")
+    assert (portable.stdout, portable.stderr) == ("4711 FAILED\n4711 COMPLETED\n", "")
 
 
 @pytest.mark.slow

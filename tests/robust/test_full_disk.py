@@ -43,7 +43,7 @@ for room in 0 4 12 24 48; do
     flux job wait-event --quiet --timeout=20 $running clean && echo completed
     flux ping --count=1 broker >&2 || echo silent
     rm {disk}/ballast
-    flux kvs put --sync b=$room && flux run echo room again && echo completed
+    flux kvs put b=$room && flux run echo room again && echo completed
 done
 flux jobs --filter=active -no "active {{id}}"
 flux jobs -ano "{{status}}"

@@ -26,11 +26,11 @@ def site(tmp_path, monkeypatch):
 
 def test_a_step_that_its_allocation_has_cut_off(site):
     site.program("solver", takes="9h")
-    script = "#!/bin/sh\nflux submit -t2h solver\nflux submit -t3h solver\nflux queue drain\n"
+    script = "#!/bin/sh\nflux submit -t2h solver\nflux submit -t150m solver\nflux queue drain\n"
     own, cut_off, *_ = (each for each in problems_of(site, script, "-t3h") if each.startswith("step"))
     assert own.endswith("(solver) exceeded its time limit of 2:00:00")
     assert cut_off.endswith("(solver) exceeded its time limit, which was only the 1:00:00 left in its allocation")
-    for pattern in (r"\(solver\) exceeded", "exceeded its time limit of", "of [23]:00:00$"):
+    for pattern in (r"\(solver\) exceeded", "exceeded its time limit of", "of 2:[03]0:00$"):
         site.jobs[0].check(ignore=[pattern, "^job "])
     with pytest.raises(JobFailed, match="left in its allocation"):
         site.jobs[0].check(ignore=["job .* exceeded", "of 2:00:00"])

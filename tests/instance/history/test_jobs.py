@@ -194,11 +194,11 @@ def test_order_while_the_clock_stands_still():
 
 
 @pytest.mark.slow
-def test_jobs_of_an_earlier_run_are_left_out(tmp_path):
-    for name in ("old", "new"):
+def test_jobs_of_an_earlier_run_are_listed_as_saved(tmp_path):
+    for name, expected in (("old", [("old", False)]), ("new", [("old", True), ("new", False)])):
         with pytest_flux.start(broker="embedded", attrs={"statedir": str(tmp_path)}) as flux:
             flux.submit(["true"], name=name).wait()
-            assert [job.name for job in flux.jobs] == [name]
+            assert [(job.name, job.is_saved) for job in flux.jobs] == expected
 
 
 @pytest.mark.slow

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
@@ -25,8 +24,10 @@ def test_batch_job_has_the_nodes_of_its_allocation(site: FluxInstance, tmp_path:
     assert job.wait() == 0
     lines = (tmp_path / "out").read_text().splitlines()
     assert lines == ["gpu[50-51] 128 8", "gpu51", "0 gpu50 0 0,1,2,3", "1 gpu51 1 0,1,2,3"]
-    # A client would try to log in to the host in the URI.
-    assert job.wait_event("memo")["context"]["uri"].startswith(f"ssh://{os.uname().nodename}/")
+    # Without the mark in the path, a client would try to log in to the host in the URI.
+    uri = job.wait_event("memo")["context"]["uri"]
+    assert uri.startswith("ssh://gpu50/")
+    assert "/flux-fake-" in uri
 
 
 @pytest.mark.slow
