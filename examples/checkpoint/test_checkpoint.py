@@ -4,9 +4,11 @@ from pathlib import Path
 
 import pytest
 
+from pytest_flux import ReactionKeywords
+
 pytestmark = pytest.mark.flux(conf={"fake-resources": {"nnodes": 4, "cores-per-node": 2}}, clock="manual")
 
-SAVE = {"takes": "3m", "writes": {"state": "saved"}, "status": 75}
+SAVE: ReactionKeywords = {"takes": "3m", "writes": {"state": "saved"}, "status": 75}
 
 
 @pytest.fixture
