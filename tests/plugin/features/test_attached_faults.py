@@ -50,7 +50,8 @@ def test_names_and_numbers_select_only_our_jobs(run, pytester, engine, options):
     with pytest_flux.start(broker=engine, cores=4) as flux, flux.environ():
         mine = flux.submit(["sleep", "600"], name="solver")
         mine.wait("RUN")
-        result = run(source, "--flux-attach", "--flux-findings=error:missed-fault", *options)
+        # The conftest submits jobs without requesting an instance.
+        result = run(source, "--flux-attach", "-oflux_isolate=false", "--flux-findings=error:missed-fault", *options)
         assert mine.state == "RUN"
     result.assert_outcomes(passed=4)
 

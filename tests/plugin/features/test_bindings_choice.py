@@ -47,7 +47,7 @@ def test_unrelated(flux_instance):
         time.sleep(7200)
 """
 REAL_ONLY = """
-@pytest.mark.flux(broker="system")
+@pytest.mark.flux(broker="system", findings="ignore:marker-without-instance")
 def test_real_only():
     pass
 """

@@ -55,7 +55,7 @@ def test_module_load(engine, apps):
 
 
 @pytest.mark.slow
-def test_the_summary_names_a_passing_test(run, apps):
+def test_a_certain_bypass_fails_and_the_summary_names_guesses(run, apps):
     (apps / "job.sh").write_text(f"#!/bin/sh\nPATH={apps}:$PATH\nsolver\n")
     source = f"""
         import pytest
@@ -77,8 +77,9 @@ def test_the_summary_names_a_passing_test(run, apps):
             flux_instance.wait_all()
         """
     result = run(source)
-    result.assert_outcomes(passed=7)
-    named = [line.partition(": ")[0] for line in result.outlines if "solver was never called" in line]
+    result.assert_outcomes(passed=6, failed=1)
+    result.stdout.fnmatch_lines(["[[]stand-in-bypassed] is an error", "FAILED test_it.py::test[[]absolute]*"])
+    named = [line.partition(": ")[0] for line in result.outlines if "]: solver was never called" in line]
     assert named == [f"test_it.py::test[{name}]" for name in ("absolute", "batch", "script", "inner")]
 
 

@@ -236,7 +236,7 @@ def test_a_planned_fault_chooses_the_broker(run, monkeypatch, request, is_instal
         def test_slow(flux_instance_factory):
             print("starts", flux_instance_factory().lifecycle.engine())
 
-        @pytest.mark.flux(conf={"fake-resources": {"nnodes": 4}})
+        @pytest.mark.flux(conf={"fake-resources": {"nnodes": 4}}, findings="ignore:missed-fault")
         @pytest.mark.flux_faults(lose(rank=0, at="1h"))
         def test_lose(flux_instance):
             print("loses on", flux_instance.lifecycle.engine())

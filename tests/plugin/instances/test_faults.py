@@ -75,11 +75,11 @@ def test_the_main_methods_of_the_fixture_work(run: Run) -> None:
             assert flux.job(job.id).result().name == "COMPLETED"
             assert flux.job(repr(job)[5:-1]).output().stdout == b"hi\\n"
             assert flux.resources["online"] == "0"
-            path = os.environ["PATH"]
+            before = dict(os.environ)
             with flux.environ():
                 assert subprocess.check_output(["flux", "getattr", "size"]) == b"1\\n"
                 assert os.environ["FLUX_URI"] == flux.uri
-            assert "FLUX_URI" not in os.environ and os.environ["PATH"] == path
+            assert dict(os.environ) == before and before["FLUX_URI"] == flux.uri
             assert repr(flux).startswith("<FluxInstance broker='embedded', at local://")
         """
     )

@@ -127,4 +127,5 @@ OUTER = """
 
 @pytest.mark.slow
 def test_only_parameters_from_farther_away_rank_below_the_function(run):
-    run(OUTER).assert_outcomes(passed=9)
+    # The tests only read their markers, so no fault happens.
+    run(OUTER, "--flux-findings=ignore:missed-fault").assert_outcomes(passed=9)
