@@ -57,10 +57,10 @@ def test_time_jumps_while_a_program_opens_a_fifo(flux, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("consumer", ["cat", "sh -c 'cat | cat'"])
+@pytest.mark.parametrize("consumer", ["run cat", "run sh -c 'cat | cat'", "exec -r0 cat"])
 def test_time_jumps_while_a_task_waits_for_its_input(flux, consumer):
     begin = time.time()
-    assert flux.run(f"(sleep 1h; echo late) | flux run {consumer}", check=True).stdout == "late\n"
+    assert flux.run(f"(sleep 1h; echo late) | flux {consumer}", check=True).stdout == "late\n"
     assert time.time() - begin == pytest.approx(3600, abs=60)
 
 

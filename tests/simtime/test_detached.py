@@ -48,6 +48,13 @@ def test_a_process_that_keeps_its_job_running(flux, prefix, redirection):
     assert flux.jobs[0].runtime.total_seconds() == pytest.approx(3600, abs=20)
 
 
+@pytest.mark.slow
+def test_a_process_that_has_only_the_output_of_its_job(flux):
+    with flux.clock.follow():
+        flux.run("flux run -o pmi=off sh -c 'sleep 1h & sleep 10m'", check=True)
+    assert flux.jobs[0].runtime.total_seconds() == pytest.approx(3600, abs=20)
+
+
 def test_a_shell_that_exits_during_the_look_has_no_orphans(monkeypatch):
     monkeypatch.setattr(job_pipes, "is_shell", lambda _: True)
     assert job_pipes.find_orphans(1 << 30) == []

@@ -17,8 +17,16 @@ from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.simtime import thresholds
 from pytest_flux.simtime.holds import CHANGED, WAITING, WORKING, Hold
 from pytest_flux.simtime.inspection import real_sleep
-from pytest_flux.simtime.inspection.job_pipes import awaits_job_input, find_orphans, is_shell
-from pytest_flux.simtime.inspection.thread_states import PASSIVE, POLLING, RUNNING, TIMED, UNKNOWN, read_thread
+from pytest_flux.simtime.inspection.job_pipes import awaits_job_input, find_orphans, is_shell, reads_input_from_broker
+from pytest_flux.simtime.inspection.thread_states import (
+    PASSIVE,
+    POLLING,
+    RUNNING,
+    SOCKET,
+    TIMED,
+    UNKNOWN,
+    read_thread,
+)
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import time
 
@@ -176,6 +184,8 @@ def find_passive(known: list[int], holds: list[Hold], *, sees_input: bool) -> li
 def is_passive(pid: int, *, sees_input: bool = False) -> bool:
     """Whether a process is blocked until another acts. ``sees_input``: the writers of job input are watched."""
     found = _read_from_proc(pid) if process_table.has_proc() else None
+    if found is not None and found[0] - {PASSIVE} == {SOCKET}:
+        return reads_input_from_broker(pid)
     if found is None or found[0] != {POLLING}:
         return found is not None and found[0] == {PASSIVE}
     if process_table.name_of(pid) == "bwrap":

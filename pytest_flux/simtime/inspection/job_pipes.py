@@ -1,4 +1,4 @@
-"""Inspect the pipes between a broker and its tasks to find out why a job shell is waiting (Linux)."""
+"""Inspect the streams between a broker and its tasks to find out why a job shell is waiting (Linux)."""
 
 from __future__ import annotations
 
@@ -15,32 +15,36 @@ def find_orphans(shell: int) -> list[int]:
     # The shell may exit at any moment, and then has no parent.
     if not is_shell(shell) or not (broker := process_table.parent_of(shell)):
         return []
-    pipes = _pipes_of(broker)
     children_of, adopter, writers = process_table.children_finder(), broker, []
     while adopter == broker or process_table.name_of(adopter).startswith("flux-"):
-        # A shell keeps a copy of the output that it redirects, so any descriptor may hold it open.
         others = [pid for pid in children_of(adopter) if not process_table.name_of(pid).startswith("flux-")]
-        writers += [pid for pid in others if open_files(pid) & pipes or _has_pmi_socket(pid)]
+        writers += [pid for pid in others if _has_job_socket(pid)]
         adopter = process_table.parent_of(adopter)
     return [pid for pid in writers if b"\0FLUX_JOB_ID=" in b"\0" + process_table.environment_of(pid)]
 
 
-def _has_pmi_socket(pid: int) -> bool:
-    """Whether a process still has the PMI socket of a task. That keeps the job running, as its output does."""
+def _has_job_socket(pid: int) -> bool:
+    """Whether a process still has the output or the PMI socket of a task. Either keeps the job running."""
+    # /proc does not show the peer of a socket, so we go by the numbers of the descriptors.
     number = (b"\0" + process_table.environment_of(pid)).partition(b"\0PMI_FD=")[2].partition(b"\0")[0]
-    return number.isdigit() and any(file.startswith("socket:") for file in open_files(pid, [number.decode()]))
+    descriptors = ["1", "2", number.decode()] if number.isdigit() else ["1", "2"]
+    return any(file.startswith("socket:") for file in open_files(pid, descriptors))
 
 
 def awaits_job_input(shell: int) -> bool:
     """Whether ``shell`` is a job shell below which a process waits for the job's input, and so for the instance."""
-    if not is_shell(shell):
+    return is_shell(shell) and any(map(reads_input_from_broker, process_table.descendants(shell)))
+
+
+def reads_input_from_broker(pid: int) -> bool:
+    """Whether a process is blocked on the socket that is the standard input of its task, or of its `flux exec`."""
+    if b"unix_stream" not in process_table.read_file(pid, "wchan"):
         return False
-    children_of = process_table.children_finder()
-    pipes, below = _pipes_of(process_table.parent_of(shell)), children_of(shell)
-    for pid in below:
-        if b"pipe_read" in process_table.read_file(pid, "wchan") and file_in_use(pid) & pipes:
+    file = file_in_use(pid)
+    while file and (parent := process_table.parent_of(pid)):
+        if process_table.name_of(parent).startswith(("flux-shell", "flux-broker")) and file == open_files(pid, "0"):
             return True
-        below += children_of(pid)
+        pid = parent
     return False
 
 
@@ -53,7 +57,3 @@ def file_in_use(pid: int) -> set[str]:
 def is_shell(pid: int) -> bool:
     """Whether a process is a job shell."""
     return process_table.has_proc() and process_table.name_of(pid) == "flux-shell"
-
-
-def _pipes_of(broker: int) -> set[str]:
-    return {file for file in open_files(broker) - open_files(broker, "012") if file.startswith("pipe:")}
