@@ -12,6 +12,7 @@ import psutil
 import pytest
 
 from pytest_flux import start
+from pytest_flux.environment.environ_changes import outside_implicit_blocks
 from pytest_flux.simtime.holds import WAITING, WORKING, Hold
 from pytest_flux.simtime.inspection.descriptions import describe, explain
 
@@ -30,8 +31,10 @@ STALE = {"PYTEST_FLUX_CLOCK": "/gone/clock", "PYTEST_FLUX_FOLLOW": "/gone/clock.
 
 
 @pytest.mark.parametrize(("name", "extra"), [*((name, {}) for name in COMMANDS), ("script", STALE)])
-def test_a_saved_environment_follows_the_clock(flux_instance, name, extra):
-    saved = {**os.environ, **extra, "PATH": flux_instance.env["PATH"] if "instance" in name else os.defpath}
+@pytest.mark.parametrize("saved_in", ["test", "import"])
+def test_a_saved_environment_follows_the_clock(flux_instance, name, extra, saved_in):
+    environ = os.environ if saved_in == "test" else outside_implicit_blocks(os.environ)
+    saved = {**environ, **extra, "PATH": flux_instance.env["PATH"] if "instance" in name else os.defpath}
     with flux_instance.environ(), flux_instance.clock.follow(processes=True):
         begin = time.time()
         subprocess.run(COMMANDS[name], env=saved, check=True)

@@ -8,6 +8,7 @@ would not have on a cluster either.
 from __future__ import annotations
 
 from pytest_flux.environment import child_environment, fake_node, following, site_environ
+from pytest_flux.environment.environ_changes import IMPLICIT
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.feature_support import clock_socket
 from pytest_flux.ownership.rule import STARTED_BY
@@ -28,6 +29,9 @@ def on_clock(environ: Mapping[str, str], directory: str) -> dict[str, str] | Non
         _lend_host_names(result, with_commands=has_path)
     elif not following.lacks(result, directory):
         return None
+    elif IMPLICIT in result and isinstance(result.get("PATH"), str):
+        # This copy has the clock only because the whole test runs inside its instance. It may have another PATH.
+        child_environment.contribute(result, "clock", clock_socket.SLEEP_DIRECTORY, moves=False)
     following.invite(result, directory)
     return result
 
