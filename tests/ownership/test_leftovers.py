@@ -8,6 +8,7 @@ SOURCE = """
 import multiprocessing, signal, subprocess, threading, time
 from concurrent.futures import ProcessPoolExecutor
 import pytest
+from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.plugin.features.stuck import leftovers
 
 leftovers._SLOW_SHUTDOWN = 0
@@ -38,8 +39,9 @@ def others():
 def use(bystander, pool):
     bystander.submit(int).result()
     pool.apply_async(time.sleep, [90])
-    programs["stuck"] = subprocess.Popen(["sleep", "90"])
-    programs["server"] = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
+    # With the instance in their environment, the stall itself would end them.
+    programs["stuck"] = subprocess.Popen(["sleep", "90"], env=outside_blocks())
+    programs["server"] = subprocess.Popen(["cat"], stdin=subprocess.PIPE, env=outside_blocks())
 
 @pytest.mark.flux(stall_timeout=1)
 def test_stalls({fixture}, flux_instance):

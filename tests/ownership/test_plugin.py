@@ -17,8 +17,8 @@ from pytest_flux.system.process_table import has_exited
 signal.alarm(100)
 seen = {}
 
-def start(name):
-    seen[name] = subprocess.Popen([name, "-c", "read line"], executable="sh", stdin=subprocess.PIPE)
+def start(name, env=None):
+    seen[name] = subprocess.Popen([name, "-c", "read line"], executable="sh", stdin=subprocess.PIPE, env=env)
     return seen[name]
 
 def running():
@@ -72,7 +72,7 @@ def test_only_the_programs_of_the_test_are_ended_and_named(run, keeps):
                 start("finished").communicate()
 
         def test_stall(flux_instance, stall):
-            plain = start("plain")
+            plain = start("plain", env={{}})
             with flux_instance.environ():
                 start("stalled")
             stall()

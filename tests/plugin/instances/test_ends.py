@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.util
 import itertools
 import os
+import re
 import select
 import signal
 import subprocess
@@ -26,6 +27,7 @@ from tests.plugin.conftest import Run
 LIMIT = 2.0
 SWEEP_LIMIT = 10.0
 START_LIMIT = 30.0
+WORKER = re.compile(r"sys\.stdin\.readline|^\[pytest-xdist")
 SOURCE = """
 import os, signal, sys, time
 import pytest, pytest_flux
@@ -97,7 +99,8 @@ class Project:
         arguments += [f"--flux-scope={scope}"] if scope != "shared" else []
         arguments += ["-n2"] if workers == "xdist" else []
         arguments += ["--timeout-method=thread"] if way.endswith("thread") else []
-        environ = {**os.environ, self.token: "1", "TMPDIR": str(self.tmpdir)}
+        # pytest-xdist sets the titles of its workers with setproctitle, which would overwrite the token.
+        environ = {**os.environ, self.token: "1", "SPT_NOENV": "1", "TMPDIR": str(self.tmpdir)}
         command = [sys.executable, "-m", "pytest", f"--basetemp={self.directory}/base", *arguments, "test_it.py"]
         with open(self.directory / "output", "wb") as output:
             self.process = subprocess.Popen(
@@ -184,7 +187,7 @@ def check(project: Project, way: str, scope: str, workers: str, engine: str) -> 
     project.process.wait(60)
     left = wait_for_end(project.processes(), LIMIT)
     # pytest-xdist gives its own workers some seconds more when their controller is killed.
-    left = [process for process in left if "sys.stdin.readline" not in " ".join(process.cmdline())]
+    left = [process for process in left if not WORKER.search(" ".join(process.cmdline()))]
     assert [(process.pid, process.name()) for process in left] == []
     # The sweeper has an empty environment, so it is not among these processes, and may still be at work.
     deadline = time.monotonic() + SWEEP_LIMIT

@@ -17,6 +17,7 @@ import psutil
 import pytest
 
 import pytest_flux
+from pytest_flux.environment import dead_uri
 from pytest_flux.protocol.job_state import INACTIVE
 from tests.launcher.sessions import Pipe
 from tests.plugin.conftest import Run
@@ -71,13 +72,15 @@ def jobs_of(instance: pytest_flux.FluxInstance) -> list[tuple[int, bool]]:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_isolated", [True, False])
 def test_workers_are_the_tasks_of_one_job(
-    run: Run, pytester: pytest.Pytester, inside: pytest_flux.FluxInstance
+    run: Run, pytester: pytest.Pytester, inside: pytest_flux.FluxInstance, is_isolated: bool
 ) -> None:
-    result = run(SUITE, "-n2", "--flux-workers", "--flux-workers-args=-N2", "--dist=each", "-s", *PLAIN)
+    options = PLAIN if is_isolated else (*PLAIN, "-oflux_isolate=false")
+    result = run(SUITE, "-n2", "--flux-workers", "--flux-workers-args=-N2", "--dist=each", "-s", *options)
     result.assert_outcomes(passed=16)
     seen = {line.split()[1] for line in (pytester.path / "seen").read_text().splitlines()}
-    assert seen == {inside.uri, inside.uri.replace("local-0", "local-1")}
+    assert seen == ({dead_uri.ISOLATED} if is_isolated else {inside.uri, inside.uri.replace("local-0", "local-1")})
     result.stderr.fnmatch_lines_random(["[[]gw0[]] hello from 3", "[[]gw1[]] hello from 3"])
     assert jobs_of(inside)[0] == (2, True)
 
