@@ -409,8 +409,9 @@ def test_stand_in_bypassed__by_a_setup_file(flux, real_solver, wrong):
     flux.submit(". ./setup; " + ("solver" if wrong else "true || solver")).check()
 
 
-def test_not_portable(flux, wrong):
-    flux.run(f"flux {'job ' * wrong}cancel {flux.submit(['true'], urgency=0)}", check=True)
+def test_not_portable(flux_instance_factory, wrong):
+    flux = flux_instance_factory(conf={"pytest-flux": {"flux-version": "0.80.0"}})
+    flux.run(f"flux run {'' if wrong else '--'} true --task one", check=True)
 
 
 @pytest.fixture

@@ -31,6 +31,12 @@ def flux(flux_instance, tmp_path, monkeypatch):
     return flux_instance
 
 
+@pytest.fixture
+def outside(flux):
+    """The tests that request this fixture run with ``--flux-environ=no``."""
+    return flux
+
+
 def finish(job, follow, state="SCHED"):
     """Check a job that the remedy has helped. Otherwise give up once it has reached the state that it stays in."""
     if not follow:
@@ -58,10 +64,10 @@ def batch(flux, text, *options, shell="bash"):
 # -- the environment
 
 
-def test_outside_environ(flux, monkeypatch, follow):
+def test_outside_environ(outside, monkeypatch, follow):
     """with flux_instance.environ():"""
     monkeypatch.setenv("PATH", "/nowhere")
-    with flux.environ() if follow else nullcontext():
+    with outside.environ() if follow else nullcontext():
         subprocess.run(["flux", "uptime"], check=True)
 
 
@@ -102,20 +108,20 @@ def test_blocked_bindings(flux, follow):
     flux.run([sys.executable, "-c", "import flux; flux.Flux()"], env=env, check=True)
 
 
-def test_no_jobs(flux, follow):
+def test_no_jobs(outside, follow):
     """with flux_instance.environ():"""
-    with flux.environ() if follow else nullcontext():
-        if os.environ.get("FLUX_URI") != flux.uri:
+    with outside.environ() if follow else nullcontext():
+        if os.environ.get("FLUX_URI") != outside.uri:
             raise TimeoutError
         subprocess.run(["flux", "run", "true"], check=True)
 
 
-def test_worker_without_instance(flux, follow):
+def test_worker_without_instance(outside, follow):
     """create the pool inside `with flux_instance.environ():`"""
-    with flux.environ() if follow else nullcontext():
+    with outside.environ() if follow else nullcontext():
         pool = multiprocessing.get_context("spawn").Pool(1)
-    with pool, flux.environ():
-        assert pool.apply(os.getenv, ["FLUX_URI"]) == flux.uri
+    with pool, outside.environ():
+        assert pool.apply(os.getenv, ["FLUX_URI"]) == outside.uri
 
 
 def test_stale_worker(flux, follow):
@@ -263,25 +269,21 @@ def test_system_limit(flux, follow):
 # -- what flux-core handles differently
 
 
-def test_beyond_personality(flux_instance_factory, follow):
-    """use 'full'"""
-    flux_instance_factory(personality="full" if follow else "job").run("flux cron list", check=True)
-
-
-def test_job_not_portable(flux_instance_factory, follow):
-    """use host:n1"""
+def test_flux_pitfall__host_as_property(flux_instance_factory, follow):
+    """write host:n1"""
     flux = flux_instance_factory(hosts="n1")
     flux.run(f"flux run --requires={'host:' * follow}n1 true", check=True)
 
 
-def test_config_not_portable(flux_instance_factory, monkeypatch, follow):
-    """set it in the configuration with which the instance starts"""
+def test_flux_pitfall__changed_config(flux_instance_factory, monkeypatch, follow):
+    """needs `flux module reload resource`"""
     # After a few seconds, the watch for stuck tests would use the resource module.
     monkeypatch.setattr("pytest_flux.plugin.features.stuck.progress.measure", lambda _: None)
-    conf = {"resource": {"exclude": "1"}}
-    flux = flux_instance_factory(size=2, conf=conf if follow else {})
-    if not follow:
-        flux.rpc("config.load", conf)
+    flux = flux_instance_factory(size=2)
+    flux.rpc("config.load", {"resource": {"exclude": "1"}})
+    if follow:
+        flux.run("flux module remove sched-simple && flux module reload resource", check=True)
+        flux.run("flux module load sched-simple", check=True)
     assert flux.rpc("resource.status")["exclude"] == "1"
 
 

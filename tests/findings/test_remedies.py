@@ -30,20 +30,25 @@ def pytest_unconfigure(config):
 """
 
 
-@pytest.mark.parametrize("in_sandbox", [False, pytest.param(True, marks=pytest.mark.needs("bubblewrap"))])
-def test_remedies(pytester, run_pytest, in_sandbox):
+def group_of(test):
+    """Tests with a special first fixture run separately."""
+    fixture = test.args.args[0].arg
+    return fixture if fixture in ("outside", "sandbox") else "plain"
+
+
+@pytest.mark.parametrize(
+    "group", ["plain", "outside", pytest.param("sandbox", marks=pytest.mark.needs("bubblewrap"))]
+)
+def test_remedies(pytester, run_pytest, group):
     pytest.importorskip("time_machine")
     if not process_table.has_proc() or not process_table.read_file("self", "wchan"):
         pytest.skip("needs /proc/PID/wchan")
     tests = [each for each in ast.parse(REMEDIES).body if getattr(each, "name", "").startswith("test_")]
-    quotes = {
-        each.name: ast.get_docstring(each).strip()
-        for each in tests
-        if (each.args.args[0].arg == "sandbox") == in_sandbox
-    }
+    quotes = {each.name: ast.get_docstring(each).strip() for each in tests if group_of(each) == group}
     pytester.makeconftest(CONFTEST)
     pytester.makepyfile(test_it=REMEDIES)
-    run_pytest("--flux-broker=embedded", "--tb=short", *(f"test_it.py::{name}" for name in quotes))
+    options = ["--flux-environ=no"] if group == "outside" else []
+    run_pytest("--flux-broker=embedded", "--tb=short", *options, *(f"test_it.py::{name}" for name in quotes))
     results = json.loads(Path("results.json").read_text())
     problems = []
     for name, quote in quotes.items():
@@ -89,13 +94,7 @@ def test_isolated(run, other):
     source = "def test_it(): subprocess.run(['flux', 'getattr', 'rank'], check=True)"
     with other.environ():
         before, after = run(source, "-oflux_isolate=true"), run(source, "-oflux_isolate=false")
-    assert_helps("[isolated]", "set flux_isolate = false", before, after)
-
-
-def test_not_isolated(run, other):
-    source = "def test_it(flux_instance): flux_instance.env"
-    with other.environ():
-        assert_helps("not-isolated", "set flux_isolate = true", run(source), run(source, "-oflux_isolate=true"))
+    assert_helps("your-flux-is-hidden", "set-flux_isolate=false", before, after)
 
 
 def test_stale_handle(run):
