@@ -44,6 +44,9 @@ def check_state(spec: LaunchSpec) -> Finding | None:
 
         damage = find_archive_damage(archive)
         return judge_damage(archive, damage, is_allowed=spec.allow_damaged or damage == NO_KEYS)
+    if os.path.exists(database) and os.stat(os.path.dirname(database)).st_mode & 0o700 != 0o700:
+        # The start reports that it has no access, as `flux start` does.
+        return None
     # Under a parallel launcher, another rank may be creating the database right now.
     if os.path.exists(database) and (spec.recovery or spec.size is not None):
         from pytest_flux.storage.damage import find_database_damage

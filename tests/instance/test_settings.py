@@ -17,13 +17,13 @@ CONF: dict[str, Any] = {
         "noverify": True,
         "config": [{"hosts": "h[0-1]", "cores": "0-3"}, {"hosts": "é", "cores": "0"}],
     },
-    "a": {"x": 1.5, "l": [], "b c": {"d.e": {"f=": [[{}]]}}, "s": 'q"u\n[x]', "n": None},
+    "a": {"x": 1.5, "l": [], "b c": {"d.e": {"f=": [[{}]]}}, "s": 'q"u\n[x]'},
 }
 
 
 def test_conf_reaches_the_broker_unchanged() -> None:
     """The configuration includes empty tables, lists of tables, and keys that contain periods."""
-    options = [f"--conf={text}" for text in Settings(conf=CONF).spec().conf]
+    options = [f"--conf={text}" for text in Settings(conf={**CONF, "removed": None}).spec().conf]
     command = (sys.executable, "-m", "pytest_flux.launcher.flux_start", "--broker=embedded", *options)
     read = (sys.executable, "-m", "pytest_flux.embedded.commands.flux", "config", "get")
     done = subprocess.run([*command, *read], capture_output=True, text=True, timeout=60, check=True)

@@ -56,7 +56,7 @@ def test_hangup_reaches_the_command(tmp_path: Path) -> None:
     [("no/page.html", "cannot write into"), (".", "is a directory"), ("job.sh", "refusing")],
 )
 def test_path_is_checked_before_the_start(tmp_path: Path, path: str, reason: str) -> None:
-    (tmp_path / "job.sh").touch()
+    (tmp_path / "job.sh").write_text("true")
     done = flux_start(tmp_path, "-s1", "--broker=embedded", f"--report={path}", "touch", "ran")
     assert done.returncode == 1
     assert done.stderr.startswith(f"flux-start: --report={path}: {reason}")

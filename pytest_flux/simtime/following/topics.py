@@ -34,7 +34,7 @@ READING = LOOKUPS | {
     *("kvs.namespace-list", "kvs.wait-version", "kvs-watch.cancel", "kvs-watch.lookup", "log.cancel", "log.dmesg"),
     *("module.list", "module.trace", "overlay.health", "overlay.monitor", "overlay.topology", "overlay.trace"),
     *("resource.get", "resource.journal", "resource.journal-cancel", "resource.monitor-waitup", "resource.topo-get"),
-    *("rexec.list", "sched-fluxion-qmanager.params", "sched-fluxion-resource.params"),
+    *("rexec.environ", "rexec.list", "sched-fluxion-qmanager.params", "sched-fluxion-resource.params"),
     *("state-machine.get", "state-machine.monitor", "state-machine.wait"),
 }
 

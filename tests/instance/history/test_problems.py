@@ -45,7 +45,7 @@ def test_check(engine, tmp_path, monkeypatch):
                 "*'absent'*",
                 "step * (app) failed: *flux_instance.program('./app')",
                 "step * (sh) failed with exit code 3",
-                "step * (sleep) *a script must wait for the steps*",
+                "*step * (sleep) *a script must wait for the steps*",
             ]
         )
         with pytest.raises(pytest_flux.JobFailed, match="stderr:\noh0"):

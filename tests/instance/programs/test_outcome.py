@@ -109,7 +109,7 @@ def test_mistakes(function, keywords, message):
 
 def make_launches(*command):
     calls = []
-    return calls, Launches(calls, lambda _: SimpleNamespace(command=list(command), cwd="/", tasks=4))
+    return calls, Launches(calls, lambda _: SimpleNamespace(command=list(command), _directory="/", tasks=4))
 
 
 def test_the_nth_runs_of_all_tasks_are_one_launch():
