@@ -216,6 +216,7 @@ VALUES = {
     "kind": lambda w: "cancel",
     "memo": lambda w: {"a": [1]},
     "moment": lambda w: w.simulated.clock.now() + datetime.timedelta(seconds=1),
+    "*.write_html.path": lambda w: "out.html",
     "path": lambda w: "out.tar",
     "predicate": lambda w: lambda: True,
     "ref": lambda w: w.dump.kvs.root,
