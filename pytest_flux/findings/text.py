@@ -9,7 +9,7 @@ from collections.abc import Callable, Container, Iterable, Iterator
 from pytest_flux.findings import Finding
 from pytest_flux.findings.codes import CODES, ERROR, MISTAKE, NOTICE, OBSERVED, OF_CALLS
 
-_AT_EACH_END = 2
+_FIRST_OF_A_CODE = 2
 _LATEST_CALLS = 4
 _MOST_LINES_OF_A_FACT = 7
 _MOST_LINES_OF_A_NOTICE = 12
@@ -94,7 +94,7 @@ def _is_in_short_list(code: str, number: int, total: int) -> bool:
         # The first error often causes the others, but a tool may also start with harmless probes.
         return number == 1 or number > total - _LATEST_CALLS
     # In a chain of jobs, the first failures may be planned, and the last one has ended it.
-    return number <= _AT_EACH_END or number > total - _AT_EACH_END
+    return number <= _FIRST_OF_A_CODE or number == total
 
 
 def report_sections(

@@ -28,15 +28,16 @@ _SSH_CONFIGS = ("/etc/ssh/ssh_config", "~/.ssh/config")
 
 
 def cover(sockets: Iterable[str]) -> dict[str, int]:
-    """Hide the directories of these sockets. Return a descriptor for each, which still leads there.
+    """Hide the directories of these sockets. For each directory, return a descriptor that still leads to its socket.
 
     This cannot be undone. Raises SandboxError.
     """
-    directories = list(dict.fromkeys(os.path.realpath(os.path.dirname(path)) for path in sockets))
+    sockets_by_directory = {os.path.realpath(os.path.dirname(path)): path for path in sockets}
+    directories = list(sockets_by_directory)
     try:
         _require_single_thread()
         ssh_files = _read_ssh_files()
-        descriptors = {directory: os.open(directory, O_PATH | os.O_DIRECTORY) for directory in directories}
+        descriptors = {directory: os.open(path, O_PATH) for directory, path in sockets_by_directory.items()}
         # Later mounts of the machine, as by an automounter, must still arrive.
         has_user_namespace = unshare.enter_namespace(unshare.MS_SLAVE)
         if has_user_namespace:

@@ -41,7 +41,7 @@ def system_uri(config: pytest.Config) -> str:
 
 
 def note_cover(config: pytest.Config, descriptors: Mapping[str, int]) -> None:
-    """Record that the directories of the system instances are covered, and which descriptors still lead there."""
+    """Record that the directories of the system instances are covered, and which descriptors lead to their sockets."""
     config.stash[_COVERED] = descriptors
     config.stash[_SYSTEM_URI] = state_of(config).inherited_system_uri
 
@@ -55,9 +55,9 @@ def directory_of(uri: str) -> str:
 def route_to(config: pytest.Config, uri: str) -> str:
     """An address of the instance at ``uri`` that works for this process and its children, even if it is covered."""
     descriptor = config.stash.get(_COVERED, {}).get(directory_of(uri)) if uri.startswith("local:///") else None
-    if descriptor is None:
+    if descriptor is None or os.path.basename(uri) != "local":
         return uri
-    return f"local:///proc/{state_of(config).process}/fd/{descriptor}/{os.path.basename(uri)}"
+    return f"local:///proc/{state_of(config).process}/fd/{descriptor}"
 
 
 def default_uri(config: pytest.Config) -> str:

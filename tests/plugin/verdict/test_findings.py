@@ -60,8 +60,8 @@ def test_the_order():
 def test_many_findings_of_a_code_do_not_hide_the_others():
     found = [*(Finding("job-failed", str(number)) for number in range(7)), Finding("job-held", "held")]
     short = text.lines(found, is_verbose=False)
-    assert short[:4] == [f"[job-failed] {number}" for number in (0, 1, 5, 6)]
-    assert short[4:] == ["[job-failed] and 3 more (-v lists them)", "[job-held] held"]
+    assert short[:3] == [f"[job-failed] {number}" for number in (0, 1, 6)]
+    assert short[3:] == ["[job-failed] and 4 more (-v lists them)", "[job-held] held"]
 
 
 @pytest.mark.parametrize(("code", "short", "long"), [("job-failed", 1, 50), ("program-ended", 13, 51)])
