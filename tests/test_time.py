@@ -31,6 +31,7 @@ IN_INSTANCE_TIME = {
 
 IN_REAL_TIME = {
     "embedded.broker.kvs.content_store": "writing to disk",
+    "embedded.broker.departure": "a batch script that reacts to a warning signal",
     "embedded.broker.exec.ending": "the kill ladder",
     "embedded.broker.exec.execution": "shells that hang",
     "embedded.broker.exec.guest": "gathering lines",

@@ -739,7 +739,7 @@ def test_a_broker_that_is_killed_by_a_test_that_does_not_use_it(run: Run) -> Non
         def test_culprit():
             for flux in (warm, held):
                 os.kill(flux.brokers[0].pid, 9)
-                while not flux.dead_brokers():
+                while 0 not in flux.dead_brokers():
                     time.sleep(0.001)
 
         def test_next(flux_instance):
