@@ -90,7 +90,9 @@ def test_the_value_of_a_conftests_option_is_not_taken_for_the_suite(pytester):
 @pytest.mark.slow
 @pytest.mark.parametrize("workers", [0, 1])
 def test_a_suite_that_does_not_use_us_keeps_its_flux(cluster, pytester, workers):
-    pytester.makepyfile(test_it="import probes, pytest\ndef test_it(flux_instance): probes.probe('test'); pytest.skip()")
+    pytester.makepyfile(
+        test_it="import probes, pytest\ndef test_it(flux_instance): probes.probe('test'); pytest.skip()"
+    )
     pytester.makeconftest("import pytest\n@pytest.fixture\ndef flux_instance(): pass")
     cluster.add_jobs("test")
     result = cluster.python("-m", "pytest", "-Werror", f"-n{workers}")

@@ -41,7 +41,7 @@ def system_uri(config: pytest.Config) -> str:
 
 
 def note_cover(config: pytest.Config, descriptors: Mapping[str, int]) -> None:
-    """Record that the directories of the system instances are covered, and which descriptors lead to their sockets."""
+    """Record that the directories of the system instances are covered, and the descriptors of their sockets."""
     config.stash[_COVERED] = descriptors
     config.stash[_SYSTEM_URI] = state_of(config).inherited_system_uri
 
