@@ -149,7 +149,7 @@ def test_real_brokers_do_not_ask_slurm(pytester, run_pytest, system_flux, monkey
                 helpers = flux_instance.run(nested + "flux sproc ps", check=True).stdout
                 assert ("slurm" in helpers) == {not isolate}
     """)
-    run_pytest("--flux-broker=system", f"-oflux_isolate={isolate}").assert_outcomes(passed=1)
+    run_pytest("--flux-broker=system", "--flux-environ=no", f"-oflux_isolate={isolate}").assert_outcomes(passed=1)
 
 
 @pytest.mark.system_flux
