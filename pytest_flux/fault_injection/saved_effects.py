@@ -40,7 +40,7 @@ def undo_before_stop(flux: Instance, lasting: Sequence[Fault]) -> None:
 
 def save_for_restart(flux: Instance, lasting: Sequence[Fault]) -> None:
     """Have :class:`stop_queue` saved like the other kinds, so that it outlives a restart of the same instance."""
-    # flux-core's shutdown erases the reason, so nobody could tell that a fault had stopped the queue.
+    # flux-core's shutdown erases the reason, so a restart could not tell that a fault had stopped the queue.
     if flux.lifecycle.engine() != "embedded" or not any(isinstance(fault, stop_queue) for fault in lasting):
         return
     for which, status in read_queues(flux.client):

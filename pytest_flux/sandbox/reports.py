@@ -18,7 +18,7 @@ READ_ONLY_REMEDY = (
 def report_lost_directory(jobid: int, cwd: str, reason: str) -> None:
     """Report that a job shell could not enter the job's directory. ``reason`` is the text of its error number.
 
-    ``embedded/libexec/shell-rc/missing-directory.lua`` has the same texts, so that a test gets the finding only once.
+    ``embedded/libexec/shell-rc/missing-directory.lua`` has the same messages, so a test gets the finding only once.
     """
     fact = f"job {f58(jobid)} could not enter {cwd} ({reason}), so a cluster would run it in /tmp"
     remedy = ""
