@@ -38,8 +38,8 @@ REFERENCE = """\
 Fixtures, settings, options and hooks
 =====================================
 
-This page lists the plugin's fixtures, settings, options and hooks. For classes and functions, see the `API reference
-<api.rst>`_.
+This page lists the plugin's `fixtures`_, `settings`_, `markers`_, `options`_, `hooks`_ and `environment variables`_.
+None of the settings is required. For classes and functions, see the `API reference <api.rst>`_.
 """
 SETTINGS = """\
 These keywords configure an instance in a marker, a custom fixture, ``flux_instance_factory`` or ``start()``.
@@ -77,18 +77,48 @@ SETTING_TABLES = {
     "site": ("Settings for tools and scripts", ("cluster", "clock")),
     "other": ("Other settings", ()),
 }
+# The guide for each group of options, and for the options that another page explains.
+GUIDES = {
+    "common": "instances.rst",
+    "brokers": "instances.rst#which-broker-runs",
+    "site": "instances.rst",
+    "failures": "failures.rst",
+    "reuse": "scopes.rst",
+    "faults": "faults.rst",
+    "workers": "scopes.rst#running-workers-on-a-cluster",
+    "--flux-preset": "proof.rst#recommended-settings",
+    "--flux-isolate": "real-jobs.rst",
+    "--flux-isolate-by": "real-jobs.rst#login-nodes",
+    "--flux-scope": "scopes.rst",
+    "--flux-keep": "failures.rst",
+    "--flux-bindings": "python.rst",
+    "--flux-verify": "ci.rst#verifying-with-a-real-flux",
+    "--flux-require": "ci.rst",
+    "--flux-findings": "findings.rst#filtering",
+    "--flux-sweep": "existing.rst",
+    "--flux-keep-alive": "existing.rst",
+    "--flux-uri": "existing.rst",
+    "--flux-attach": "existing.rst",
+    "--flux-keep-jobs": "existing.rst",
+}
 ENVIRONMENT = """\
-The environment of programs and jobs
-====================================
+Environment variables
+---------------------
 
-``run()``, ``env``, ``environ()`` and ``submit()`` start from the current ``os.environ``, and add the directories and
-variables on this page. The directories are searched in the order listed below, which is the same for programs, jobs
-and nested instances.
+You can set these variables:
+
+{for_users}
+A test that requests an instance runs with that instance's variables in ``os.environ``. ``run()``, ``submit()``,
+``env`` and ``environ()`` add the same ones to the current environment. If your code builds the environment of a child
+itself, pass on ``PATH``, ``PYTHONPATH``, ``BASH_ENV``, and the variables that start with ``FLUX_`` or
+``PYTEST_FLUX_``. Do not rely on their values, which may change.
 
 PATH
-----
+~~~~
 
-1. `Stand-ins <submitting.rst>`_, the newest first.
+Programs, jobs and nested instances search these places, in order:
+
+1. `Stand-ins <starter.rst#stand-in-programs>`_, the newest first.
 2. The ``hostname`` command, on a fake node.
 3. The instance's ``flux``, unless ``PATH`` already finds it. If you have put your own ``flux`` first on ``PATH``,
    jobs from ``submit()`` still find that one.
@@ -96,18 +126,15 @@ PATH
    ``sleep``, ``timeout`` and other commands, whose directory is inserted just before the one that contains the
    system's ``sleep``.
 
-If a program or script later prepends a directory to ``PATH``, that directory comes before all of these. However, a
-job whose command is the name of a stand-in runs the stand-in, if it is submitted after ``program()``. Its environment
-may be older than that: job shells add the missing stand-ins, for which ``FLUX_SHELL_RC_PATH`` has a directory of
-pytest-flux on an installed Flux. A direct call with an old copy of the environment, outside any job, still runs the
-real program. See the `other exceptions <limits.rst#when-the-real-program-runs>`_.
+If a program or script later prepends a directory, that comes before all of these. However, a job whose command is the
+name of a stand-in `still runs the stand-in <limits.rst#when-the-real-program-runs>`_.
 
 If the profile of ``bash -l`` replaces ``PATH``, the directories of pytest-flux are put back in the same order, and
 the directory of an installed ``flux`` is appended. pytest-flux does this by setting ``BASH_ENV``. If you have set
-that variable yourself, bash still reads your file too. See also the `limits <limits.rst>`_.
+that variable yourself, bash still reads your file too.
 
 PYTHONPATH
-----------
+~~~~~~~~~~
 
 1. The directory of pytest-flux's ``sitecustomize`` module, which also runs your own ``sitecustomize`` if you have
    one. This directory is added only inside ``follow(processes=True)``, or for a modelled site.
@@ -119,17 +146,6 @@ can import ``flux``. ``flux config builtin python_path`` and ``flux python --get
 
 If you attach to a real system instance as a guest, the bindings are not added to ``PYTHONPATH``, and ``flux`` is not
 put back on the ``PATH`` of login shells.
-
-Variables that you can set
---------------------------
-
-{for_users}
-Variables that pytest-flux sets
--------------------------------
-
-If your code builds the environment of a child itself, pass on ``PATH``, ``PYTHONPATH``, ``BASH_ENV``, and the
-variables that start with ``FLUX_`` or ``PYTEST_FLUX_``. Do not rely on their values, which may change.
-`variables.py <../pytest_flux/environment/variables.py>`_ describes each of them.
 """
 FINDINGS = """\
 Findings
@@ -162,7 +178,7 @@ To filter for one test, class or module, use the marker, as in
 ``@pytest.mark.flux(findings="default:rejected-submission")``. It takes one filter or a list of them. The filters from
 the ini file and the command line apply first, then those of the module, the class and the test.
 
-Filters may also name these codes of earlier releases, which no longer occur: {retired}.
+{retired}
 
 Notices
 -------
@@ -185,7 +201,7 @@ Causes
 
 These are shown if a test fails or seems stuck: first the events in the order in which they happened, then the
 conditions that still last. They did not necessarily cause the failure: for example, the list includes jobs that the
-test made fail on purpose. See `Failures <failure-details.rst#remedies>`_ for when a remedy is suggested.
+test made fail on purpose. See `Failures <failures.rst#remedies>`_ for when a remedy is suggested.
 
 ``-rP``, ``-rA`` and ``--flux-report`` also show ``command-failed`` and ``request-failed`` for
 `passed tests <failures.rst#errors-that-your-code-hides>`_.
@@ -197,7 +213,7 @@ Supported commands
 
 {commands}
 ``flux clock`` and ``flux replay`` exist only in pytest-flux, not in flux-core. ``flux account`` needs a
-site with `banks <banks.rst>`_.
+site with `banks <cluster.rst#banks>`_.
 Not implemented: {lacking}.
 
 Supported services
@@ -218,27 +234,27 @@ When Flux is not installed, tests run on the embedded broker, which is written i
 speaks flux-core's protocols, so flux-core's tools, its Python bindings and MPI programs work with it. It is tested
 with `a selection of flux-core's own tests <#compatible-test-suites>`_.
 
-This page groups the known differences by their effect on a test (the classification is model-labelled). A difference
-is *lenient* if the embedded broker is more forgiving than flux-core, and *strict* if it is less so. Differences
-in wording and statistics are listed only in ``tests/parity/differences.py``.
+This page groups the known differences by their effect on a test (the groups and their order are model-labelled). A
+difference is *lenient* if the embedded broker is more forgiving than flux-core, and *strict* if it is less so.
+Differences in wording and statistics are listed only in ``tests/parity/differences.py``.
 
-On either broker, a test has more rights than a user of a cluster, even in pedantic mode, unless it runs
-`as a guest <guests.rst>`_.
+On either broker, a test has more rights than a user of a cluster, unless it runs
+`as a guest <cluster.rst#testing-as-a-guest>`_.
 
 Lenient and undetected
 ----------------------
 
 A test that relies on one of these differences can pass on the embedded broker and fail on a cluster,
-**without a report, even in pedantic mode**.
+**without a report, even in pedantic mode**. The more likely ones come first.
 
 {undetected}
 Lenient and reported
 --------------------
 
-If a test relies on one of these differences, the terminal summary names the test and describes the difference.
-The test passes, because a correct test may do the same. `Pedantic mode <pedantic.rst>`_ rejects
-`some <limits.rst#pedantic-mode>`_ of them, and adds the slow and rare `races <pedantic.rst#races>`_ to those that are
-on by default.
+If a test relies on one of these differences, pytest's summary names it under "may not pass on a real Flux", and
+``flux-start`` prints the same message on stderr. The test passes, even with ``-W error``, because a correct test may
+do the same. To fail it, use a `filter <findings.rst#filtering>`_. `Pedantic mode <proof.rst#pedantic-mode>`_ removes
+`some <limits.rst#pedantic-mode>`_ of these differences.
 
 {lenient}
 Ignored settings
@@ -253,6 +269,13 @@ Strict
 A test that runs into one of these differences fails on the embedded broker, although it can pass on a cluster.
 
 {strict}
+Intended differences
+--------------------
+
+Here the embedded broker deliberately avoids a hang, a leak, or a loss of saved jobs. Nothing is reported, so use real
+brokers if you test these very things.
+
+{intended}
 {supported}
 Compatible test suites
 ----------------------
@@ -347,7 +370,6 @@ def render() -> dict[str, str]:
         "reference.rst": _reference(),
         "findings.rst": _findings(),
         "embedded.rst": _embedded(),
-        "environment.rst": _environment(),
         "platforms.rst": _versions(),
     }
 
@@ -357,7 +379,8 @@ def _findings() -> str:
     for name, code in sorted(codes.CODES.items()):
         meaning = textwrap.fill(code.meaning, 114, break_on_hyphens=False)
         entries[code.kind] += f"``{name}``\n{textwrap.indent(meaning, '    ')}\n"
-    return FINDINGS.format(retired=_names(codes.RETIRED), **entries)
+    retired = f"Filters may also name these codes, which no longer occur: {_names(codes.RETIRED)}."
+    return FINDINGS.format(retired=textwrap.fill(retired, 118, break_on_hyphens=False), **entries)
 
 
 def _environment() -> str:
@@ -380,7 +403,7 @@ def _versions() -> str:
 
 def _embedded() -> str:
     known = runpy.run_path(str(DIFFERENCES))
-    differences = known["DIFFERENCES"].values()
+    differences = sorted(known["DIFFERENCES"].values(), key=lambda each: not each.is_common)
 
     def table(kind: str) -> str:
         rows = [(each.here, each.there + _releases(each.since)) for each in differences if each.kind == kind]
@@ -390,6 +413,7 @@ def _embedded() -> str:
         supported=_supported(),
         undetected=table("undetected"),
         lenient=table("lenient"),
+        intended=table("intended"),
         ignored="".join(
             _item("* ", f"{title}: {', '.join(f'`{name}`' for name in names)}")
             for title, names in (
@@ -421,7 +445,7 @@ def _item(bullet: str, text: str) -> str:
 
 
 def _reference() -> str:
-    return "\n".join([REFERENCE, *_fixtures(), *_settings(), *_hooks()])
+    return "\n".join([REFERENCE, *_fixtures(), *_settings(), *_hooks(), _environment()])
 
 
 def _supported() -> str:
@@ -503,7 +527,7 @@ def _settings() -> Iterator[str]:
     yield textwrap.indent(TYPED_SETTINGS["describe"](OF_TEST), "    ") + "\n"
     yield _entry("pytest_flux.mark(size=4, ...)", pytest_flux.mark)
     marker, text = interface.FAULTS_MARKER.split(": ", 1)
-    yield f"``pytest.mark.{marker}``\n    The {text}.\n"
+    yield f"``pytest.mark.{marker}``\n{_sentence(f'the {text}')}"
     yield _heading("Options", "-")
     yield "This section lists the options other than those of the `settings`_.\n"
     yield "Each option ``--flux-NAME`` can also be set as ``flux_NAME`` in the ini file. The exceptions are"
@@ -513,7 +537,21 @@ def _settings() -> Iterator[str]:
     options = [each for each in OPTIONS.values() if each not in OF_INSTANCE]
     for group, title in GROUPS.items():
         yield _heading(title[0].upper() + title[1:], "~")
-        yield from (f"``{each.usage}``\n    {each.help}\n" for each in options if each.group == group)
+        yield f"These options have a `guide <{GUIDES[group]}>`__.\n"
+        yield from (_option(each) for each in options if each.group == group)
+
+
+def _option(option: Setting) -> str:
+    text = option.help.replace("(default: True)", f"(on unless `{option.key}` is false)")
+    link = f"    See `its guide <{GUIDES[option.option]}>`__.\n" if option.option in GUIDES else ""
+    return f"``{option.usage}``\n{_sentence(text)}{link}"
+
+
+def _sentence(help_text: str) -> str:
+    """Plain help as an indented sentence, in which options, identifiers and quoted words are marked as code."""
+    code = r"`[^`]+`|pip install '[^']+'|'-[^']+'|(?<![\w-])(?:--?[a-z][\w-]*|[\w,]+[_=.]\w+)"
+    text = re.sub(code, lambda found: f"`{found[0].strip('`')}`", help_text)
+    return _item("    ", f"{text[0].upper()}{text[1:]}.")
 
 
 def _setting_tables() -> Iterator[str]:

@@ -19,6 +19,8 @@ RACE = "race"
 requesting process loses it, and only if it nearly always does on flux-core (``races/default_tracker.py``)."""
 UNDETECTED = "undetected"
 """Lenient, but neither reported nor changed by pedantic mode. Avoid adding these."""
+INTENDED = "intended"
+"""Embedded brokers deliberately spare the user a hang, a leak or a loss of jobs. Not reported."""
 STRICT = "strict"
 """A test can fail here and pass on flux-core."""
 COSMETIC = "cosmetic"
@@ -33,7 +35,7 @@ class Difference(NamedTuple):
     that fails because an earlier one did is listed with that one. The tests of ``t4000`` are numbered differently in
     each run, so they are listed as test 1 of the script in ``t/issues/`` that they run: ``t4182``, ``t4379`` and
     ``t4583``. ``since`` and ``until`` are the first and last flux-core releases that differ, if not all supported
-    releases do.
+    releases do. The manual lists a difference first if it ``is_common``, so that an ordinary test may meet it.
     """
 
     kind: str
@@ -44,6 +46,7 @@ class Difference(NamedTuple):
     lost: str = ""
     since: str = ""
     until: str = ""
+    is_common: bool = False
 
     def lost_tests(self) -> list[tuple[str, int]]:
         """Return the file and number of each test in ``lost``."""
@@ -198,9 +201,9 @@ DIFFERENCES = {
         lost="t0036 25,40",
     ),
     "signals are heard from the start": Difference(
-        UNDETECTED, "A broker exits if it receives a signal during startup.", "The signal is ignored."
+        INTENDED, "A broker exits if it receives a signal during startup.", "The signal is ignored."
     ),
-    "stopped programs": Difference(UNDETECTED, "^Z in a terminal suspends the instance.", "The instance hangs."),
+    "stopped programs": Difference(INTENDED, "^Z in a terminal suspends the instance.", "The instance hangs."),
     "fewer hops": Difference(COSMETIC, "`flux ping` shows two fewer hops."),
     "JSON is read by Python": Difference(
         COSMETIC, "JSON errors are worded by Python's parser, not by jansson.", varying=(r"(?<=invalid JSON: ).*",)
@@ -235,7 +238,7 @@ DIFFERENCES = {
         "That job may be rejected, because some of this time passes before the request arrives.",
     ),
     "nothing outlives an instance": Difference(
-        UNDETECTED, "Background processes are killed when the instance exits.", "They keep running."
+        INTENDED, "Background processes are killed when the instance exits.", "They keep running."
     ),
     "nothing runs in /tmp by accident": Difference(
         STRICT,
@@ -318,17 +321,17 @@ DIFFERENCES = {
         lost="t2607 10",
     ),
     "recovery runs anywhere": Difference(
-        UNDETECTED,
+        INTENDED,
         "Recovery starts as rank 0 on any host, purges no jobs, and ignores the site's plugins and missing files.",
         "It needs the first host of `[bootstrap]`, and applies the whole configuration.",
     ),
     "recovery keeps pending jobs with Fluxion": Difference(
-        UNDETECTED,
+        INTENDED,
         "In a recovery with Fluxion's policy `fcfs`, saved jobs that ask for nodes (`-N`) stay pending.",
         "Fluxion fails those at the head of a started queue, so pytest-flux defaults to sched-simple.",
     ),
     "tests have no time limit of Slurm": Difference(
-        UNDETECTED,
+        INTENDED,
         "Test instances do not inherit the time limit of a Slurm job, and a restart forgets an earlier limit.",
         "Jobs that would outlast that limit are rejected.",
     ),
@@ -358,12 +361,14 @@ DIFFERENCES = {
         "A guest's programs and jobs run under the broker's user id, and jobs are not signed. Brokers run on "
         "the same host.",
         "Files of the owner and of other users are protected, and jobs are signed with MUNGE.",
+        is_common=True,
     ),
     "the login node is this host": Difference(
         UNDETECTED,
         "On a fake node or login node, `uname -n` and C code see this machine's name. So do Python and `flux uri`, "
         "except in pedantic mode.",
         "All of these report the same name as the `hostname` command.",
+        is_common=True,
     ),
     "guests cannot use an installed Flux": Difference(
         STRICT, "In a test that runs as a guest, an installed `flux` or libflux can connect only from inside a job."
@@ -392,6 +397,7 @@ DIFFERENCES = {
         UNDETECTED,
         "Fair-share values are constant, other users have no limits, and without bank files every bank is valid.",
         "flux-accounting adjusts priorities to past usage, and rejects unknown banks.",
+        is_common=True,
     ),
     "queues keep their order": Difference(
         COSMETIC, "`flux queue status` lists queues in the order of the configuration.", "In that of a hash table."
@@ -484,18 +490,27 @@ DIFFERENCES = {
         "On a virtual clock, starting a job or a nested instance takes no time, so a job can finish within a "
         "time limit of 1 ms. On the real clock, a nested instance can start and finish within a limit of one second.",
         "The start counts against the time limit, and the job times out.",
+        is_common=True,
     ),
     "steps without a signal are cancelled": Difference(
         UNDETECTED,
         "When a batch job is cancelled or gets a signal, its steps of `flux submit` end as CANCELED (after SIGUSR1, "
         "sometimes as FAILED). After SIGINT, so does any step. After the fault `time_out`, a step's status varies.",
         "They are FAILED after SIGUSR1, or if they run on several nodes. The status after `time_out` varies too.",
+        is_common=True,
     ),
     "signal handlers of steps get more time": Difference(
         UNDETECTED,
         "After a signal to a batch job, a step's handler has up to 0.8 seconds on nodes other than the first. On a "
         "virtual clock, the step is cancelled only after 0.6 seconds.",
         "The handler races the shutdown of the job's brokers, which can take less than a tenth of a second.",
+        is_common=True,
+    ),
+    "a step that ignores a warning ends sooner": Difference(
+        UNDETECTED,
+        "If a step on several nodes ignores a SIGUSR1 or SIGUSR2 that its batch script traps, the batch job ends "
+        "within seconds.",
+        "That can take half a minute, and the step fails with another exit code.",
     ),
     "a nested instance's id fits its locale": Difference(
         UNDETECTED,
@@ -513,9 +528,10 @@ DIFFERENCES = {
         "A plain job finds `flux` even if its `PATH` has none. So does a batch job whose `PATH` has `/usr/bin` or "
         "`/bin`, where a package would install it.",
         "If the site has installed `flux` elsewhere, the job fails with exit code 127.",
+        is_common=True,
     ),
     "pending jobs survive a restart with Fluxion": Difference(
-        UNDETECTED,
+        INTENDED,
         "After a restart with `statedir=` and Fluxion's policy `fcfs`, pending jobs that ask for nodes (`-N`) run.",
         "Under `flux start`, Fluxion fails those at the head of a started queue. pytest-flux prevents that.",
     ),
@@ -530,7 +546,7 @@ DIFFERENCES = {
         "flux-core 0.88 keeps them.",
     ),
     "a kill loses no jobs": Difference(
-        UNDETECTED,
+        INTENDED,
         "A statedir has every submitted job after rank 0 has been killed.",
         "The jobs since the last checkpoint are lost.",
     ),
@@ -539,6 +555,7 @@ DIFFERENCES = {
         "When `-o exit-on-error` or `-o exit-timeout=0` ends a job of several tasks, the output of the failing task "
         "is complete.",
         "The lines that this task has just printed are lost, unless the output goes to a file.",
+        is_common=True,
     ),
     "resources follow the overlay immediately": Difference(
         UNDETECTED,
@@ -546,7 +563,7 @@ DIFFERENCES = {
         "The list changes slightly later; `resource.monitor-waitup` waits for that.",
     ),
     "a recovery fails running jobs": Difference(
-        UNDETECTED,
+        INTENDED,
         "In a recovery, a job that was running is FAILED, and its dependents are released or fail.",
         "Under pytest-flux, which leaves out `job-exec`, the job stays in RUN, and its dependents stay in DEPEND.",
         since="0.79",
