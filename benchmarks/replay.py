@@ -35,10 +35,10 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from pytest_flux.traces.api import replay
-from pytest_flux.traces.files import read_trace
-from pytest_flux.traces.job import ReplayedJob, TraceJob
-from pytest_flux.traces.result import Replay
+from pytest_flux.embedded.traces.api import replay
+from pytest_flux.embedded.traces.files import read_trace
+from pytest_flux.embedded.traces.job import ReplayedJob, TraceJob
+from pytest_flux.embedded.traces.result import Replay
 
 _NODES = 128
 _SEED = 2003

@@ -95,8 +95,8 @@ def array(flux: Flux, count: int) -> str:
 
 def trace(flux: Flux, count: int) -> str:
     """Replay a trace with a job a minute, each of which takes a node for an hour."""
-    from pytest_flux.traces.formats import TraceJob
-    from pytest_flux.traces.on_instance import replay_on
+    from pytest_flux.embedded.traces.formats import TraceJob
+    from pytest_flux.embedded.traces.on_instance import replay_on
 
     names = (str(number) for number in range(count))
     traced = [TraceJob(name, 60.0 * place, 3600.0, 1, 7200.0) for place, name in enumerate(names)]

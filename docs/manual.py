@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest_flux
 from pytest_flux import plugin
 from pytest_flux.embedded.commands import completion, manual
-from pytest_flux.settings.table import OPTIONS
+from pytest_flux.instance.setting_table.table import OPTIONS
 
 ABOUT = """\
 The plugin provides Flux instances to tests. A test that requests the flux_instance fixture gets its own instance,

@@ -21,15 +21,15 @@ from pytest_flux.embedded.broker.core.service import Service
 from pytest_flux.embedded.commands import LACKING
 from pytest_flux.embedded.commands.jobs import account
 from pytest_flux.embedded.commands.manual import ONLY_ERRORS, flux_topic
+from pytest_flux.embedded.pedantic import ignored
 from pytest_flux.environment import variables
 from pytest_flux.findings import codes
-from pytest_flux.pedantic import ignored
+from pytest_flux.instance.setting_table.row import Setting
+from pytest_flux.instance.setting_table.table import GROUPS, OF_INSTANCE, OF_TEST, OPTIONS
 from pytest_flux.plugin import hooks
 from pytest_flux.plugin.settings import interface
 from pytest_flux.protocol import release_features
 from pytest_flux.protocol.release import parse_release
-from pytest_flux.settings.row import Setting
-from pytest_flux.settings.table import GROUPS, OF_INSTANCE, OF_TEST, OPTIONS
 
 DOCS = Path(__file__).parent
 DIFFERENCES = DOCS.parent / "tests/parity/differences.py"
@@ -366,7 +366,7 @@ and ``mpi4py mpich pysqa==0.4.4 h5py pygraphviz networkx ipython`` (executorlib)
 def render() -> dict[str, str]:
     """The pages and the typed settings, by file."""
     return {
-        "../pytest_flux/settings/generated.py": TYPED_SETTINGS["render"](),
+        "../pytest_flux/instance/setting_table/generated.py": TYPED_SETTINGS["render"](),
         "reference.rst": _reference(),
         "findings.rst": _findings(),
         "embedded.rst": _embedded(),

@@ -1,4 +1,4 @@
-"""Render ``pytest_flux/settings/generated.py`` from the table of settings. ``reference.py`` writes the result."""
+"""Render ``instance/setting_table/generated.py`` from the table of settings. ``reference.py`` writes the result."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import json
 import textwrap
 from collections.abc import Callable, Iterable
 
-from pytest_flux.settings.row import Setting
-from pytest_flux.settings.table import OF_INSTANCE, OF_TEST
+from pytest_flux.instance.setting_table.row import Setting
+from pytest_flux.instance.setting_table.table import OF_INSTANCE, OF_TEST
 
 MODULE = '''\
 """The settings for type checkers. Do not edit: ``python docs/reference.py`` writes this from ``table.py``."""

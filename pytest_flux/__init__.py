@@ -35,7 +35,7 @@ if "pytest" in sys.modules:
     from pytest_flux import _safeguards  # noqa: F401
 
 if not _IS_SUPPORTED:
-    from pytest_flux.unsupported import __path__ as _replacements
+    from pytest_flux.system.unsupported import __path__ as _replacements
 
     __path__[:0] = _replacements
 # Save an MPI launcher's variables before a conftest or a test can set any. A `flux` command starts without the module

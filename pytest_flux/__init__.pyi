@@ -9,13 +9,19 @@ from pytest_flux.client.handle import Flux
 from pytest_flux.client.job_follow import JobFailed, JobOutput, JobResult, JobText
 from pytest_flux.client.jobs import Jobs
 from pytest_flux.client.kvs import Kvs, Root, Transaction
-from pytest_flux.fault_injection.base import Fault
+from pytest_flux.clock.clock import ClockError, InstanceClock
+from pytest_flux.clock.holds import Hold
+from pytest_flux.embedded.postmortem import Dump, DumpJob, DumpKvs, DumpOutput, open_dump
+from pytest_flux.embedded.traces.api import replay
+from pytest_flux.embedded.traces.job import ReplayedJob, TraceJob
+from pytest_flux.embedded.traces.result import Replay
 from pytest_flux.faults import BadDay, Broken, Faults, ImpossibleFault, NothingDue, bad_day, bad_days
-from pytest_flux.feature_support.rejection_log import Rejection
+from pytest_flux.findings.rejection_log import Rejection
 from pytest_flux.instance.async_instance import AsyncFluxInstance, AsyncJob
 from pytest_flux.instance.brokers import BrokerHandle
 from pytest_flux.instance.errors import BindingsError, InstanceError, ProgramFailed, ProgramTimeout
 from pytest_flux.instance.events import Events
+from pytest_flux.instance.fault_injection.base import Fault
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.history.details import Dependency
 from pytest_flux.instance.history.summary import Summary
@@ -24,25 +30,19 @@ from pytest_flux.instance.log import LogText
 from pytest_flux.instance.other_users.users import OtherUsers
 from pytest_flux.instance.programs.outcome import ProgramKeywords, RankKeywords, ReactionKeywords
 from pytest_flux.instance.programs.program import Call, Program
+from pytest_flux.instance.setting_table.generated import FixtureKeywords, MarkerKeywords, SettingsKeywords
 from pytest_flux.instance.settings import Settings, SettingsError
 from pytest_flux.instance.standalone import start
 from pytest_flux.instance.submission import SubmitKeywords
 from pytest_flux.plugin.declarations import define as flux_instance
 from pytest_flux.plugin.declarations import mark
 from pytest_flux.plugin.instances.fixture_setup import FluxInstanceFactory
-from pytest_flux.postmortem.dump import Dump, DumpJob, DumpKvs, DumpOutput, open_dump
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.ioencode import StreamData
 from pytest_flux.protocol.literals import JobState, JobStatus
 from pytest_flux.protocol.message import Message
 from pytest_flux.protocol.treeobj import TreeObject
-from pytest_flux.settings.generated import FixtureKeywords, MarkerKeywords, SettingsKeywords
-from pytest_flux.simtime.clock import ClockError, InstanceClock
-from pytest_flux.simtime.holds import Hold
-from pytest_flux.traces.api import replay
-from pytest_flux.traces.job import ReplayedJob, TraceJob
-from pytest_flux.traces.result import Replay
 
 __all__ = [
     "AsyncFlux",

@@ -94,7 +94,7 @@ class Host:
         """Note a temporary change from ``before`` to the present ``os.environ``. It lasts until ``is_over()``."""
 
     def needs_replacement(self) -> bool:
-        """Whether later tests need our replacement for Flux's C module (``feature_support/bindings_choice.py``)."""
+        """Whether later tests need our replacement for Flux's C module (``environment/bindings_choice.py``)."""
         return False
 
     def replacement_remedy(self) -> str | None:

@@ -20,7 +20,7 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 
 IS_SUPPORTED: bool = sys.modules["pytest_flux"]._IS_SUPPORTED
-"""False on platforms without the Unix modules that we need. See ``unsupported/``."""
+"""False on platforms without the Unix modules that we need. See ``system/unsupported/``."""
 
 _LIBRARY = os.__file__.rpartition("/")[0]
 _EXPORTED_BY_UNPATCHED = "_thread fcntl os select shutil signal subprocess tempfile time".split()

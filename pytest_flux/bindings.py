@@ -8,7 +8,7 @@ There were three ways. A package `flux` of our own would have to follow an API o
 wheel's files would break with each of its releases, and they are LGPL, as flux-core is. The C API that the files use
 is small (about 110 functions), documented (flux-core's manual, section 3) and changes little. So we replace this API.
 The wheel's code is never changed or shipped. Where the C module can be loaded too,
-``feature_support/bindings_choice.py`` decides between the two.
+``environment/bindings_choice.py`` decides between the two.
 """
 
 from __future__ import annotations
@@ -20,8 +20,7 @@ import sys
 import warnings
 from importlib import import_module
 
-from pytest_flux.environment import child_environment, login_node, python_path
-from pytest_flux.feature_support import bindings_choice
+from pytest_flux.environment import bindings_choice, child_environment, login_node, python_path
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from pytest_flux.system.unpatched import _thread, os
 
@@ -75,7 +74,7 @@ def importable(environ: Mapping[str, str]) -> Iterator[list[str]]:
         places = _directories_for(environ)
         stack.callback(_release_path, _extend_path(places))
         if login_node.is_blocked(environ):
-            from pytest_flux.simtime.patching.c_bindings import CONNECTING, refusing
+            from pytest_flux.clock.patching.c_bindings import CONNECTING, refusing
 
             stack.enter_context(refusing(CONNECTING, "connect as a guest", lambda: login_node.is_blocked(os.environ)))
         yield places
@@ -131,7 +130,7 @@ def open_handle(flux: ModuleType, uri: str) -> object:
     is_real_module = isinstance(getattr(core, "__dict__", {}).get("__file__"), str)
     # A spy in place of the module passes the call on to the real one.
     if not is_real_module and all(each.__module__ != "flux.core.handle" for each in type(handle).__mro__):
-        from pytest_flux.simtime.patching.c_bindings import WrongBindingsError
+        from pytest_flux.clock.patching.c_bindings import WrongBindingsError
 
         raise WrongBindingsError(
             f"sys.modules['flux'] is {flux!r}, not Flux's Python bindings, so a handle would not reach the instance; "

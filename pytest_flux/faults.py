@@ -9,20 +9,20 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.fault_injection.base import Fault, ImpossibleFault
-from pytest_flux.fault_injection.days import Day, check_settings, locate_inputs
-from pytest_flux.fault_injection.injector import Broken, Faults
-from pytest_flux.fault_injection.kinds import KINDS
-from pytest_flux.fault_injection.kinds.instance import disconnect, expire, fill_disk, outage, slow
-from pytest_flux.fault_injection.kinds.jobs import hold, kill, preempt, time_out
-from pytest_flux.fault_injection.kinds.nodes import drain, lose
-from pytest_flux.fault_injection.kinds.queues import refuse, stop_queue
-from pytest_flux.feature_support.copying import copy_containers
+from pytest_flux.clock.clock import Delay
+from pytest_flux.clock.driving.patches import find_time_machine
+from pytest_flux.clock.errors import NothingDue
+from pytest_flux.instance.copying import copy_containers
+from pytest_flux.instance.fault_injection.base import Fault, ImpossibleFault
+from pytest_flux.instance.fault_injection.days import Day, check_settings, locate_inputs
+from pytest_flux.instance.fault_injection.injector import Broken, Faults
+from pytest_flux.instance.fault_injection.kinds import KINDS
+from pytest_flux.instance.fault_injection.kinds.instance import disconnect, expire, fill_disk, outage, slow
+from pytest_flux.instance.fault_injection.kinds.jobs import hold, kill, preempt, time_out
+from pytest_flux.instance.fault_injection.kinds.nodes import drain, lose
+from pytest_flux.instance.fault_injection.kinds.queues import refuse, stop_queue
 from pytest_flux.instance.settings import Settings
 from pytest_flux.instance.standalone import start
-from pytest_flux.simtime.clock import Delay
-from pytest_flux.simtime.driving.patches import find_time_machine
-from pytest_flux.simtime.errors import NothingDue
 
 if TYPE_CHECKING:
     from hypothesis.strategies import SearchStrategy
@@ -106,7 +106,7 @@ def bad_days(
     By default there is no ``disconnect``, ``outage`` or ``expire``, which few tools survive, and no ``fill_disk``,
     which few tools notice. The other keywords are those of ``bad_day``.
     """
-    from pytest_flux.fault_injection.strategies import random_days
+    from pytest_flux.instance.fault_injection.strategies import random_days
 
     check_settings("bad_days", settings)
     given: dict[str, Any] = copy_containers(settings)

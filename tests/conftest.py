@@ -264,7 +264,7 @@ def engine(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> s
 def _system_monotonic_clock() -> Iterator[None]:
     """Take back the lead that follow() gives time.monotonic(): our tests pass its values to our own code."""
     yield
-    patches = sys.modules.get("pytest_flux.simtime.patching.time_patches")
+    patches = sys.modules.get("pytest_flux.clock.patching.time_patches")
     if patches is not None and any(patches.continued.leads.values()):
         patches.continued.__init__()
         patches.restore_clocks()

@@ -19,6 +19,7 @@ import sys
 from contextlib import aclosing, suppress
 from functools import partial
 
+from pytest_flux.client import waiting
 from pytest_flux.client.connection import connect, core_from_environ, default_uri, describe_hang_up, encode_payload
 from pytest_flux.client.core import NODEID_UPSTREAM, Call
 from pytest_flux.client.job_follow import (
@@ -34,7 +35,6 @@ from pytest_flux.client.job_follow import (
     watch_request,
 )
 from pytest_flux.client.jobs import job_id, signal_number, signed_request, submit_again
-from pytest_flux.feature_support import waiting
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT

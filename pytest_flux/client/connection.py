@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import errno
 
+from pytest_flux.client import waiting
 from pytest_flux.client.core import NODEID_UPSTREAM, Call, ClientCore
 from pytest_flux.client.timeouts import optional_seconds
 from pytest_flux.environment import login_node
-from pytest_flux.feature_support import waiting
-from pytest_flux.feature_support.acting_for import acting_for
 from pytest_flux.protocol.containers import deque
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import (
@@ -25,6 +24,7 @@ from pytest_flux.protocol.message import (
     encode_frame,
     encode_json,
 )
+from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, gethostname, socket, socketpair
 from pytest_flux.system.unpatched import os, select, time
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from pytest_flux.client import waiting
 from pytest_flux.environment import login_node
-from pytest_flux.feature_support import waiting
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import os
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import errno
 
-from pytest_flux.feature_support.acting_for import acting_for
 from pytest_flux.protocol.containers import deque
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import (
@@ -28,6 +27,7 @@ from pytest_flux.protocol.message import (
     Message,
     encode_frame,
 )
+from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.unpatched import os
 
 NODEID_UPSTREAM = 0xFFFFFFFE

@@ -8,8 +8,8 @@ import sys
 
 from pytest_flux import _host
 from pytest_flux.environment import child_environment, login_node, python_path, topology
+from pytest_flux.environment.clock_socket import with_clock
 from pytest_flux.environment.login_shell import keep_directories, keep_our_flux, kept_directories
-from pytest_flux.feature_support.clock_socket import with_clock
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.rexec import FLAG_STDOUT

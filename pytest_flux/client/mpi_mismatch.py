@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from pytest_flux.feature_support import open_mpi
 from pytest_flux.findings import Finding
 from pytest_flux.protocol.job_request import command_of
 from pytest_flux.protocol.jobspec import Jobspec, system_attributes
+from pytest_flux.system import open_mpi
 from pytest_flux.system.unpatched import subprocess
 
 _NO_PMIX = Finding(

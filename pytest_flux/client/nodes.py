@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.hints import nearest
+from pytest_flux.client.own_requests import own_requests
 from pytest_flux.client.resources import ResourceStatus, in_queue
-from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.protocol.config_tables import queue_table
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.hostlist import HostSet, decode_host_ranges

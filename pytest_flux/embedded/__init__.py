@@ -1,5 +1,5 @@
 """A replacement for flux-core: a broker, the `flux` command, and the layer below `import flux`.
 
-The three subpackages are separate layers (docs/architecture/layers.rst): the commands use the launcher, which starts
-the broker.
+The reader of dumps (``postmortem``) and the replay of traces (``traces``) are here too, because they run parts of the
+broker. docs/architecture/layers.rst gives the order of the subpackages.
 """

@@ -34,7 +34,7 @@ SSH_COMMANDS = f"{_PACKAGE}/embedded/libexec/ssh"
 CLOCK_COMMANDS = f"{_PACKAGE}/embedded/libexec/clock"
 """The directory with our ``sleep``, ``timeout`` and ``date`` commands."""
 
-STARTUP = f"{_PACKAGE}/simtime/startup"
+STARTUP = f"{_PACKAGE}/clock/startup"
 """The directory with our ``sitecustomize``."""
 
 ORDER = {"PATH": ("stand-in", "ssh", "fake node", "flux", "clock"), "PYTHONPATH": ("startup", "bindings")}

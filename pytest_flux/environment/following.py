@@ -1,6 +1,6 @@
 """The environment in which Python processes join the virtual clock (``clock.follow(processes=True)``).
 
-During the block there is a directory among the scratch files (``simtime/following/board.py``). ``PYTEST_FLUX_FOLLOW``
+During the block there is a directory among the scratch files (``clock/following/board.py``). ``PYTEST_FLUX_FOLLOW``
 names it, and PYTHONPATH has a ``sitecustomize`` that joins there. Brokers add both to a job's environment if the
 directory exists, so it does not matter when or how the job was submitted.
 """

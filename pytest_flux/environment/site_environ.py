@@ -20,7 +20,7 @@ ASCII_ONLY_MARK = ".pytest-flux-ascii-only"
 """An empty file in the rundir that tells the same to the fixture, which runs outside the instance's environment."""
 
 HOSTS_FILE = "PYTEST_FLUX_HOSTS_FILE"
-"""A file with the names of all fake nodes. It turns on ``pedantic/host_names.py``."""
+"""A file with the names of all fake nodes. It turns on ``embedded/pedantic/host_names.py``."""
 
 _MODELLED_HOSTS = "PYTEST_FLUX_MODELLED_HOSTS"
 """``ssh_guard.VARIABLE``. Most instances do not need that module."""

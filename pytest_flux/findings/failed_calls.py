@@ -17,11 +17,11 @@ from contextlib import contextmanager, suppress
 
 from pytest_flux import _host
 from pytest_flux.environment import scratch
-from pytest_flux.feature_support.acting_for import acting_for
-from pytest_flux.feature_support.error_chain import chain_of
-from pytest_flux.feature_support.rejection_log import job_of
+from pytest_flux.findings.error_chain import chain_of
+from pytest_flux.findings.rejection_log import job_of
 from pytest_flux.protocol.json_value import compact_ascii, loads
 from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.signal_errors import is_from_signal_handler
 from pytest_flux.system.unpatched import _thread, fcntl, open, os, time
 

@@ -63,8 +63,8 @@ class Selection(NamedTuple):
 
     def _find_job(self, method: str) -> int:
         """The id of a job that is named as in a fault. A name selects the oldest running job, or else the last."""
-        from pytest_flux.fault_injection.base import IdOfJob, job_selector
-        from pytest_flux.fault_injection.journal import FIRST_ID
+        from pytest_flux.instance.fault_injection.base import IdOfJob, job_selector
+        from pytest_flux.instance.fault_injection.journal import FIRST_ID
 
         wanted = job_selector(method, "job", self.job)
         if isinstance(wanted, IdOfJob) and any(job.id == wanted and job != wanted.job for job in self.jobs()):
@@ -92,7 +92,7 @@ def drain(flux: Flux, selection: Selection, reason: str | None) -> None:
 
 def _mode(flux: Flux, targets: str) -> str | None:
     """Flux refuses to drain a node twice. But the test takes nodes over from a fault, so that they outlast it."""
-    from pytest_flux.fault_injection.base import REASON
+    from pytest_flux.instance.fault_injection.base import REASON
 
     status = read_status(flux)
     if any(each.reason == REASON for each in status.drains.values()):

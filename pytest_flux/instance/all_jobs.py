@@ -7,13 +7,13 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pytest_flux.feature_support import waiting
+from pytest_flux.client import waiting
+from pytest_flux.clock.clock import ClockError, InstanceClock, cause_of_delay
+from pytest_flux.clock.errors import OutlivedError
 from pytest_flux.instance.job import Job, JobTimeout
 from pytest_flux.instance.job_sync import GRACE, begin_cancel, time_left
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import INACTIVE, STATES
-from pytest_flux.simtime.clock import ClockError, InstanceClock, cause_of_delay
-from pytest_flux.simtime.errors import OutlivedError
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:

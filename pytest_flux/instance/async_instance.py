@@ -17,6 +17,9 @@ from pytest_flux.client.hints import Hinting
 from pytest_flux.client.job_follow import JobText, check_event
 from pytest_flux.client.jobs import job_id
 from pytest_flux.client.timeouts import to_seconds
+from pytest_flux.clock import thresholds
+from pytest_flux.clock.errors import ClockError
+from pytest_flux.clock.patching.debuggers import has_paused_since
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import missing_attribute, naming, naming_rank
 from pytest_flux.instance.flux_instance import RESTART_NAMES
@@ -24,9 +27,6 @@ from pytest_flux.instance.history.sources import LostJobs
 from pytest_flux.instance.job import OTHER_NAMES, Job, JobLookupError, JobTimeout, StalledJobTimeout
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
-from pytest_flux.simtime import thresholds
-from pytest_flux.simtime.errors import ClockError
-from pytest_flux.simtime.patching.debuggers import has_paused_since
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:

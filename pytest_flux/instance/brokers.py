@@ -5,10 +5,10 @@ from __future__ import annotations
 import errno
 from typing import TYPE_CHECKING, Any, Protocol, SupportsIndex, overload
 
+from pytest_flux.client import waiting
 from pytest_flux.client.hints import EMBEDDED_MARKER, Hinting
 from pytest_flux.client.jobs import signal_number
 from pytest_flux.client.timeouts import ROUND_TRIP, allows_no_time
-from pytest_flux.feature_support import waiting
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.log import LogText, by_writer
 from pytest_flux.protocol.errors import FluxError

@@ -5,8 +5,8 @@ from __future__ import annotations
 import threading
 from typing import TYPE_CHECKING
 
+from pytest_flux.client import waiting
 from pytest_flux.client.control_connection import connect
-from pytest_flux.feature_support import waiting
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:

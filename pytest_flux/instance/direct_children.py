@@ -10,7 +10,7 @@ from functools import cache, wraps
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakValueDictionary
 
-from pytest_flux.ownership.rule import STARTED_BY
+from pytest_flux.environment.ownership.rule import STARTED_BY
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os, subprocess
 

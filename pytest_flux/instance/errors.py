@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from pytest_flux.client.hints import most_similar
 from pytest_flux.client.kvs import PRIMARY, TREEOBJ, Kvs
 from pytest_flux.client.timeouts import to_seconds
+from pytest_flux.clock.errors import ClockError
 from pytest_flux.findings import Finding
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.escaping import escape, without_colors
 from pytest_flux.protocol.message import NODEID_ANY
-from pytest_flux.simtime.errors import ClockError
 from pytest_flux.system.unpatched import os, subprocess
 
 if TYPE_CHECKING:

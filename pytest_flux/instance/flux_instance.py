@@ -13,12 +13,13 @@ from pytest_flux._moved import MOVED_TO_LIFECYCLE
 from pytest_flux.client.control_connection import connect, find_spared_uri
 from pytest_flux.client.hints import EMBEDDED_MARKER, Hinting, nearest
 from pytest_flux.client.kvs import PRIMARY
+from pytest_flux.client.own_requests import own_requests
 from pytest_flux.client.timeouts import optional_seconds, time_for_response
+from pytest_flux.clock.errors import MovingClock
+from pytest_flux.clock.patching.debuggers import despite_pauses
 from pytest_flux.environment import environ_changes
 from pytest_flux.environment.launcher_variables import without_copied, without_inherited
 from pytest_flux.environment.login_node import SYSTEM_URI
-from pytest_flux.feature_support.acting_for import acting_for
-from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.instance import admin, overlay_status
 from pytest_flux.instance.brokers import BrokerHandle
 from pytest_flux.instance.errors import (
@@ -42,9 +43,8 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hidden_values import Environment
 from pytest_flux.protocol.literals import OverlayStatus
 from pytest_flux.protocol.message import NODEID_ANY
-from pytest_flux.simtime.errors import MovingClock
-from pytest_flux.simtime.patching.debuggers import despite_pauses
 from pytest_flux.system import pipes
+from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.unpatched import os, subprocess
 
 if TYPE_CHECKING:
@@ -59,16 +59,16 @@ if TYPE_CHECKING:
     from pytest_flux.client.kvs import Kvs
     from pytest_flux.client.nodes import Nodes
     from pytest_flux.client.timeouts import Timeout
-    from pytest_flux.fault_injection.injector import Faults
-    from pytest_flux.feature_support.rejection_log import Rejection
+    from pytest_flux.clock.clock import InstanceClock
+    from pytest_flux.clock.driving.stalls import StallWatch
+    from pytest_flux.findings.rejection_log import Rejection
+    from pytest_flux.instance.fault_injection.injector import Faults
     from pytest_flux.instance.other_users.users import OtherUsers
     from pytest_flux.instance.programs.outcome import ProgramKeywords
     from pytest_flux.instance.programs.program import Call, Program
     from pytest_flux.instance.run_keywords import Arguments, RunKeywords
     from pytest_flux.instance.settings import SettingsKeywords
     from pytest_flux.instance.submission import Command, Submission, SubmitKeywords
-    from pytest_flux.simtime.clock import InstanceClock
-    from pytest_flux.simtime.driving.stalls import StallWatch
 
 OVERLAY_STATUS = get_args(OverlayStatus)
 
@@ -489,7 +489,7 @@ class FluxInstance(Hinting):
         except ProgramTimeout:
             raise
         except subprocess.TimeoutExpired as error:
-            from pytest_flux.simtime.following.current import current
+            from pytest_flux.clock.following.current import current
 
             late = ProgramTimeout(error.cmd, error.timeout, error.stdout, error.stderr)
             late.is_virtual = current() is not None
@@ -507,8 +507,8 @@ class FluxInstance(Hinting):
         return done
 
     def _run_program(self, argv: Sequence[str] | str, options: dict[str, Any]) -> subprocess.CompletedProcess[str]:
+        from pytest_flux.clock.following.current import current
         from pytest_flux.instance.program_tree import ending_descendants, run_unless_stalled
-        from pytest_flux.simtime.following.current import current
 
         if options["timeout"] is not None and current() is None:
             options["timeout"] = min(options["timeout"], _LONGEST_RUN)
@@ -526,7 +526,7 @@ class FluxInstance(Hinting):
         has_clock = self.settings.clock is not None or "clock.mode" in self.settings.attrs
         if not has_clock or not self.lifecycle.is_running:
             return None
-        from pytest_flux.simtime.driving.stalls import StallWatch
+        from pytest_flux.clock.driving.stalls import StallWatch
 
         return None if self.clock._driver() else StallWatch(self.uri, self.settings.timeout)
 
@@ -578,7 +578,7 @@ class FluxInstance(Hinting):
     @property
     def clock(self) -> InstanceClock:
         """The virtual clock. Requires ``clock="manual"`` or ``clock="auto"``."""
-        from pytest_flux.simtime.clock import ClockError, InstanceClock
+        from pytest_flux.clock.clock import ClockError, InstanceClock
 
         if self.settings.clock is None and "clock.mode" not in self.client.lsattr():
             text = 'pass clock="manual", as in @pytest.mark.flux(clock="manual")'
@@ -589,7 +589,7 @@ class FluxInstance(Hinting):
     def faults(self) -> Faults:
         """The fault injector, as in ``flux_instance.faults.add(drain(rank=2, at="3m"))``."""
         if self.lifecycle.use.faults is None:
-            from pytest_flux.fault_injection.injector import Faults
+            from pytest_flux.instance.fault_injection.injector import Faults
 
             self.lifecycle.use.faults = Faults(self.owner)
         return self.lifecycle.use.faults
@@ -676,8 +676,8 @@ class FluxInstance(Hinting):
         jobs take no real time.
         """
         from pytest_flux.client.jobspec import MOCK_COMMAND, set_mock
+        from pytest_flux.clock.clock import seconds_of
         from pytest_flux.instance.submission import Submission
-        from pytest_flux.simtime.clock import seconds_of
 
         submission = Submission(MOCK_COMMAND, how, resolve_cwd=self._resolve_cwd)
         set_mock(submission.jobspec, seconds_of(runtime), status=status, exception=exception)

@@ -9,12 +9,14 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, Protocol, SupportsIndex, TypeVar, overload
 
 from pytest_flux import _host
+from pytest_flux.client import waiting
 from pytest_flux.client.handle import own_time
 from pytest_flux.client.job_follow import JobText
+from pytest_flux.client.own_requests import own_requests
 from pytest_flux.client.story import ClockDetail, clock_state, tell
 from pytest_flux.client.timeouts import to_seconds
-from pytest_flux.feature_support import waiting
-from pytest_flux.feature_support.own_requests import own_requests
+from pytest_flux.clock.errors import MOVE_THE_CLOCK, ClockError
+from pytest_flux.clock.patching.debuggers import despite_pauses
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import named
 from pytest_flux.instance.history.details import JobDetails
@@ -22,8 +24,6 @@ from pytest_flux.instance.history.sources import JobSource, LostJobs, NestedJobs
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.escaping import escape
-from pytest_flux.simtime.errors import MOVE_THE_CLOCK, ClockError
-from pytest_flux.simtime.patching.debuggers import despite_pauses
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
@@ -32,11 +32,11 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.client.job_follow import JobOutput, JobResult
     from pytest_flux.client.timeouts import Timeout
+    from pytest_flux.clock.driving.stalls import StallWatch
     from pytest_flux.instance.broker_run import BrokerRun
     from pytest_flux.instance.history.epochs import Epoch
     from pytest_flux.instance.history.summary import Summary
     from pytest_flux.protocol.literals import AwaitedState, JobState, JobStatus
-    from pytest_flux.simtime.driving.stalls import StallWatch
 
 
 _T = TypeVar("_T")

@@ -8,10 +8,11 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.client import waiting
 from pytest_flux.client.handle import own_time
 from pytest_flux.environment import scratch
 from pytest_flux.environment.site_environ import ASCII_ONLY_MARK
-from pytest_flux.feature_support import rejection_log, waiting
+from pytest_flux.findings import rejection_log
 from pytest_flux.instance.history import own_jobs
 from pytest_flux.instance.history.own_jobs import OwnJobs, Submitter
 from pytest_flux.instance.history.purged import PurgedFile, PurgedRoots

@@ -14,12 +14,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.client import waiting
 from pytest_flux.client.job_archive import record_of
 from pytest_flux.client.job_follow import EXEC
 from pytest_flux.client.jobs import signal_number
+from pytest_flux.client.own_requests import own_requests
 from pytest_flux.client.pending_reason import head_of_queue, must_wait
-from pytest_flux.feature_support import waiting
-from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import STATES, with_names
 from pytest_flux.system.unpatched import time

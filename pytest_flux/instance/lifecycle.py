@@ -23,9 +23,10 @@ from typing import TYPE_CHECKING
 from pytest_flux import _host, findings
 from pytest_flux._moved import MOVED_FROM_LIFECYCLE, keep_names
 from pytest_flux.client.timeouts import to_seconds
+from pytest_flux.environment import stand_in_list
 from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
-from pytest_flux.feature_support import stand_in_list
+from pytest_flux.environment.ownership.rule import STARTED_BY
 from pytest_flux.findings.log import FindingLog
 from pytest_flux.instance import restart, started_by
 from pytest_flux.instance.broker_run import BrokerRun
@@ -41,14 +42,13 @@ from pytest_flux.instance.settings import Settings
 from pytest_flux.instance.use import Use
 from pytest_flux.launcher.saved_state import is_restart
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.ownership.rule import STARTED_BY
 from pytest_flux.protocol.fluid import write_ascii
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.client.timeouts import Timeout
-    from pytest_flux.fault_injection.journal import Selection
+    from pytest_flux.instance.fault_injection.journal import Selection
     from pytest_flux.instance.run_command import RunCommand
 
 # The time, in seconds, within which a broker must exit after SIGKILL.

@@ -12,7 +12,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from pytest_flux.ownership import process
+from pytest_flux.environment.ownership import process
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system import process_table
 from pytest_flux.system.directories import is_local

@@ -19,17 +19,17 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakKeyDictionary
 
 from pytest_flux.client.connection import SYSTEM_URI
+from pytest_flux.clock.patching.replacements import Replacements
 from pytest_flux.environment import dead_uri
 from pytest_flux.environment.child_environment import SHELL_RC_PATH, entries
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.environment.site_environ import HOSTS_FILE
-from pytest_flux.feature_support.stand_in_list import SHELL_RC
+from pytest_flux.environment.stand_in_list import SHELL_RC
 from pytest_flux.findings import Finding, report
-from pytest_flux.simtime.patching.replacements import Replacements
 from pytest_flux.system.unpatched import _thread, os
 
 if TYPE_CHECKING:
-    from pytest_flux.simtime.patching.replacements import Place
+    from pytest_flux.clock.patching.replacements import Place
 
 _LAUNCHER = "multiprocessing.popen_forkserver"
 
@@ -40,7 +40,7 @@ for name in removed:
     os.environ.pop(name, None)
 os.environ.update(environ)
 if {HOSTS_FILE!r} in environ:
-    from pytest_flux.pedantic import host_names
+    from pytest_flux.embedded.pedantic import host_names
     host_names.install()
 """
 

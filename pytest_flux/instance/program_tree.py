@@ -11,12 +11,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from typing import Any
 
+from pytest_flux.clock.driving.stalls import StallWatch
 from pytest_flux.environment.login_node import instance_uri
+from pytest_flux.environment.ownership.process import Process, kill_each, with_descendants
+from pytest_flux.environment.ownership.rule import BESIDE, Owner
 from pytest_flux.instance.errors import ProgramStalled
 from pytest_flux.instance.started_by import end_and_report, kill_reason, report_programs
-from pytest_flux.ownership.process import Process, kill_each, with_descendants
-from pytest_flux.ownership.rule import BESIDE, Owner
-from pytest_flux.simtime.driving.stalls import StallWatch
 from pytest_flux.system import pipes
 from pytest_flux.system.unpatched import os, subprocess
 

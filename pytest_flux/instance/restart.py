@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pytest_flux.feature_support import waiting
-from pytest_flux.feature_support.own_requests import own_requests
+from pytest_flux.client import waiting
+from pytest_flux.client.own_requests import own_requests
 from pytest_flux.launcher.broker_options import all_attributes
 from pytest_flux.launcher.scheduler import HOLD_REASON
 from pytest_flux.system.unpatched import time
@@ -38,8 +38,8 @@ def prepare_saving(run: BrokerRun, actions: Iterable[Callable[[], None]]) -> Non
 
 def settle(run: BrokerRun, *, keeps_faults: bool) -> None:
     """Make a restarted instance ready for the test. ``keeps_faults`` says that its own faults continue."""
-    from pytest_flux.fault_injection.kinds.queues import read_queues
-    from pytest_flux.fault_injection.saved_effects import undo_earlier_faults
+    from pytest_flux.instance.fault_injection.kinds.queues import read_queues
+    from pytest_flux.instance.fault_injection.saved_effects import undo_earlier_faults
 
     assert run.preparation is not None
     # Some personalities have no job manager.

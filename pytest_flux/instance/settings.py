@@ -11,14 +11,20 @@ from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
 from pytest_flux.client.hints import nearest
-from pytest_flux.feature_support.copying import copy_containers
+from pytest_flux.instance.copying import copy_containers
+from pytest_flux.instance.setting_table.conflicts import Conflict, find_conflicts
+from pytest_flux.instance.setting_table.generated import (
+    FixtureKeywords,
+    MarkerKeywords,
+    Path,
+    SettingsFields,
+    SettingsKeywords,
+)
+from pytest_flux.instance.setting_table.kinds import split_words
+from pytest_flux.instance.setting_table.table import KEYWORDS, OF_INSTANCE, OF_TEST, OPTIONS
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, hostnames
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.schedulers import FLUXION_MODULES
-from pytest_flux.settings.conflicts import Conflict, find_conflicts
-from pytest_flux.settings.generated import FixtureKeywords, MarkerKeywords, Path, SettingsFields, SettingsKeywords
-from pytest_flux.settings.kinds import split_words
-from pytest_flux.settings.table import KEYWORDS, OF_INSTANCE, OF_TEST, OPTIONS
 from pytest_flux.system.unpatched import os
 
 __all__ = ["FixtureKeywords", "MarkerKeywords", "Path", "Settings", "SettingsError", "SettingsKeywords"]

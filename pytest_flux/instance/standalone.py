@@ -5,13 +5,14 @@ from __future__ import annotations
 import atexit
 from typing import TYPE_CHECKING
 
-from pytest_flux import _host, pedantic
+from pytest_flux import _host
+from pytest_flux.clock import reports
+from pytest_flux.embedded import pedantic
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.instance.settings import Settings, update, with_size
 from pytest_flux.launcher import forkserver
-from pytest_flux.simtime import reports
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:

@@ -12,11 +12,11 @@ from typing import IO, Any
 from weakref import WeakKeyDictionary
 
 from pytest_flux.environment import following
+from pytest_flux.environment.ownership.of_instance import find_programs
+from pytest_flux.environment.ownership.process import Process, end_all, identify
+from pytest_flux.environment.ownership.rule import BESIDE, INSIDE, STARTED_BY, Owner
 from pytest_flux.findings import Finding, report
 from pytest_flux.instance import direct_children
-from pytest_flux.ownership.of_instance import find_programs
-from pytest_flux.ownership.process import Process, end_all, identify
-from pytest_flux.ownership.rule import BESIDE, INSIDE, STARTED_BY, Owner
 from pytest_flux.protocol.job_request import counted
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os, subprocess, time
@@ -95,7 +95,7 @@ def report_daemons(rundir: str) -> None:
     """Report the daemons of ``follow(processes=True)`` that an instance kills when it stops."""
     directory = following.directory_of(f"{rundir}/clock")
     if os.path.exists(following.job_list(directory)):
-        from pytest_flux.simtime.inspection.orphans import find_daemons
+        from pytest_flux.clock.inspection.orphans import find_daemons
 
         report_programs(find_daemons(directory), kill_reason("together with its instance"))
 
@@ -109,7 +109,7 @@ def end_and_report(find: Callable[[], dict[Process, str]], reason: Finding, grac
 
 def report_programs(processes: Collection[Process], reason: Finding) -> None:
     """Report ``reason`` for each tree among ``processes``. Call this first: a dead process has no command."""
-    from pytest_flux.simtime.inspection.descriptions import name_process
+    from pytest_flux.clock.inspection.descriptions import name_process
 
     ancestors = {each.pid: process_table.ancestors_of(each.pid) for each in processes if each.is_running()}
     for pid, own in ancestors.items():

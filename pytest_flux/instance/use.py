@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 from pytest_flux.instance.programs.listing import Listing
 
 if TYPE_CHECKING:
-    from pytest_flux.fault_injection.injector import Faults, History
-    from pytest_flux.fault_injection.owners import Owners
-    from pytest_flux.fault_injection.plan import Plan
+    from pytest_flux.instance.fault_injection.injector import Faults, History
+    from pytest_flux.instance.fault_injection.owners import Owners
+    from pytest_flux.instance.fault_injection.plan import Plan
     from pytest_flux.instance.programs.program import Program
 
 

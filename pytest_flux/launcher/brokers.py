@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from functools import partial
 
+from pytest_flux.embedded.reactor.listener import listen
+from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, copy_notice, with_conf_file
 from pytest_flux.launcher.descendants import signal_descendants
 from pytest_flux.launcher.engine import Engine
@@ -14,12 +16,10 @@ from pytest_flux.launcher.rundir import Rundir
 from pytest_flux.launcher.spawn import Launch, Spawner
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.statedir import StatedirWatch
-from pytest_flux.launcher.stderr import report, write_error
 from pytest_flux.launcher.stopping import ExitReaper, Stopping
 from pytest_flux.launcher.witness import Witness
-from pytest_flux.reactor.listener import listen
-from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.sockets import socket, socketpair
+from pytest_flux.system.stderr import report, write_error
 from pytest_flux.system.unpatched import os, signal
 
 TYPE_CHECKING = False

@@ -140,7 +140,7 @@ def broker_environ(
         # embedded/libexec/flux-broker is a script, which must find the Python that has this package.
         environ["PYTEST_FLUX_PYTHON"] = sys.executable
         if spec.pedantic:
-            from pytest_flux import pedantic
+            from pytest_flux.embedded import pedantic
 
             environ[pedantic.VARIABLE] = "1"
     elif "PYTHONPATH" in environ:
@@ -213,7 +213,7 @@ def announcement(spec: LaunchSpec, argv: list[str], rank: int | None) -> str:
     if spec.config_path is not None and (spec.sysconfig or _recovers_system(spec)):
         lines = f"flux-start: Warning: overriding recovery/--sysconfig path with {spec.config_path}\n"
     if spec.notes and not rank:
-        from pytest_flux.pedantic import PREFIX
+        from pytest_flux.embedded.pedantic import PREFIX
 
         lines += "".join(f"{PREFIX}cluster: {note}\n" for note in spec.notes)
     if not rank:

@@ -124,7 +124,7 @@ def saved_resources(sources: Sources) -> ResourceSet:
     """The resources in the saved state; empty if there are none."""
     path = sources.state
     if os.path.exists(path) and not _is_stream(path):
-        from pytest_flux.postmortem.dump import open_dump
+        from pytest_flux.embedded.postmortem import open_dump
 
         with contextlib.suppress(OSError, ValueError), open_dump(path) as dump:
             return ResourceSet.decode(dump.kvs.get_json("resource.R"))

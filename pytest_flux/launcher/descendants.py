@@ -4,7 +4,7 @@ A process that daemonizes leaves its group, its session and its parent, but not 
 becomes the child of its nearest ancestor that is a *subreaper* (prctl(2), Linux).
 
 Programs that a test runs outside of the instance are not its descendants, and neither are daemons on systems without
-subreapers (macOS, gVisor). ``ownership/of_instance.py`` finds those.
+subreapers (macOS, gVisor). ``environment/ownership/of_instance.py`` finds those.
 """
 
 from __future__ import annotations
@@ -79,16 +79,16 @@ def kill_job_shells() -> None:
 
 def kill_marked(*rundirs: str) -> None:
     """Kill the processes of the instances in ``rundirs``, and any that they still fork."""
-    from pytest_flux.ownership.of_instance import find_processes
-    from pytest_flux.ownership.process import end_all
+    from pytest_flux.environment.ownership.of_instance import find_processes
+    from pytest_flux.environment.ownership.process import end_all
 
     end_all(lambda: find_processes(rundirs))
 
 
 def end_orphans(rundir: str, grace: float) -> None:
     """As :func:`end_descendants`, but for orphans whose parent is process 1, because we are not a subreaper."""
-    from pytest_flux.ownership.of_instance import find_processes
-    from pytest_flux.ownership.process import end_all
+    from pytest_flux.environment.ownership.of_instance import find_processes
+    from pytest_flux.environment.ownership.process import end_all
     from pytest_flux.system.process_table import parent_of
 
     end_all(lambda: [process for process in find_processes([rundir]) if parent_of(process.pid) == 1], grace)
@@ -96,8 +96,8 @@ def end_orphans(rundir: str, grace: float) -> None:
 
 def kill_jobs(rundir: str) -> None:
     """Kill the processes of the instance's jobs. They may fork in the meantime, so call this repeatedly."""
-    from pytest_flux.ownership.of_instance import find_jobs
-    from pytest_flux.ownership.process import kill_each
+    from pytest_flux.environment.ownership.of_instance import find_jobs
+    from pytest_flux.environment.ownership.process import kill_each
 
     for _ in range(_JOB_ROUNDS):
         if not (found := find_jobs(rundir)):

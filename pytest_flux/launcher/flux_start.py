@@ -21,10 +21,10 @@ if __name__ == "__main__" or os.path.basename(sys.argv[0]) == "flux-start":
 from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, copy_notice, with_conf_file
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, Engine, find_engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, validate
-from pytest_flux.launcher.stderr import report, write_error
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 from pytest_flux.system.directories import SYSTEM_STATEDIR
 from pytest_flux.system.program_exit import end_by_signal, end_program
+from pytest_flux.system.stderr import report, write_error
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -483,7 +483,7 @@ def _command(options: Options) -> tuple[str, ...]:
     if os.path.isdir(path) or not os.access(os.path.dirname(path), os.W_OK):
         what = "is a directory" if os.path.isdir(path) else f"cannot write into {os.path.dirname(path)}"
         raise LaunchError(f"--report={options.get('report')}: {what}: expected a file in an existing directory")
-    from pytest_flux.report import page
+    from pytest_flux.client.report import page
 
     if page.is_other_file(path):
         raise LaunchError(f"--report={options.get('report')}: {page.NOT_A_REPORT}")

@@ -325,8 +325,8 @@ def _watch(descriptor: int, guardian: str) -> select.poll:
 
 def _end_sessions() -> None:
     """Kill the fronts of all sessions, and the programs of tests. The supervisors then kill everything else."""
-    from pytest_flux.ownership.of_instance import find_programs
-    from pytest_flux.ownership.process import end_all
+    from pytest_flux.environment.ownership.of_instance import find_programs
+    from pytest_flux.environment.ownership.process import end_all
 
     signal_each(list(_sessions), signal.SIGKILL)
     end_all(lambda: find_programs(_rundirs, f"{os.getppid()}-"))
@@ -385,7 +385,7 @@ def _run(
 def _run_session(spec: LaunchSpec, lifeline: int | None, status: int) -> int:
     from pytest_flux.launcher.engine import find_engine
     from pytest_flux.launcher.session import run_session
-    from pytest_flux.launcher.stderr import report
+    from pytest_flux.system.stderr import report
 
     try:
         validate(spec)

@@ -13,9 +13,9 @@ import shlex
 from pytest_flux._version import __version__
 from pytest_flux.client.connection import default_uri
 from pytest_flux.client.control_connection import connect
-from pytest_flux.launcher.foreground import run_in_foreground
-from pytest_flux.launcher.stderr import report
-from pytest_flux.report import collect, page
+from pytest_flux.client.report import collect, page
+from pytest_flux.embedded.foreground import run_in_foreground
+from pytest_flux.system.stderr import report
 from pytest_flux.system.unpatched import time
 
 TYPE_CHECKING = False

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from pytest_flux.reactor.clock import Timer
-from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.embedded.reactor.clock import Timer
+from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False

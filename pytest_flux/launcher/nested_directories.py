@@ -9,11 +9,11 @@ Nested embedded brokers need none of this: see ``environment/temporary_rundir.py
 
 from __future__ import annotations
 
+from pytest_flux.embedded.reactor.reactor import Reactor
+from pytest_flux.environment.ownership.rule import variable_of
 from pytest_flux.launcher.query import BrokerQuery
 from pytest_flux.launcher.rundir import Rundir
 from pytest_flux.launcher.statedir import GENERATED_NAME, temporary_statedir
-from pytest_flux.ownership.rule import variable_of
-from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
 

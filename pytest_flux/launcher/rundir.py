@@ -17,9 +17,9 @@ from pytest_flux.environment.temporary_rundir import (
 )
 from pytest_flux.launcher import leftovers
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
-from pytest_flux.launcher.stderr import report
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.directories import make_directory, remove_tree
+from pytest_flux.system.stderr import report
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False
@@ -130,7 +130,7 @@ class Rundir(NamedTuple):
 
     def _has_server(self, descriptor: int, sockets: Iterable[str]) -> bool:
         """Look for an instance that holds no lock: one in a temporary directory, a single broker or `flux start`."""
-        from pytest_flux.reactor.listener import BROKER_EXIT, stays_served
+        from pytest_flux.embedded.reactor.listener import BROKER_EXIT, stays_served
 
         directory = self.path if len(os.fsencode(self.path)) <= MAX_RUNDIR else f"/proc/self/fd/{descriptor}"
         if stays_served(f"{directory}/start", _LAUNCHER_EXIT):

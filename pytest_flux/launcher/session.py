@@ -23,12 +23,12 @@ from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
 from pytest_flux.launcher.signal_pipe import Debounce, Links
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec
-from pytest_flux.launcher.stderr import report
 from pytest_flux.launcher.sweeper import Sweeper
 from pytest_flux.launcher.terminal import Terminal, TerminalInterrupt
 from pytest_flux.system.current_process import keep_to_ourselves, open_standard_descriptors
 from pytest_flux.system.optional_features import become_subreaper, wait_for_signal
 from pytest_flux.system.program_exit import exit_after, flush_output
+from pytest_flux.system.stderr import report
 from pytest_flux.system.unpatched import open, os, signal
 
 # The first signal shuts the instance down, and the second kills it. With the third one, the front kills the

@@ -13,8 +13,8 @@ from __future__ import annotations
 import stat
 from collections.abc import Callable
 
+from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.launcher.rundir import Rundir
-from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.directories import is_local
 from pytest_flux.system.unpatched import os, time
 

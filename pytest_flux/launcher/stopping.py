@@ -6,12 +6,12 @@ import math
 from collections.abc import Callable, Collection
 from functools import partial
 
+from pytest_flux.embedded.reactor.clock import Timer
+from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.launcher.descendants import kill_job_shells, kill_jobs
 from pytest_flux.launcher.leader_signal import LeaderSignal
 from pytest_flux.launcher.signal_pipe import COPY_INTERVAL
-from pytest_flux.launcher.stderr import report
-from pytest_flux.reactor.clock import Timer
-from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.system.stderr import report
 from pytest_flux.system.unpatched import os, signal
 
 TYPE_CHECKING = False

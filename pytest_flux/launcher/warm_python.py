@@ -67,7 +67,7 @@ def compile_commands() -> None:
     import compileall
 
     if not sys.dont_write_bytecode and os.access(f"{_PACKAGE}/__pycache__", os.W_OK):
-        for folder in ("embedded/commands", "client", "feature_support", "environment", "system", "protocol"):
+        for folder in ("embedded/commands", "client", "environment", "system", "protocol"):
             compileall.compile_dir(f"{_PACKAGE}/{folder}", quiet=2)
 
 

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from pytest_flux.instance.setting_table.table import SCOPES
 from pytest_flux.plugin.reports import wrong_forms
 from pytest_flux.plugin.session.tracebacks import is_plain
-from pytest_flux.settings.table import SCOPES
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack

@@ -8,13 +8,13 @@ from functools import partial
 
 import pytest
 
+from pytest_flux.instance.setting_table.row import Setting
+from pytest_flux.instance.setting_table.table import OF_INSTANCE, OPTIONS, SCOPES, WHICH_TESTS
 from pytest_flux.plugin.hooks import *
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings.given_settings import assignments, shape_of, show
 from pytest_flux.plugin.settings.interface import FAULTS_MARKER, MARKER, add_options, is_any_given, is_given
 from pytest_flux.plugin.settings.options import convert, early_value, origin, path_of, value_of
-from pytest_flux.settings.row import Setting
-from pytest_flux.settings.table import OF_INSTANCE, OPTIONS, SCOPES, WHICH_TESTS
 
 _SINGLE = [each for each in OPTIONS.values() if each.has_ini and not each.kind.is_repeatable]
 _TABLES = {"attr": OPTIONS["attrs"], "conf": OPTIONS["conf"]}

@@ -52,7 +52,7 @@ class SessionHost(_host.Host):
 
     def _is_pedantic(self) -> bool:
         """Whether all instances that may have reported a finding are pedantic, including one that is stopping."""
-        from pytest_flux import pedantic
+        from pytest_flux.embedded import pedantic
         from pytest_flux.instance import standalone
         from pytest_flux.plugin.instances import users
 

@@ -1,6 +1,6 @@
 """The whole plugin on a platform that cannot run Flux, such as Windows: Flux tests skip, and all others run.
 
-``pytest_flux/unsupported/`` replaces the names that do not need pytest.
+``pytest_flux/system/unsupported/`` replaces the names that do not need pytest.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ import pytest
 
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.settings import interface
-from pytest_flux.unsupported import REASON
-from pytest_flux.unsupported.placeholders import IN_TEST, skip
+from pytest_flux.system.unsupported import REASON
+from pytest_flux.system.unsupported.placeholders import IN_TEST, skip
 
 
 def replace_plugin(namespace: dict[str, Any]) -> None:

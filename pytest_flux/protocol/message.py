@@ -36,7 +36,7 @@ FLAG_UPSTREAM = 0x10
 FLAG_PRIVATE = 0x20
 FLAG_STREAMING = 0x40
 FLAG_USER1 = 0x80
-# A request of pytest-flux itself: see feature_support/own_requests.py. flux-core ignores this flag in requests.
+# A request of pytest-flux itself: see client/own_requests.py. flux-core ignores this flag in requests.
 FLAG_OWN = FLAG_USER1
 
 USERID_UNKNOWN = 0xFFFFFFFF

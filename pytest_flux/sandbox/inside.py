@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 
 from pytest_flux.environment.login_shell import kept_directories
-from pytest_flux.feature_support.stand_in import BY_PATH_SUFFIX
-from pytest_flux.feature_support.stand_in_links import find_executable
+from pytest_flux.environment.stand_in import BY_PATH_SUFFIX
+from pytest_flux.environment.stand_in_links import find_executable
 from pytest_flux.sandbox import is_inside
 from pytest_flux.system.unpatched import open, os
 

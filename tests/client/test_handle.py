@@ -16,9 +16,9 @@ from pytest_flux.client import Flux
 from pytest_flux.client.aio import AsyncFlux
 from pytest_flux.client.connection import relay
 from pytest_flux.client.core import NODEID_UPSTREAM
+from pytest_flux.embedded.reactor.usock import Connection
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import FLAG_UPSTREAM, ROLE_NONE, Message
-from pytest_flux.reactor.usock import Connection
 from tests.client.scripted_broker import ScriptedBroker, open_broker
 
 WAIT = 10.0
@@ -323,7 +323,7 @@ def test_a_broker_that_is_just_starting(monkeypatch: pytest.MonkeyPatch) -> None
             if len(delays) == 3:
                 os.rename(hidden, f"{broker.directory}/local")
 
-        monkeypatch.setattr("pytest_flux.feature_support.waiting.sleep", appear_on_third_try)
+        monkeypatch.setattr("pytest_flux.client.waiting.sleep", appear_on_third_try)
         with Flux(broker.uri) as flux:
             assert flux.size == 4
     assert delays == [0.016, 0.032, 0.064]

@@ -3,7 +3,7 @@
 import pytest
 
 from pytest_flux.client.process_uri import starts_instance
-from tests.postmortem.instances import shell
+from tests.embedded.postmortem.instances import shell
 
 
 @pytest.mark.parametrize(

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
+from pytest_flux.instance.setting_table import path_kinds
+from pytest_flux.instance.setting_table.table import OF_INSTANCE, OPTIONS
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.plugin.settings import given_settings, options
-from pytest_flux.settings import path_kinds
-from pytest_flux.settings.table import OF_INSTANCE, OPTIONS
 from tests.contract import calls
 from tests.contract.world import World
 

@@ -33,7 +33,7 @@ class Tree:
         self.root = root
         package = root / "pytest_flux"
         (package / "embedded" / "commands").mkdir(parents=True)
-        for name in ("environment", "feature_support", "protocol", "reactor", "system"):
+        for name in ("environment", "protocol", "system"):
             shutil.copytree(PACKAGE / name, package / name, ignore=shutil.ignore_patterns("__pycache__"))
         shutil.copy(PACKAGE / "embedded" / "flux_script.py", package / "embedded")
         shutil.copy(PACKAGE / "_moved.py", package)

@@ -16,8 +16,8 @@ import pytest
 import pytest_flux
 from pytest_flux.client import connection
 from pytest_flux.embedded.broker.core.config import parse_toml
-from pytest_flux.pedantic import host_names
-from tests.pedantic.printed import find_reports
+from pytest_flux.embedded.pedantic import host_names
+from tests.embedded.pedantic.printed import find_reports
 
 NODES = """
 [resource]

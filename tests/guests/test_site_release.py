@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import pytest_flux
-from tests.pedantic.printed import find_reports
+from tests.embedded.pedantic.printed import find_reports
 
 CAPTURE = """commands:\t\t0.88.0
 build-options:\t\t+ascii-only+systemd+hwloc==2.8.0

@@ -8,7 +8,7 @@ import pytest
 import pytest_flux
 from pytest_flux.launcher.cluster import cluster_config, with_cluster
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
-from tests.pedantic.printed import find_reports
+from tests.embedded.pedantic.printed import find_reports
 
 BANK = {"bank": "lab", "default_bank": "lab", "max_running_jobs": 5, "max_active_jobs": 7, "queues": ""}
 

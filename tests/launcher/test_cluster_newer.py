@@ -12,8 +12,8 @@ from pytest_flux.embedded.broker.resource.config import decode_config
 from pytest_flux.instance.other_users.load import read_policy
 from pytest_flux.launcher.cluster import cluster_config, with_cluster
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.plugin.features.verify.site import ask_site
 from pytest_flux.protocol.resource_set import ResourceSet
-from pytest_flux.verify.site import ask_site
 
 NEWER = 'pytest-flux.flux-version = "0.89.0"'
 NODES = 'resource.config = [{hosts = "n[0-3]", cores = "0"}]'

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.report.pages import data_of
+from tests.client.report.pages import data_of
 
 
 def flux_start(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:

@@ -3,7 +3,7 @@
 import pytest
 
 import pytest_flux
-from tests.postmortem.instances import shell
+from tests.embedded.postmortem.instances import shell
 
 
 @pytest.mark.parametrize("option", ["--wait-event=start", "--urgency=0"])

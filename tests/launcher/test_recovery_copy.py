@@ -7,9 +7,9 @@ import subprocess
 import pytest
 
 import pytest_flux
+from tests.embedded.postmortem.small_disk import disk, on_small_disk
 from tests.integration import FLUX_START
 from tests.launcher.sessions import DEADLINE
-from tests.postmortem.small_disk import disk, on_small_disk
 
 __all__ = ["disk"]
 

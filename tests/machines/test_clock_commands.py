@@ -7,8 +7,8 @@ import time
 
 import pytest
 
-from pytest_flux.simtime.commands import date
-from pytest_flux.simtime.commands.common import parse_duration
+from pytest_flux.clock.commands import date
+from pytest_flux.clock.commands.common import parse_duration
 
 SPRING, AUTUMN = 1901149200, 1919293200
 """The moments at which Europe changes its clocks in 2030."""

@@ -22,8 +22,8 @@ from pytest_flux.embedded.broker.resource.config import decode_config
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58plain, kvs_key
+from tests.embedded.postmortem.instances import shell
 from tests.parity.differences import DIFFERENCES, differs
-from tests.postmortem.instances import shell
 
 DEADLINE = 60.0
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.postmortem.small_disk import disk, on_small_disk
+from tests.embedded.postmortem.small_disk import disk, on_small_disk
 
 __all__ = ["disk"]
 

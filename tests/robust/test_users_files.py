@@ -5,8 +5,8 @@ import subprocess
 
 import pytest
 
+from pytest_flux.client.report import page
 from pytest_flux.launcher.statedir import remove_untold_statedir
-from pytest_flux.report import page
 
 
 def test_a_report_replaces_no_link_or_pipe(tmp_path):

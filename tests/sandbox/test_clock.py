@@ -5,8 +5,8 @@ import dataclasses
 import pytest
 
 import pytest_flux
+from pytest_flux.clock.errors import ClockError
 from pytest_flux.faults import NothingDue
-from pytest_flux.simtime.errors import ClockError
 from tests.plugin.examples import EXAMPLE
 
 pytestmark = pytest.mark.needs("bubblewrap")

@@ -1,7 +1,7 @@
 """A database that replaces an earlier one must be usable."""
 
 from pytest_flux.storage.dump_archive import unpack
-from tests.postmortem.damage import archive_of
+from tests.embedded.postmortem.damage import archive_of
 
 
 def test_a_restored_database_is_writable(tmp_path):

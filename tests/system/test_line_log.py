@@ -7,7 +7,7 @@ from tests.system.small_disk import run_on_small_disk
 
 FULL_DISK = """
 import os
-from pytest_flux.feature_support import rejection_log
+from pytest_flux.findings import rejection_log
 from pytest_flux.findings import Finding, log
 
 def report(text):
@@ -34,7 +34,7 @@ assert os.listdir("disk") == ["spools"]
 
 NO_INODES = """
 import os
-from pytest_flux.feature_support import rejection_log
+from pytest_flux.findings import rejection_log
 from pytest_flux.findings import Finding, log
 
 os.mkdir("disk/spools")

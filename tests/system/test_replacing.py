@@ -4,10 +4,10 @@ import os
 
 import pytest
 
-from pytest_flux.report import page
+from pytest_flux.client.report import page
 from pytest_flux.storage.dump_archive import create, unpack
 from pytest_flux.system.replacing import replacing
-from tests.postmortem.damage import archive_of
+from tests.embedded.postmortem.damage import archive_of
 
 
 def write_dump(path):

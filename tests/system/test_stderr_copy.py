@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from pytest_flux.feature_support.stderr_copy import StderrCopy
+from pytest_flux.embedded.stderr_copy import StderrCopy
 
 OLD = "earlier\n" * 100_000
 

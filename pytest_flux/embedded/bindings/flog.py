@@ -5,12 +5,12 @@ from __future__ import annotations
 import sys
 from typing import Any
 
+from pytest_flux.client.waiting import followed_time
 from pytest_flux.embedded.bindings.ffi import NULL, chars, ffi, text
 from pytest_flux.embedded.bindings.handle import Handle, send
 from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.message import request
 from pytest_flux.embedded.bindings.rpc import get_attribute
-from pytest_flux.feature_support.waiting import followed_time
 from pytest_flux.protocol.stdlog import LogEntry, encode_entry, format_timestamp, severity_name, split_text
 from pytest_flux.system.unpatched import os
 

@@ -7,6 +7,7 @@ import sys
 from fnmatch import fnmatchcase
 from typing import Any
 
+from pytest_flux.client.waiting import followed_time
 from pytest_flux.embedded.bindings.constants import (
     FLUX_O_CLONE,
     FLUX_O_MATCHDEBUG,
@@ -24,7 +25,6 @@ from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.reactor import Reactor
 from pytest_flux.embedded.bindings.trace import describe
 from pytest_flux.embedded.bindings.wire import Wire
-from pytest_flux.feature_support.waiting import followed_time
 from pytest_flux.protocol.message import Message
 
 OPEN_FLAGS = 127

@@ -8,6 +8,7 @@ import math
 from typing import Any
 
 from pytest_flux.client.job_follow import JobResult
+from pytest_flux.client.waiting import followed_time
 from pytest_flux.embedded.bindings.constants import (
     FLUX_JOB_EVENT_WATCH_INITIAL_SENTINEL,
     FLUX_JOB_EVENT_WATCH_WAITCREATE,
@@ -30,8 +31,7 @@ from pytest_flux.embedded.bindings.rpc import (
     response_json,
     response_member,
 )
-from pytest_flux.feature_support import bindings_choice
-from pytest_flux.feature_support.waiting import followed_time
+from pytest_flux.environment import bindings_choice
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.eventlog import decode_event
 from pytest_flux.protocol.fluid import NoWordsError, dothex, encode_fluid, parse_fluid, wants_ascii

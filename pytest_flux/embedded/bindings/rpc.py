@@ -6,6 +6,7 @@ import errno
 from collections.abc import Callable
 from typing import Any
 
+from pytest_flux.client.waiting import followed_time
 from pytest_flux.embedded.bindings.constants import FLUX_NODEID_ANY, FLUX_NODEID_UPSTREAM
 from pytest_flux.embedded.bindings.dispatch import Dispatch, dispatch_of
 from pytest_flux.embedded.bindings.ffi import NULL, chars, fail, put
@@ -13,7 +14,6 @@ from pytest_flux.embedded.bindings.future import Call, Future, Result
 from pytest_flux.embedded.bindings.handle import Handle, send
 from pytest_flux.embedded.bindings.library import function
 from pytest_flux.embedded.bindings.message import as_payload, flux_msg_get_string, raw_payload, request
-from pytest_flux.feature_support.waiting import followed_time
 from pytest_flux.protocol.json_value import compact, decode_json
 from pytest_flux.protocol.message import (
     FLAG_NORESPONSE,

@@ -15,8 +15,8 @@ from typing import Any
 
 from pytest_flux.client.handle import present_time
 from pytest_flux.client.jobspec import MOCK_COMMAND, parse_mock, set_mock
-from pytest_flux.feature_support.rejection_log import record_command
-from pytest_flux.pedantic.site_version import accepts_abbreviations, lacks
+from pytest_flux.embedded.pedantic.site_version import accepts_abbreviations, lacks
+from pytest_flux.findings.rejection_log import record_command
 from pytest_flux.system.unpatched import os
 
 _CLASSES = {

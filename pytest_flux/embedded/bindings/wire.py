@@ -6,10 +6,10 @@ import errno
 from collections import deque
 from contextlib import suppress
 
+from pytest_flux.client import waiting
 from pytest_flux.client.connection import connect
+from pytest_flux.client.waiting import followed_time
 from pytest_flux.embedded.bindings.turns import Turns
-from pytest_flux.feature_support import waiting
-from pytest_flux.feature_support.waiting import followed_time
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.message import (
     RESPONSE,

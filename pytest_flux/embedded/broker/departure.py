@@ -16,16 +16,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from pytest_flux.clock.holds import WAITING
+from pytest_flux.clock.inspection.activity import ProcessWatch
 from pytest_flux.protocol.idset import decode_idset, encode_idset
-from pytest_flux.simtime.holds import WAITING
-from pytest_flux.simtime.inspection.activity import ProcessWatch
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.services.groups import GroupsService
     from pytest_flux.embedded.broker.subsystems import Subsystems
-    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.embedded.reactor.reactor import Reactor
 
 _PAUSE = 0.025
 _QUIET_LOOKS = 2

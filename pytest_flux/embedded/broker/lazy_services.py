@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from pytest_flux import pedantic
+from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker.core.service import LazyService
 from pytest_flux.embedded.broker.modules.table import FLUXION, decode_arguments
 from pytest_flux.protocol.errors import FluxError
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Service
     from pytest_flux.embedded.broker.subsystems import Subsystems
+    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.message import Message
-    from pytest_flux.reactor.reactor import Reactor
 
 
 class LazyServices:

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from pytest_flux import pedantic
+from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.core.rejected_tables import check_tables
 from pytest_flux.embedded.broker.races.default_tracker import DefaultRaces
-from pytest_flux.feature_support.initial_program import initial_program, shell
+from pytest_flux.embedded.initial_program import initial_program, shell
+from pytest_flux.embedded.pedantic.ignored import check_start
 from pytest_flux.findings.pitfalls import explain
-from pytest_flux.pedantic.ignored import check_start
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False

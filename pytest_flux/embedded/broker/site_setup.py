@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from pytest_flux import pedantic
+from pytest_flux.embedded import pedantic
 from pytest_flux.environment import fake_node, scratch, site_environ
 
 TYPE_CHECKING = False

@@ -50,8 +50,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.services.cron import CronService
     from pytest_flux.embedded.broker.services.groups import GroupsService
     from pytest_flux.embedded.broker.services.heartbeat import Heart
+    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.banks import Accounts
-    from pytest_flux.reactor.reactor import Reactor
 
 FIRST_BEAT = 2.0
 """Seconds until the heartbeat starts without a request. Most instances have ended by then."""
@@ -447,7 +447,7 @@ class Subsystems:
     def _continue_time(self) -> None:
         """Set a virtual clock to the time at which the earlier instance ended."""
         from pytest_flux.embedded.broker.clock.start import continue_time
-        from pytest_flux.reactor.virtual_clock import VirtualClock
+        from pytest_flux.embedded.reactor.virtual_clock import VirtualClock
 
         clock = self._reactor.clock
         assert isinstance(clock, VirtualClock)

@@ -1,7 +1,7 @@
 """Command lines of commands that are Python programs in Flux: argparse's rules and messages, without argparse.
 
 Mistakes end with exit code 2, ``--help`` prints to stdout, and errors are logged as ``flux-NAME: ERROR: TEXT``.
-Options can be abbreviated only at a site that declares an older release (``pedantic/site_version.py``).
+Options can be abbreviated only at a site that declares an older release (``embedded/pedantic/site_version.py``).
 
 Why not argparse itself: importing it and creating one parser takes 1.4 times as long as starting Python, and tools
 run `flux submit` and `flux jobs` in loops. Its messages also change between Python versions. The option tables are
@@ -14,7 +14,7 @@ import errno
 import sys
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
-from pytest_flux.pedantic import site_version
+from pytest_flux.embedded.pedantic import site_version
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 

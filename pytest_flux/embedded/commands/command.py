@@ -223,11 +223,11 @@ def run_command(command: Command, argv: Sequence[str], parent: Options | None = 
 
 def _note_rejection(context: Context, argv: Sequence[str], message: str) -> None:
     """Record the error of a submission command whose job has not reached the broker, which records the others."""
-    from pytest_flux.feature_support.cli_plugins import COMMANDS
+    from pytest_flux.embedded.cli_plugins import COMMANDS
 
     name = context.command.program.removeprefix("flux ")
     if name in COMMANDS and not context.has_submitted:
-        from pytest_flux.feature_support.rejection_log import record_command
+        from pytest_flux.findings.rejection_log import record_command
 
         record_command(name, argv, message)
         if "--dry-run" not in argv:

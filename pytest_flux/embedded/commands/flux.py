@@ -145,7 +145,7 @@ def _run(name: str, arguments: Sequence[str], *, verbose: bool) -> int:
         entry = None
     if entry is not None:
         if entry.module == "programs.ingest" and "--help" not in arguments:
-            from pytest_flux.feature_support.cli_plugins import has_bindings
+            from pytest_flux.embedded.cli_plugins import has_bindings
 
             # An installed Flux brings its own bindings.
             if not has_bindings():
@@ -177,8 +177,8 @@ def _has_command(directory: str, name: str) -> bool:
 
 def _try_site_plugins(name: str, arguments: Sequence[str]) -> None:
     """If the site has plugins for this command, replace this process by a command that can load them."""
+    from pytest_flux.embedded import cli_plugins
     from pytest_flux.embedded.commands.programs.env import become_python
-    from pytest_flux.feature_support import cli_plugins
 
     plugins = cli_plugins.find_cli_plugins(os.environ) if name in cli_plugins.COMMANDS else []
     if (plugins or (name in cli_plugins.COMMANDS and "--list-plugins" in arguments)) and cli_plugins.has_bindings():

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 def wait_for_response(flux: Flux, rpc: Rpc, timeout: float | None) -> None:
     """Wait until ``rpc`` has a response. Raises TimeoutError, and ConnectionError if the broker is gone."""
     if timeout and not rpc.is_ready() and "PYTEST_FLUX_CLOCK" in os.environ:
-        from pytest_flux.feature_support.clock_socket import start_alarm
+        from pytest_flux.environment.clock_socket import start_alarm
 
         if (alarm := start_alarm(timeout, or_real=True)) is not None:
             try:

@@ -24,7 +24,7 @@ from pytest_flux.system.unpatched import signal
 
 if TYPE_CHECKING:
     from pytest_flux.client.job_follow import JobResult
-    from pytest_flux.feature_support.rejection_log import Rejection
+    from pytest_flux.findings.rejection_log import Rejection
     from pytest_flux.instance.history.details import JobDetails
 
 _ROUNDING = 0.01

@@ -11,7 +11,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pytest_flux.feature_support import rejection_log, stderr_copy
+from pytest_flux.embedded import stderr_copy
+from pytest_flux.findings import rejection_log
 from pytest_flux.instance.history.details import read_details
 from pytest_flux.instance.history.scripts import records
 from pytest_flux.protocol.errors import FluxError, ProtocolError

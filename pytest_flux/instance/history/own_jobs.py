@@ -19,7 +19,7 @@ from contextlib import suppress
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.feature_support.own_requests import own_requests
+from pytest_flux.client.own_requests import own_requests
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.jobspec import system_attributes
@@ -27,7 +27,7 @@ from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
-    from pytest_flux.simtime.patching.replacements import Place
+    from pytest_flux.clock.patching.replacements import Place
 
 VARIABLE = "PYTEST_FLUX_SUBMITTER"
 ATTRIBUTE = "pytest-flux-submitter"

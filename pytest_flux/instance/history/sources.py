@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from pytest_flux.client import waiting
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.job_archive import (
     archived_flux,
@@ -24,10 +25,9 @@ from pytest_flux.client.job_archive import (
     read_key,
     submit_times,
 )
+from pytest_flux.client.own_requests import own_requests
 from pytest_flux.client.releases import require_journal
 from pytest_flux.client.uri import local_uri
-from pytest_flux.feature_support import waiting
-from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.instance.history.purged import PurgedFile, PurgedJobs
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.protocol import job_archive, job_spool
@@ -43,7 +43,7 @@ from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
-    from pytest_flux.feature_support.rejection_log import Rejection
+    from pytest_flux.findings.rejection_log import Rejection
     from pytest_flux.protocol.eventlog import Event
     from pytest_flux.sandbox.view import Sandbox
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.client.job_archive import read_key
 from pytest_flux.client.job_follow import OUTPUT, JobOutput, OutputLog
-from pytest_flux.feature_support.stderr_copy import StderrCopy
+from pytest_flux.embedded.stderr_copy import StderrCopy
 from pytest_flux.instance.history.output_files import find_files, read_files
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog

@@ -7,11 +7,12 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.client import waiting
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.hints import EMBEDDED_MARKER, nearest
 from pytest_flux.client.jobspec import set_mock
 from pytest_flux.client.resources import Resources
-from pytest_flux.feature_support import waiting
+from pytest_flux.clock.clock import seconds_of
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.other_users.load import LoadPlanner, PlannedJob, read_policy, time_limit_for
 from pytest_flux.instance.submission import Submission
@@ -19,7 +20,6 @@ from pytest_flux.protocol.json_value import compact
 from pytest_flux.protocol.signed_jobspec import sign_none
 from pytest_flux.protocol.simulated_users import MAX_USERS, SIMULATED_USERIDS
 from pytest_flux.protocol.site_model import is_idle
-from pytest_flux.simtime.clock import seconds_of
 
 if TYPE_CHECKING:
     from datetime import timedelta

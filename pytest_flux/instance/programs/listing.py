@@ -1,4 +1,4 @@
-"""Keep the list of stand-ins for job shells up to date. ``feature_support/stand_in_list.py`` describes the file.
+"""Keep the list of stand-ins for job shells up to date. ``environment/stand_in_list.py`` describes the file.
 
 Jobs can outlive the list, or run on another host, and their shells load code from the directories that it names. So
 the name in their environment is random, and appears only in a private directory. Another user may create a directory
@@ -12,8 +12,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux import _host
+from pytest_flux.environment import stand_in_list
 from pytest_flux.environment.child_environment import SHELL_RC_PATH, entries
-from pytest_flux.feature_support import stand_in_list
 from pytest_flux.system.unpatched import _thread, open, os, tempfile
 
 if TYPE_CHECKING:

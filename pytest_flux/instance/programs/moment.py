@@ -10,9 +10,9 @@ import math
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from pytest_flux.client import waiting
 from pytest_flux.client.handle import instance_time
-from pytest_flux.feature_support import waiting
-from pytest_flux.feature_support.own_requests import own_requests
+from pytest_flux.client.own_requests import own_requests
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import CLEANUP
 from pytest_flux.protocol.record import NamedTuple

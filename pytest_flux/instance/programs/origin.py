@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.control_connection import connect
-from pytest_flux.feature_support.own_requests import own_requests
+from pytest_flux.client.own_requests import own_requests
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import parse_fluid

@@ -1,11 +1,11 @@
 """A stand-in for an executable.
 
 The executable is a small script in a directory at the front of PATH. Jobs inherit PATH from their submitter, so the
-script is found in jobs, batch scripts and nested instances alike. It runs ``feature_support/stand_in.py``, a real
+script is found in jobs, batch scripts and nested instances alike. It runs ``environment/stand_in.py``, a real
 process that Flux can signal and time out. That process asks the test what to do, so that the answer can come from a
 closure.
 
-Job shells add the directory to environments that are older than the stand-in (``feature_support/stand_in_list.py``).
+Job shells add the directory to environments that are older than the stand-in (``environment/stand_in_list.py``).
 
 A stand-in for a path is started by the job shell instead (``embedded/broker/exec/task_command.py``).
 """
@@ -17,8 +17,10 @@ from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.client.hints import EMBEDDED_MARKER, Hinting
+from pytest_flux.clock.inspection.job_pipes import is_shell
+from pytest_flux.clock.thresholds import LONGEST_KILL
+from pytest_flux.environment import clock_socket, stand_in, stand_in_list
 from pytest_flux.environment.stand_in_path import add_to_path, remove_from_path
-from pytest_flux.feature_support import clock_socket, stand_in, stand_in_list
 from pytest_flux.instance.programs.call import Call
 from pytest_flux.instance.programs.executable import check_name, file_name, replace_function, write_executable
 from pytest_flux.instance.programs.launches import Launch, Launches
@@ -36,8 +38,6 @@ from pytest_flux.sandbox import own_directory
 from pytest_flux.sandbox.access import install_stand_in
 from pytest_flux.sandbox.link_guard import guard_links
 from pytest_flux.sandbox.originals import Originals
-from pytest_flux.simtime.inspection.job_pipes import is_shell
-from pytest_flux.simtime.thresholds import LONGEST_KILL
 from pytest_flux.system.directories import discard_tree
 from pytest_flux.system.process_table import parent_of
 from pytest_flux.system.unpatched import _thread, os
@@ -396,7 +396,7 @@ class Program(Hinting):
 
 
 def _make_answer(request: Request, outcome: Outcome, socket: str, *, or_real: bool) -> tuple[Any, ...]:
-    """The message for the process: see ``_Answer`` in ``feature_support/stand_in.py``."""
+    """The message for the process: see ``_Answer`` in ``environment/stand_in.py``."""
     is_task = bool(socket) and is_shell(parent_of(request.pid))
 
     def describe(part: Outcome, *, or_real: bool, reacts: bool) -> tuple[Any, ...]:

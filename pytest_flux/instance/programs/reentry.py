@@ -10,8 +10,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from threading import get_native_id
 
-from pytest_flux.feature_support.stand_in_links import find_executable
-from pytest_flux.simtime.inspection.job_pipes import is_shell
+from pytest_flux.clock.inspection.job_pipes import is_shell
+from pytest_flux.environment.stand_in_links import find_executable
 from pytest_flux.system.process_table import parent_of, read_file
 from pytest_flux.system.unpatched import os
 

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
+from pytest_flux.environment import stand_in
 from pytest_flux.environment.user_debugger import exempt_thread
-from pytest_flux.feature_support import stand_in
 from pytest_flux.findings import Finding
 from pytest_flux.findings.shortage import shortage_of
 from pytest_flux.instance.errors import InstanceError

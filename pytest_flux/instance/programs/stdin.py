@@ -11,7 +11,7 @@ import errno
 import stat
 from contextlib import suppress
 
-from pytest_flux.feature_support.acting_for import acting_for
+from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.process_table import has_exited, name_of, parent_of
 from pytest_flux.system.unpatched import _thread, os, select, time
 

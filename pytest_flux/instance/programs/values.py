@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from pytest_flux.client.jobs import signal_number
-from pytest_flux.simtime.clock import seconds_of
+from pytest_flux.clock.clock import seconds_of
 from pytest_flux.system.unpatched import os, signal
 
 # Signals that stop a process, or that it ignores, cannot be the reason why it exited.

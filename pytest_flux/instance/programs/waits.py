@@ -14,9 +14,10 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from threading import get_native_id
 
-from pytest_flux.feature_support import clock_socket, stand_in, waiting
-from pytest_flux.feature_support.acting_for import acting_for
+from pytest_flux.client import waiting
+from pytest_flux.environment import clock_socket, stand_in
 from pytest_flux.instance.programs.server import Request
+from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, send_descriptors, socket
 from pytest_flux.system.unpatched import select
 

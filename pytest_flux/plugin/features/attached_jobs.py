@@ -19,9 +19,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from pytest_flux.client import waiting
+from pytest_flux.client.own_requests import own_requests
+from pytest_flux.clock.patching.replacements import Replacements
 from pytest_flux.environment import environ_changes
-from pytest_flux.feature_support import waiting
-from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.instance.connections import Connections
 from pytest_flux.instance.history.own_jobs import VARIABLE, OwnJobs, Submitter, new_mark
 from pytest_flux.instance.job_sync import GRACE, begin_cancel, time_left
@@ -30,7 +31,6 @@ from pytest_flux.plugin.session import current
 from pytest_flux.plugin.settings import options
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import CLEANUP
-from pytest_flux.simtime.patching.replacements import Replacements
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:

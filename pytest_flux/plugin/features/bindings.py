@@ -1,4 +1,4 @@
-"""``--flux-bindings``, and what the selected tests of a run contribute to ``feature_support/bindings_choice.py``."""
+"""``--flux-bindings``, and what the selected tests of a run contribute to ``environment/bindings_choice.py``."""
 
 from __future__ import annotations
 

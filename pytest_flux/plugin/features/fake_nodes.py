@@ -21,12 +21,12 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pytest_flux import findings
+from pytest_flux.clock.following import interruption
+from pytest_flux.clock.patching.debuggers import is_in_debugger
 from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.session import current, skips
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.ticker import ticker
-from pytest_flux.simtime.following import interruption
-from pytest_flux.simtime.patching.debuggers import is_in_debugger
 from pytest_flux.system.unpatched import _thread, time
 
 if TYPE_CHECKING:

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.fault_injection.journal import Selection
-from pytest_flux.feature_support import waiting
+from pytest_flux.client import waiting
 from pytest_flux.instance.connections import Connections
+from pytest_flux.instance.fault_injection.journal import Selection
 from pytest_flux.plugin.features import attached_jobs
 from pytest_flux.plugin.session import current, definitions, pytest_private, users_flux
 from pytest_flux.plugin.settings import options

@@ -6,7 +6,7 @@ from collections.abc import Generator
 
 import pytest
 
-from pytest_flux.feature_support.own_requests import own_requests
+from pytest_flux.client.own_requests import own_requests
 
 
 @pytest.hookimpl(wrapper=True)

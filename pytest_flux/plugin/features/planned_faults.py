@@ -16,7 +16,7 @@ from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import marker_order
 
 if TYPE_CHECKING:
-    from pytest_flux.fault_injection.base import Fault
+    from pytest_flux.instance.fault_injection.base import Fault
     from pytest_flux.instance.settings import Settings
 
 __tracebackhide__ = is_plain
@@ -46,7 +46,7 @@ def read_marker(item: pytest.Item) -> Marked | None:
 
 
 def _parse(item: pytest.Item, marker: pytest.Mark) -> Marked:
-    from pytest_flux.fault_injection.base import Fault
+    from pytest_flux.instance.fault_injection.base import Fault
 
     text = ""
     kinds = marker.kwargs.get("kinds", ())

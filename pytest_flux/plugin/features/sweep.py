@@ -13,11 +13,11 @@ from collections.abc import Iterator
 
 import pytest
 
+from pytest_flux.environment.ownership.of_instance import find_processes
+from pytest_flux.environment.ownership.process import Process, end_all
 from pytest_flux.instance import run_command
 from pytest_flux.instance.ownership import MARKER, Owner, decode_owner
 from pytest_flux.launcher.rundir import LINK
-from pytest_flux.ownership.of_instance import find_processes
-from pytest_flux.ownership.process import Process, end_all
 from pytest_flux.plugin.instances.sharing.registry import Store, kept_directory
 from pytest_flux.system import process_table
 from pytest_flux.system.directories import check_private, remove_tree

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pytest_flux import findings
+from pytest_flux.instance.setting_table.table import OF_TEST
 from pytest_flux.plugin.instances import inherited_sandbox, users
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.settings import marker_order
-from pytest_flux.settings.table import OF_TEST
 
 if TYPE_CHECKING:
     from pytest_flux.plugin.verdict.phase import Phase

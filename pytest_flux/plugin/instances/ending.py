@@ -26,7 +26,7 @@ from pytest_flux.plugin.session.tracebacks import is_plain
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
-    from pytest_flux.fault_injection.owners import Owners
+    from pytest_flux.instance.fault_injection.owners import Owners
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.instance.programs.program import Program

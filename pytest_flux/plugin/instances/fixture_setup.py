@@ -266,7 +266,7 @@ def attach_to(uri: str, settings: Settings) -> FluxInstance:
             has += "".join(f", {found[name]} {name}" for name in COUNTS if name in found)
             skip(f"{values} was requested, but the instance at {uri} differs ({has})", DETACH)
     if settings.pedantic:
-        from pytest_flux.pedantic.reporter import is_lenient
+        from pytest_flux.embedded.pedantic.reporter import is_lenient
 
         if is_lenient(uri):
             instance.kill()

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
+from pytest_flux.instance.setting_table.table import KEYWORDS
 from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.settings import markers, paths, resolve_settings
-from pytest_flux.settings.table import KEYWORDS
 
 NAMES = ("sandbox", "sandbox_copy")
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.feature_support import waiting
+from pytest_flux.client import waiting
 from pytest_flux.instance.all_jobs import active_states
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.history.details import read_details

@@ -218,7 +218,7 @@ def dump(instance: FluxInstance, path: str) -> list[str]:
 
 def _dump_remains(statedir: str | None, path: str) -> list[str]:
     """Dump the statedir of an instance whose rank 0 is dead."""
-    from pytest_flux.postmortem.dump import open_dump
+    from pytest_flux.embedded.postmortem import open_dump
     from pytest_flux.storage.dump_archive import write_archive
 
     if statedir is None or not os.path.exists(f"{statedir}/content.sqlite"):

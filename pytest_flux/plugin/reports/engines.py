@@ -66,7 +66,7 @@ def _is_flux_test(item: pytest.Item) -> bool:
 
 
 def _kind(instance: FluxInstance) -> str:
-    from pytest_flux.pedantic.reporter import ask
+    from pytest_flux.embedded.pedantic.reporter import ask
 
     # The engine of an attached instance is unknown, but only embedded brokers answer this request.
     return instance.lifecycle.engine() or ("system" if ask(instance.uri, "") is None else "embedded")

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from pytest_flux.client.story import ClockDetail, tell
+from pytest_flux.clock.errors import was_moving_clock
 from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.findings.text import shorten
 from pytest_flux.instance.attached import AttachedLifecycle
@@ -35,7 +36,6 @@ from pytest_flux.protocol.escaping import escape
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import ACTIVE, RUNNING
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
-from pytest_flux.simtime.errors import was_moving_clock
 
 __tracebackhide__ = is_plain
 _LAST_JOBS = pytest.StashKey["dict[Held, list[tuple[str, str]]]"]()
@@ -169,7 +169,7 @@ def _start_of(item: pytest.Item, held: Held) -> float:
 def _faults(held: Held) -> Iterator[tuple[str, str]]:
     """Yield a section with the faults that were caused on purpose in an instance, if there were any."""
     if held.instance.lifecycle.use.fault_history:
-        from pytest_flux.fault_injection.injector import tell
+        from pytest_flux.instance.fault_injection.injector import tell
 
         yield f"flux: faults ({held.name})", tell(held.instance.lifecycle.use.fault_history)
 

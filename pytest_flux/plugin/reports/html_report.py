@@ -32,6 +32,7 @@ from urllib.parse import quote
 import pytest
 
 from pytest_flux._version import __version__
+from pytest_flux.client.report import collect, page
 from pytest_flux.findings import text as findings_text
 from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.log import LAUNCHER, by_writer
@@ -46,7 +47,6 @@ from pytest_flux.plugin.settings import options
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.protocol.stdlog import LOG_INFO, SEVERITY_NAMES
-from pytest_flux.report import collect, page
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:

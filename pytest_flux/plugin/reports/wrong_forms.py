@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pytest_flux.environment import environ_changes
-from pytest_flux.feature_support.error_chain import chain_of
+from pytest_flux.findings.error_chain import chain_of
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.tracebacks import lacks_bindings
 from pytest_flux.plugin.verdict.evidence import Evidence, Position

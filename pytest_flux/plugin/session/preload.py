@@ -10,9 +10,7 @@ from collections.abc import Iterator
 
 from pytest_flux.system.shadowing import without_users
 
-_IN_PYTEST = (
-    "protocol system reactor client report simtime launcher traces fault_injection settings instance plugin".split()
-)
+_IN_PYTEST = "protocol system client clock launcher instance plugin embedded.reactor embedded.traces".split()
 
 
 def import_ours(shadowed: set[str]) -> None:
@@ -27,7 +25,7 @@ def _names_in_pytest() -> Iterator[str]:
     yield from ("pytest_flux._names", "pytest_flux.faults")
     (root,) = sys.modules["pytest_flux"].__path__
     for folder in _IN_PYTEST:
-        for module in pkgutil.walk_packages([f"{root}/{folder}"], f"pytest_flux.{folder}."):
+        for module in pkgutil.walk_packages([f"{root}/{folder.replace('.', '/')}"], f"pytest_flux.{folder}."):
             # Hypothesis is optional, and slow to import.
-            if module.name != "pytest_flux.fault_injection.strategies":
+            if module.name != "pytest_flux.instance.fault_injection.strategies":
                 yield module.name

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 
-from pytest_flux.feature_support import waiting
+from pytest_flux.client import waiting
 from pytest_flux.system.unpatched import _thread, os, signal, time
 
 _TICK = 0.2

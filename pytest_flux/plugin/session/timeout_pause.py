@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from pytest_flux.feature_support import waiting
+from pytest_flux.client import waiting
 from pytest_flux.plugin.session.state import elapsed, state_of
 from pytest_flux.system.unpatched import signal
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from pytest_flux.instance.setting_table.kinds import Table
+from pytest_flux.instance.setting_table.row import Setting
+from pytest_flux.instance.setting_table.table import OF_INSTANCE, OPTIONS
 from pytest_flux.plugin.settings import interface, options
-from pytest_flux.settings.kinds import Table
-from pytest_flux.settings.row import Setting
-from pytest_flux.settings.table import OF_INSTANCE, OPTIONS
 
 
 def shape_of(config: pytest.Config) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.settings.table import GROUPS, KEYWORDS, OPTIONS
+from pytest_flux.instance.setting_table.table import GROUPS, KEYWORDS, OPTIONS
 
 _READ = pytest.StashKey[set[str]]()
 UNSET: tuple[Any, ...] = (None, "", [])

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from pytest_flux.instance.setting_table.table import KEYWORDS
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import marker_order, options, paths
-from pytest_flux.settings.table import KEYWORDS
 
 __tracebackhide__ = is_plain
 

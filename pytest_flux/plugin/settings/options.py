@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
+from pytest_flux.instance.setting_table.presets import PRESETS
+from pytest_flux.instance.setting_table.row import Setting
+from pytest_flux.instance.setting_table.table import OPTIONS
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.settings import paths
 from pytest_flux.plugin.settings.interface import UNSET, read_ini
-from pytest_flux.settings.presets import PRESETS
-from pytest_flux.settings.row import Setting
-from pytest_flux.settings.table import OPTIONS
 
 
 def value_of(config: pytest.Config, name: str) -> Any:

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
+from pytest_flux.instance.setting_table.path_kinds import Path, PathOrFlag, Paths, is_path, split_paths
+from pytest_flux.instance.setting_table.row import Setting
 from pytest_flux.plugin.session.state import state_of
-from pytest_flux.settings.path_kinds import Path, PathOrFlag, Paths, is_path, split_paths
-from pytest_flux.settings.row import Setting
 from pytest_flux.system.unpatched import os
 
 _FLAGS = {"true": True, "false": False, "no": False, "off": False, "0": False}

@@ -13,12 +13,12 @@ from typing import Any, NamedTuple
 import pytest
 
 from pytest_flux.instance import settings as instance_settings
+from pytest_flux.instance.setting_table.conflicts import Conflict
+from pytest_flux.instance.setting_table.kinds import Table, merge_tables
+from pytest_flux.instance.setting_table.table import KEYWORDS, OF_INSTANCE, OF_TEST
 from pytest_flux.instance.settings import NAMES, Settings, SettingsError
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import given_settings, marker_order, markers, options, paths
-from pytest_flux.settings.conflicts import Conflict
-from pytest_flux.settings.kinds import Table, merge_tables
-from pytest_flux.settings.table import KEYWORDS, OF_INSTANCE, OF_TEST
 from pytest_flux.system.unpatched import os
 
 __tracebackhide__ = is_plain

@@ -10,8 +10,8 @@ import pytest
 
 from pytest_flux.findings import Finding
 from pytest_flux.findings.codes import CAUSE, CODES, ERROR, MISTAKE, NOTICE, OF_CALLS, RETIRED
+from pytest_flux.instance.setting_table.table import OPTIONS
 from pytest_flux.plugin.settings import markers, options
-from pytest_flux.settings.table import OPTIONS
 
 IGNORE = "ignore"
 _OF_ANY_TEST = pytest.StashKey[frozenset[str]]()

@@ -20,8 +20,8 @@ from pytest_flux.embedded.commands.format import load_file
 from pytest_flux.embedded.commands.programs.cron import parse_crontab
 from pytest_flux.embedded.commands.submit.inheritance import filter_environment
 from pytest_flux.embedded.text_file import read_text
+from pytest_flux.embedded.traces.files import read_trace
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.traces.files import read_trace
 
 Capture = pytest.CaptureFixture[str]
 

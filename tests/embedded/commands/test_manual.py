@@ -16,7 +16,7 @@ import pytest
 
 from pytest_flux.embedded.commands import TABLE, manual
 from pytest_flux.embedded.commands.manual import flux_topic
-from pytest_flux.settings import table
+from pytest_flux.instance.setting_table import table
 from tests.capabilities import read_terminal
 
 ROOT = Path(__file__).parents[3]
@@ -134,5 +134,9 @@ def test_the_wheel_installs_the_manual_pages(tmp_path: Path) -> None:
         ),
     ]
     assert [name for name in wanted if f"{data}/{name}" not in names] == []
-    assert {"pytest_flux/report/page.html", "pytest_flux/report/page.css", "pytest_flux/report/page.js"} <= set(names)
+    assert {
+        "pytest_flux/client/report/page.html",
+        "pytest_flux/client/report/page.css",
+        "pytest_flux/client/report/page.js",
+    } <= set(names)
     assert not list(source.glob("pytest-flux-*"))

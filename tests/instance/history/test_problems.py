@@ -6,7 +6,7 @@ import pickle
 import pytest
 
 import pytest_flux
-from pytest_flux.feature_support.stderr_copy import MAX_SIZE
+from pytest_flux.embedded.stderr_copy import MAX_SIZE
 from pytest_flux.instance.history.problems import find_problems
 from tests.findings.support import avoids, produces, recorded
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
-from pytest_flux.feature_support import stand_in_list
+from pytest_flux.environment import stand_in_list
 from pytest_flux.instance.programs import moment
 from pytest_flux.protocol.errors import FluxError
 from tests.parity.instances import eventually

@@ -11,7 +11,7 @@ pytest.importorskip("time_machine")
 SOURCE = """
 import subprocess, time, pytest
 from pytest_flux.plugin.features.stuck import watch
-from pytest_flux.simtime import thresholds
+from pytest_flux.clock import thresholds
 
 @pytest.mark.flux(clock="manual", stall_timeout=2)
 def test_it(flux_instance, monkeypatch):

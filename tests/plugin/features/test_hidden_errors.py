@@ -8,10 +8,10 @@ import textwrap
 
 import pytest
 
+from tests.embedded.postmortem.small_disk import disk, on_small_disk  # noqa: F401 - a fixture
 from tests.findings.support import avoids, produces
 from tests.plugin.examples import ROOT, write_snippets
 from tests.plugin.features.hidden_errors_prelude import PRELUDE
-from tests.postmortem.small_disk import disk, on_small_disk  # noqa: F401 - a fixture
 
 CONFTEST = """
 import json

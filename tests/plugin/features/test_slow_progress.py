@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from pytest_flux.feature_support.waiting import real_time
+from pytest_flux.client.waiting import real_time
 from pytest_flux.plugin.features.stuck.progress import Progress, measure
 
 pytest.importorskip("time_machine")

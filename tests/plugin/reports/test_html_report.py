@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from tests.client.report.chromium import open_page, with_script
+from tests.client.report.pages import data_of
 from tests.conftest import WITHOUT_RETRIES
 from tests.plugin.conftest import Run
-from tests.report.chromium import open_page, with_script
-from tests.report.pages import data_of
 
 SUITE = """
     import pytest

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.client.report.pages import data_of
 from tests.plugin.conftest import Run
-from tests.report.pages import data_of
 
 SOURCE = """
 import pytest

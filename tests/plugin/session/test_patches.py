@@ -17,7 +17,7 @@ OTHER_PROCESSES = (
     "embedded/broker/",
     "embedded/commands/",
     "embedded/libexec/",
-    "feature_support/stand_in.py",
+    "environment/stand_in.py",
 )
 
 PATCHES = {

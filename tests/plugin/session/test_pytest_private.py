@@ -18,6 +18,7 @@ UNDOCUMENTED = {
     *("dsession", "gateway", "item_index", "loadgroup", "nodemanager", "triggershutdown", "workeroutput"),  # xdist
 }
 ALLOWED = {
+    ("site.py", "params"),  # the topic of a request to Fluxion
     ("interface.py", "known_args_namespace"),  # runs while the plugin is unused
     ("isolation.py", "argnames"),  # documented for pluggy's HookImpl
     *(("declarations.py", "params"), ("marker_order.py", "argnames")),  # documented keyword arguments

@@ -7,8 +7,8 @@ import pytest
 
 import pytest_flux
 from pytest_flux import faults
-from pytest_flux.unsupported import faults as replaced_faults
-from pytest_flux.unsupported import placeholders
+from pytest_flux.system.unsupported import faults as replaced_faults
+from pytest_flux.system.unsupported import placeholders
 from tests.lanes.windows import SUITE, misjudged
 
 IMITATION = """

@@ -17,7 +17,8 @@ LOADED = {
     *("plugin", "plugin.activation", "plugin.events", "plugin.hooks", "plugin.host"),
     *("plugin.reports", "plugin.reports.header"),
     *("plugin.session", "plugin.session.state", "plugin.settings", "plugin.settings.interface"),
-    *("settings", "settings.kinds", "settings.path_kinds", "settings.row", "settings.table"),
+    *("instance", "instance.setting_table"),
+    *(f"instance.setting_table.{name}" for name in ("kinds", "path_kinds", "row", "table")),
 }
 """Every pytest run pays for these modules. The aim is 10 % of an empty run (``python -m benchmarks.unused``)."""
 

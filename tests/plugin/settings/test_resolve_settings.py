@@ -379,8 +379,8 @@ def test_toml_with_types(run: Run, pytester: pytest.Pytester) -> None:
 
 def test_values_of_any_type_are_converted() -> None:
     """Options accept native TOML values and the strings of ini files. A value of the wrong type is a usage error."""
+    from pytest_flux.instance.setting_table.table import OPTIONS
     from pytest_flux.plugin.settings import options
-    from pytest_flux.settings.table import OPTIONS
 
     for name, values, expected in (
         ("size", (2, "2"), 2),

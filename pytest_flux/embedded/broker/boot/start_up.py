@@ -20,10 +20,9 @@ from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.flux_script import write_flux_script
-from pytest_flux.environment import fake_node, following, scratch
+from pytest_flux.environment import clock_socket, fake_node, following, scratch
 from pytest_flux.environment.command_link import link_commands
 from pytest_flux.environment.temporary_rundir import record_nested, temporary_parent
-from pytest_flux.feature_support import clock_socket
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Options
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO

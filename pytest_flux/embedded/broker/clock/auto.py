@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from pytest_flux.clock import thresholds
+from pytest_flux.clock.holds import UNASKED, WAITING, Hold
 from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
 from pytest_flux.embedded.broker.clock.root import RootTimekeeper
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.table import HoldTable
 from pytest_flux.embedded.broker.clock.timekeeper import Workload
-from pytest_flux.simtime import thresholds
-from pytest_flux.simtime.holds import UNASKED, WAITING, Hold
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

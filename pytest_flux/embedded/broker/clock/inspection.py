@@ -4,23 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from pytest_flux.clock import thresholds
+from pytest_flux.clock.holds import CHANGED, FIRM, Hold
+from pytest_flux.clock.inspection.activity import ProcessWatch
+from pytest_flux.clock.inspection.descriptions import describe, explain
 from pytest_flux.embedded.broker.clock.job_times import JobTimes
 from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
 from pytest_flux.embedded.broker.clock.root import RootTimekeeper
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.table import HoldTable, Look
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.simtime import thresholds
-from pytest_flux.simtime.holds import CHANGED, FIRM, Hold
-from pytest_flux.simtime.inspection.activity import ProcessWatch
-from pytest_flux.simtime.inspection.descriptions import describe, explain
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.embedded.broker.core.service import Request
-    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.embedded.reactor.reactor import Reactor
 
 
 class Leadership(NamedTuple):

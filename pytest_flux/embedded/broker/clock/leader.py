@@ -2,7 +2,7 @@
 
 The clock jumps from one timer to the next, each time after a survey has shown that all brokers are idle
 (``root.py``) and that no job is being started or killed. For ``clock.advance`` and the mode ``auto``, rank 0
-applies the rule (``simtime/arbiter.py``) to its table of holds. ``clock.look`` is for a client that applies it.
+applies the rule (``clock/arbiter.py``) to its table of holds. ``clock.look`` is for a client that applies it.
 """
 
 from __future__ import annotations
@@ -12,6 +12,11 @@ import math
 from collections import deque
 from collections.abc import Callable
 
+from pytest_flux.clock import reports, thresholds
+from pytest_flux.clock.arbiter import JUMP, RUN, Arbiter, Force, over_all, over_none
+from pytest_flux.clock.following.file_ages import FileAges
+from pytest_flux.clock.holds import Hold
+from pytest_flux.clock.inspection.descriptions import explain
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.clock.advance import Advance
 from pytest_flux.embedded.broker.clock.auto import AutoHolds
@@ -28,14 +33,9 @@ from pytest_flux.embedded.broker.clock.start import MODES
 from pytest_flux.embedded.broker.clock.stops import Stops
 from pytest_flux.embedded.broker.clock.table import HoldTable, Look
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Workload, earliest
+from pytest_flux.embedded.reactor.virtual_clock import VirtualClock
 from pytest_flux.findings import Finding
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.reactor.virtual_clock import VirtualClock
-from pytest_flux.simtime import reports, thresholds
-from pytest_flux.simtime.arbiter import JUMP, RUN, Arbiter, Force, over_all, over_none
-from pytest_flux.simtime.following.file_ages import FileAges
-from pytest_flux.simtime.holds import Hold
-from pytest_flux.simtime.inspection.descriptions import explain
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -46,9 +46,9 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.overlay.overlay import Overlay
+    from pytest_flux.embedded.reactor.clock import Timer
+    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.message import Message
-    from pytest_flux.reactor.clock import Timer
-    from pytest_flux.reactor.reactor import Reactor
 
 _ORDERED = ("job-ingest", "job-manager")
 """The services whose requests are processed one by one while time stands still (``request_queue.py``)."""

@@ -1,6 +1,6 @@
 """The clock socket of rank 0, on which processes sleep and nested instances get the time.
 
-The client side is ``feature_support/clock_socket.py``. Each message is a line of JSON, and the first one is a
+The client side is ``environment/clock_socket.py``. Each message is a line of JSON, and the first one is a
 request:
 
 ``{"now": true}``
@@ -14,7 +14,7 @@ request:
 ``{"alarm": SECONDS, "pid": PID}``
     The process gets SIGALRM when the time has passed; 0 cancels that. The answer is sent immediately.
 ``{"reach": MICROSECONDS}``
-    A process has moved time by itself (``simtime/following/timeline.py``). The answer is sent when the instance has
+    A process has moved time by itself (``clock/following/timeline.py``). The answer is sent when the instance has
     caught up.
 ``{"off_clock": PID}``
     A Python process of a job runs in real time: see ``outliving.py``. The answer is sent immediately.
@@ -29,16 +29,16 @@ import json
 import os
 from collections.abc import Callable
 
-from pytest_flux.reactor.listener import listen
-from pytest_flux.reactor.pipe import LineBuffer
-from pytest_flux.reactor.stream import Stream
+from pytest_flux.embedded.reactor.listener import listen
+from pytest_flux.embedded.reactor.pipe import LineBuffer
+from pytest_flux.embedded.reactor.stream import Stream
 from pytest_flux.system.sockets import accept, socket
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.embedded.reactor.reactor import Reactor
 
 _LONGEST_LINE = 1 << 22
 _RETRY = 0.1

@@ -21,7 +21,7 @@ from functools import partial
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.clock.listener import Channel
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper
-from pytest_flux.feature_support import clock_socket
+from pytest_flux.environment import clock_socket
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 
 TYPE_CHECKING = False

@@ -17,13 +17,13 @@ import contextlib
 import os
 from collections.abc import Callable, Collection
 
+from pytest_flux.clock.holds import FIRM, Hold
+from pytest_flux.clock.inspection.orphans import kill_daemons
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.core.router import Router
 from pytest_flux.embedded.broker.exec.limit_report import report_limit
 from pytest_flux.environment import following
 from pytest_flux.protocol.fluid import f58
-from pytest_flux.simtime.holds import FIRM, Hold
-from pytest_flux.simtime.inspection.orphans import kill_daemons
 from pytest_flux.system.process_table import environment_of
 
 _REASON = (

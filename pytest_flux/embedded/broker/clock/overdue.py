@@ -14,15 +14,15 @@ from __future__ import annotations
 import math
 import os
 
+from pytest_flux.clock import thresholds
+from pytest_flux.clock.holds import CHANGED
+from pytest_flux.clock.inspection.real_sleep import has_timeout
+from pytest_flux.clock.inspection.thread_states import NETWORK, POLLING, TIMED, state_of
 from pytest_flux.embedded.broker.clock.outliving import job_path_of
 from pytest_flux.environment.child_environment import is_in_any_installation
-from pytest_flux.feature_support.clock_socket import SLEEP_DIRECTORY
-from pytest_flux.feature_support.stand_in import LINK_SUFFIX
+from pytest_flux.environment.clock_socket import SLEEP_DIRECTORY
+from pytest_flux.environment.stand_in import LINK_SUFFIX
 from pytest_flux.protocol.fluid import f58plain
-from pytest_flux.simtime import thresholds
-from pytest_flux.simtime.holds import CHANGED
-from pytest_flux.simtime.inspection.real_sleep import has_timeout
-from pytest_flux.simtime.inspection.thread_states import NETWORK, POLLING, TIMED, state_of
 from pytest_flux.system.process_table import (
     ancestors_of,
     command_of,
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.clock.table import HoldTable
     from pytest_flux.embedded.broker.clock.timekeeper import Workload
     from pytest_flux.embedded.broker.clock.turns import Turn
-    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.embedded.reactor.reactor import Reactor
 
 _LEAST_TICKS = 3
 """Rounding alone can add one clock tick each to the user time and the system time of a process."""

@@ -2,15 +2,15 @@
 
 Only rank 0 can tell ``flux jobs`` from ``flux cancel``, or the ``sleep`` of a polling script from the end of a job.
 An event is a job event, a request that changes the instance, or the expiry of a timer that is not a poll. Python
-processes add their own events, and learn of ours, through ``clock.look`` (``simtime/following/stretch.py``).
+processes add their own events, and learn of ours, through ``clock.look`` (``clock/following/stretch.py``).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
-from pytest_flux.simtime.loops import Loop
+from pytest_flux.clock.loops import Loop
+from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS, VirtualClock
 from pytest_flux.system.process_table import parent_of
 
 _CHANGING = frozenset(

@@ -5,24 +5,24 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 
+from pytest_flux.clock import thresholds
 from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
 from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
 from pytest_flux.embedded.broker.clock.root import RootTimekeeper
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.table import HoldTable
 from pytest_flux.embedded.broker.clock.turns import Turn
-from pytest_flux.feature_support import clock_socket
+from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS
+from pytest_flux.environment import clock_socket
 from pytest_flux.protocol.job_state import RUN
 from pytest_flux.protocol.message import USERID_UNKNOWN
-from pytest_flux.reactor.virtual_clock import MICROSECONDS
-from pytest_flux.simtime import thresholds
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.embedded.reactor.reactor import Reactor
 
 
 class SocketService:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import contextlib
 
-from pytest_flux.feature_support import clock_socket
-from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
+from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS, VirtualClock
+from pytest_flux.environment import clock_socket
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from pytest_flux.clock.holds import FIRM, Hold
 from pytest_flux.embedded.broker.clock.root import RootTimekeeper
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
-from pytest_flux.simtime.holds import FIRM, Hold
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

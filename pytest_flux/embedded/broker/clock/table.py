@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from pytest_flux.clock import reports, thresholds
+from pytest_flux.clock.holds import FIRM, NESTED, WAITING, WORKING, Hold
+from pytest_flux.clock.inspection.activity import ProcessWatch
+from pytest_flux.clock.inspection.descriptions import describe, find_real_timer
+from pytest_flux.clock.inspection.thread_states import LOCK, PASSIVE, POLLING, UNKNOWN, read_thread, state_of
+from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.reactor.virtual_clock import MICROSECONDS
-from pytest_flux.simtime import reports, thresholds
-from pytest_flux.simtime.holds import FIRM, NESTED, WAITING, WORKING, Hold
-from pytest_flux.simtime.inspection.activity import ProcessWatch
-from pytest_flux.simtime.inspection.descriptions import describe, find_real_timer
-from pytest_flux.simtime.inspection.thread_states import LOCK, PASSIVE, POLLING, UNKNOWN, read_thread, state_of
 from pytest_flux.system.process_table import (
     ancestors_of,
     has_exited,
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.clock.listener import Channel
     from pytest_flux.embedded.broker.clock.sleepers import Sleepers
     from pytest_flux.embedded.broker.clock.timekeeper import Report
-    from pytest_flux.reactor.clock import Timer
-    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.embedded.reactor.clock import Timer
+    from pytest_flux.embedded.reactor.reactor import Reactor
 
 _SHELLS = {"sh", "ash", "bash", "csh", "dash", "ksh", "tcsh", "zsh"}
 

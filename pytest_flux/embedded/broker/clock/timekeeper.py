@@ -30,7 +30,7 @@ from functools import partial
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.clock.start import set_start
 from pytest_flux.embedded.broker.overlay.peers import HEARTBEAT, Child
-from pytest_flux.feature_support import clock_socket
+from pytest_flux.environment import clock_socket
 from pytest_flux.protocol.message import CONTROL, Message
 from pytest_flux.protocol.record import NamedTuple
 
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.overlay.overlay import Overlay
-    from pytest_flux.reactor.reactor import Reactor
-    from pytest_flux.reactor.virtual_clock import VirtualClock
+    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.embedded.reactor.virtual_clock import VirtualClock
 
 FOLLOW = "clock-follow"
 """The service through which brokers exchange the state of their clocks."""

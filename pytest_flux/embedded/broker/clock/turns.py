@@ -18,8 +18,8 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable
 
+from pytest_flux.clock import thresholds
 from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.simtime import thresholds
 
 
 class Turn(NamedTuple):

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import errno
 
-from pytest_flux import pedantic
+from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker.core.findings import is_fixture, record
+from pytest_flux.embedded.pedantic.reporter import ask
 from pytest_flux.environment import login_node
 from pytest_flux.findings import Finding
-from pytest_flux.pedantic.reporter import ask
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.unpatched import os
 

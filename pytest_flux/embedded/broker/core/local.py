@@ -11,7 +11,8 @@ from functools import partial
 from pytest_flux.embedded.broker.core.flow import Ledger, Total
 from pytest_flux.embedded.broker.core.leniency_reports import answer_report
 from pytest_flux.embedded.broker.core.service import Request
-from pytest_flux.pedantic import reporter
+from pytest_flux.embedded.pedantic import reporter
+from pytest_flux.embedded.reactor.usock import Connection, UsockServer, owner_only
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.limits import (
     MAX_NAME,
@@ -34,7 +35,6 @@ from pytest_flux.protocol.message import (
     USERID_UNKNOWN,
     Message,
 )
-from pytest_flux.reactor.usock import Connection, UsockServer, owner_only
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -43,8 +43,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.node_socket import NodeSocket
     from pytest_flux.embedded.broker.core.ports import Admission, Congestion
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.reactor.clock import Clock, Timer
-    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.embedded.reactor.clock import Clock, Timer
+    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.system.sockets import socket
 
     class Role(Protocol):
@@ -391,7 +391,7 @@ class LocalConnector:
         """``connector-local.node {host, pid}``: see ``node_socket.py``."""
         client.origin = request.field("host", str), request.field("pid", int)
 
-    # -- faults that tests cause on purpose (pytest_flux/fault_injection/kinds/); flux-core has no such requests
+    # -- faults that tests cause on purpose (instance/fault_injection/kinds/); flux-core has no such requests
 
     def _spare(self, client: Client, request: Request) -> None:
         """``connector-local.spare {observer?}``: exempt this client from faults. Only the plugin sends this."""

@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Callable
 
 from pytest_flux.embedded.broker.core.attributes import Attributes, parse_integer
+from pytest_flux.embedded.reactor.clock import Clock
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.stdlog import (
     LOG_CRIT,
@@ -31,7 +32,6 @@ from pytest_flux.protocol.stdlog import (
     severity_name,
     split_text,
 )
-from pytest_flux.reactor.clock import Clock
 from pytest_flux.system.current_process import write_all
 
 TYPE_CHECKING = False

@@ -9,8 +9,8 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 
-from pytest_flux import pedantic
 from pytest_flux.client.connection import NODE_MARK
+from pytest_flux.embedded import pedantic
 from pytest_flux.system.process_table import parent_of
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import errno
 
-from pytest_flux.pedantic import site_version
+from pytest_flux.embedded.pedantic import site_version
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.json_value import value_at
 

@@ -20,9 +20,9 @@ from pytest_flux.embedded.broker.exec.job_path import prefer_stand_ins
 from pytest_flux.embedded.broker.exec.options import shell_options
 from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.task_command import program_of, with_path_stand_in
-from pytest_flux.feature_support.stand_in import RANKS_SUFFIX
-from pytest_flux.feature_support.stand_in_links import find_executable
-from pytest_flux.feature_support.stand_in_list import add_late_stand_ins
+from pytest_flux.environment.stand_in import RANKS_SUFFIX
+from pytest_flux.environment.stand_in_links import find_executable
+from pytest_flux.environment.stand_in_list import add_late_stand_ins
 from pytest_flux.protocol.json_value import value_at
 
 TYPE_CHECKING = False

@@ -7,12 +7,12 @@ import signal
 from collections.abc import Callable, Mapping
 
 from pytest_flux.embedded.broker.exec.options import DEBUG, ERROR, NOTICE, exit_timeout, signal_options, verbosity
+from pytest_flux.embedded.reactor.clock import Timer
+from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol.duration import format_duration, parse_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.wait_status import exit_code, signal_text
-from pytest_flux.reactor.clock import Timer
-from pytest_flux.reactor.reactor import Reactor
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

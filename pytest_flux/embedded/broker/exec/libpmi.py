@@ -12,7 +12,7 @@ from functools import lru_cache
 
 from pytest_flux.embedded.broker.exec.job_path import first_on_path
 from pytest_flux.environment import scratch
-from pytest_flux.feature_support import open_mpi
+from pytest_flux.system import open_mpi
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -6,11 +6,11 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from pytest_flux.embedded.broker.exec.options import ShellFailure
+from pytest_flux.embedded.reactor.reactor import Reactor
+from pytest_flux.embedded.reactor.stream import Stream
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.pmi import VALLEN_MAX, encode_line
 from pytest_flux.protocol.pmi_server import Abort, ClientError, Event, PmiServer, Reply
-from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.reactor.stream import Stream
 from pytest_flux.system.sockets import socket, socketpair
 
 TYPE_CHECKING = False

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 
-from pytest_flux import pedantic
+from pytest_flux.embedded import pedantic
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.resource_set import ResourceSet
 

@@ -38,23 +38,22 @@ from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.embedded.broker.exec.task_command import with_path_stand_in
 from pytest_flux.embedded.broker.resource import discovery
-from pytest_flux.environment import following, scratch, topology
+from pytest_flux.embedded.reactor.clock import Clock
+from pytest_flux.embedded.reactor.program import Program
+from pytest_flux.embedded.stderr_copy import StderrCopy
+from pytest_flux.environment import clock_socket, following, scratch, topology
+from pytest_flux.environment.clock_socket import with_clock
 from pytest_flux.environment.fake_node import CONDENSED_HOSTS, node_environ
 from pytest_flux.environment.launcher_variables import remove_flagged
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.environment.login_shell import lmod_hook
-from pytest_flux.feature_support import clock_socket
-from pytest_flux.feature_support.clock_socket import with_clock
-from pytest_flux.feature_support.stand_in_list import add_late_stand_ins
-from pytest_flux.feature_support.stderr_copy import StderrCopy
+from pytest_flux.environment.stand_in_list import add_late_stand_ins
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58_for, f58plain, parse_fluid
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.resource_set import ids_of, text_of
-from pytest_flux.reactor.clock import Clock
-from pytest_flux.reactor.program import Program
 from pytest_flux.sandbox.reports import report_lost_directory
 from pytest_flux.system.limits import KINDS
 

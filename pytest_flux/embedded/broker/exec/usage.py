@@ -22,7 +22,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.reactor.clock import Clock, Timer
+    from pytest_flux.embedded.reactor.clock import Clock, Timer
 
 _PERIOD = 2.0
 """Seconds between two log lines. flux-core logs at each heartbeat, unless ``sysmon.period`` is set."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from pytest_flux import pedantic
-from pytest_flux.pedantic.ignored import report_setting
+from pytest_flux.embedded import pedantic
+from pytest_flux.embedded.pedantic.ignored import report_setting
 from pytest_flux.protocol.errors import ProtocolError
 
 NEEDS_FLUXION = "embedded brokers have no resource graph; use an installed Fluxion"

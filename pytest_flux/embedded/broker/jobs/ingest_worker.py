@@ -17,14 +17,14 @@ from collections.abc import Callable
 
 from pytest_flux.embedded.broker.core.defaults import environ
 from pytest_flux.embedded.broker.lifecycle.runat import owner_uri, program_environ
-from pytest_flux.reactor.program import Process
+from pytest_flux.embedded.reactor.program import Process
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.embedded.broker.core.attributes import Attributes
-    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.embedded.reactor.reactor import Reactor
 
     Answered = Callable[[dict[str, Any]], None]
 

@@ -9,7 +9,8 @@ import signal
 from collections import deque
 from functools import lru_cache, partial
 
-from pytest_flux import pedantic
+from pytest_flux.clock.thresholds import SHORT_SCRIPT
+from pytest_flux.embedded import pedantic
 from pytest_flux.environment.fake_node import node_environ
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.ioencode import decode_io
@@ -17,7 +18,6 @@ from pytest_flux.protocol.message import USERID_UNKNOWN
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.rexec import FLAGS_OUTPUT
 from pytest_flux.protocol.site_model import IDLE
-from pytest_flux.simtime.thresholds import SHORT_SCRIPT
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job
+    from pytest_flux.embedded.reactor.clock import Clock
     from pytest_flux.protocol.message import Message
-    from pytest_flux.reactor.clock import Clock
 
 _MAX_FAKE_NODES = 64
 """All fake nodes share this machine, so a command runs on at most this many at a time. The others wait their turn."""

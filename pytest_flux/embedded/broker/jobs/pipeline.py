@@ -12,8 +12,8 @@ import errno
 import os
 from collections.abc import Callable, Collection, Mapping
 
-from pytest_flux import pedantic
-from pytest_flux.feature_support.cli_plugins import find_cli_plugins, has_bindings
+from pytest_flux.embedded import pedantic
+from pytest_flux.embedded.cli_plugins import find_cli_plugins, has_bindings
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.config_tables import has_own_plugins, queue_table, unpack_table
 from pytest_flux.protocol.duration import format_duration, parse_duration

@@ -7,7 +7,7 @@ import shlex
 from contextlib import suppress
 
 from pytest_flux.environment import scratch
-from pytest_flux.feature_support import rejection_log
+from pytest_flux.findings import rejection_log
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_request import command_of, name_of, script_of

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
+from pytest_flux.embedded.pedantic import site_version
 from pytest_flux.findings.pitfalls import explain
-from pytest_flux.pedantic import site_version
 from pytest_flux.protocol.constraint import Matcher, Node, compile_constraint
 from pytest_flux.protocol.containers import Cache
 from pytest_flux.protocol.jobspec import all_resources, jobspec_counts, system_attributes

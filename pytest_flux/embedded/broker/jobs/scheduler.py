@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.embedded.broker.jobs.job import Job
-    from pytest_flux.reactor.clock import Clock
+    from pytest_flux.embedded.reactor.clock import Clock
 
 
 QUEUE_DEPTH = 128

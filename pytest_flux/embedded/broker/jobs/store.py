@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.embedded.broker.core.service import Answer, Request
     from pytest_flux.embedded.broker.kvs import Kvs
-    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.embedded.reactor.reactor import Reactor
 else:
     Protocol = object
 

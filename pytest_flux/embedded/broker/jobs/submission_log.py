@@ -1,4 +1,4 @@
-"""Record each submission, even a rejected one, for ``pytest --flux-verify``. verify/submissions.py is the reader.
+"""Record each submission, even a rejected one, for ``plugin/features/verify/submissions.py`` to read.
 
 A line is ``site KEY JSON`` or ``job KEY JSON``. A job was submitted to the site with the same key.
 """
@@ -9,7 +9,7 @@ import json
 import math
 import os
 
-from pytest_flux import pedantic
+from pytest_flux.embedded import pedantic
 from pytest_flux.environment import scratch
 from pytest_flux.protocol import job_spool
 from pytest_flux.protocol.message import ROLE_WATCHED
@@ -82,7 +82,7 @@ class SubmissionLog:
         return f"site {self._key} {json.dumps(site)}\n"
 
     def _describe_site(self) -> dict[str, Any]:
-        """The fields of verify/site.py:Site. Tests may change them between two submissions."""
+        """The fields of plugin/features/verify/site.py:Site. Tests may change them between two submissions."""
         scheduler, config = self._manager.alloc.builtin, self._manager.config
         resources = None if scheduler.pool is None else scheduler.pool.resources
         if resources is not self._encoded[0]:

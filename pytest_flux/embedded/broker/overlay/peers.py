@@ -5,9 +5,9 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 
+from pytest_flux.embedded.reactor.usock import Connection
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import FLAG_NORESPONSE, FLAG_UPSTREAM, MATCHTAG_NONE, REQUEST, Message
-from pytest_flux.reactor.usock import Connection
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.message import Message
-    from pytest_flux.reactor.reactor import Reactor
 
 _JOB_STEPS = (SCHEDULE, START, RELEASE)
 

@@ -17,7 +17,7 @@ window closes:
   not enough there: a job may be racing while the test is in ``wait_all()``.
 
 Under ``follow()``, a client that is asleep may only be waiting for the clock's driver to wake it. So the driver
-closes the windows when nothing is working (``simtime/driving/mover.py``), and we do not judge by sleeping processes.
+closes the windows when nothing is working (``clock/driving/mover.py``), and we do not judge by sleeping processes.
 
 The times are real, whatever the instance's clock: they are about the clients' processes.
 """
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from pytest_flux.embedded.broker.races.clients import LatestClient
-    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.embedded.reactor.reactor import Reactor
 
 LIMIT = 1.0
 """Seconds after which a window closes by itself. This is enough to start a `flux` command."""

@@ -8,7 +8,7 @@ import os
 from pytest_flux.embedded.broker.core.defaults import BUILTIN
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.lifecycle.state_machine import NUMBER
-from pytest_flux.pedantic.ignored import check_attribute
+from pytest_flux.embedded.pedantic.ignored import check_attribute
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import EVENT, FLAG_PRIVATE, Message
 from pytest_flux.protocol.stdlog import LOG_ERR, SEVERITY_NAMES, decode_entry
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.lifecycle.runat import Runat
     from pytest_flux.embedded.broker.lifecycle.state_machine import StateMachine
-    from pytest_flux.reactor.clock import Clock
+    from pytest_flux.embedded.reactor.clock import Clock
 
 
 class BrokerService(Service):

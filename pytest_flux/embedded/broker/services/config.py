@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.core.rejected_tables import check_tables
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
-from pytest_flux.pedantic.ignored import check_config
+from pytest_flux.embedded.pedantic.ignored import check_config
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR
 

@@ -7,7 +7,7 @@ import os
 import sys
 from functools import partial
 
-from pytest_flux import pedantic
+from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.jobs.ingest_worker import IngestWorker
@@ -15,7 +15,7 @@ from pytest_flux.embedded.broker.jobs.job import Job
 from pytest_flux.embedded.broker.jobs.pipeline import Pipeline
 from pytest_flux.embedded.broker.jobs.store import encode_value
 from pytest_flux.embedded.broker.jobs.submission_log import SubmissionLog
-from pytest_flux.pedantic.ignored import check_job
+from pytest_flux.embedded.pedantic.ignored import check_job
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import FluidGenerator, fluid_timestamp, nested_origin
 from pytest_flux.protocol.hostlist import decode_hostlist
@@ -40,8 +40,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.manager import JobManager
     from pytest_flux.embedded.broker.modules.table import Arguments
+    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.message import Message
-    from pytest_flux.reactor.reactor import Reactor
 
 _FLAGS = FLAG_DEBUG | FLAG_WAITABLE | FLAG_NOVALIDATE
 

@@ -14,7 +14,7 @@ from pytest_flux.embedded.broker.kvs.namespace import PRIMARY, Waiter
 from pytest_flux.embedded.broker.kvs.transaction import SYNC, Op, Transaction, decode_op, steps_of
 from pytest_flux.embedded.broker.kvs.tree import TREEOBJ, Credentials
 from pytest_flux.embedded.broker.kvs.watch import Watch, check_flags
-from pytest_flux.pedantic.ignored import check_overwrite
+from pytest_flux.embedded.pedantic.ignored import check_overwrite
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.limits import MAX_STEPS, Budget, check_limit
 from pytest_flux.protocol.message import FLAG_UPSTREAM, USERID_UNKNOWN, Message

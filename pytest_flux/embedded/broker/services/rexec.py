@@ -9,7 +9,7 @@ import signal
 from pytest_flux.embedded.broker.core.service import LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.lifecycle.runat import owner_uri
 from pytest_flux.environment import fake_node
-from pytest_flux.feature_support.clock_socket import with_clock
+from pytest_flux.environment.clock_socket import with_clock
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import ROLE_LOCAL
 from pytest_flux.protocol.stdlog import LOG_ERR
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.lifecycle.runat import Runat
     from pytest_flux.embedded.broker.services.remote_process import RemoteProcess
-    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.embedded.reactor.reactor import Reactor
 
 _SHUTDOWN_TIMEOUT = 5.0
 _NEVER_PASSED_ON = ("FLUX_PROXY_REMOTE", "NOTIFY_SOCKET", "INVOCATION_ID")

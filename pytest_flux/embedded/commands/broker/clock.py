@@ -83,8 +83,7 @@ def _advance(flux: Flux, text: str) -> dict[str, Any]:
 
 def _sleep_if_followed(seconds: float) -> bool:
     """If processes follow the clock, let their driver move it, so that they miss no deadline. False if none do."""
-    from pytest_flux.environment import following
-    from pytest_flux.feature_support import clock_socket
+    from pytest_flux.environment import clock_socket, following
 
     if not 0 < seconds < 1e11 or not following.is_followed(os.environ):
         return False
@@ -94,7 +93,7 @@ def _sleep_if_followed(seconds: float) -> bool:
 
 def holds(options: Options, context: Context) -> int:
     """Print what keeps time from jumping, one hold on each line."""
-    from pytest_flux.simtime.holds import Hold
+    from pytest_flux.clock.holds import Hold
 
     with context.open() as flux:
         for each in _ask(flux, "holds")["holds"]:
@@ -114,9 +113,9 @@ def mode(options: Options, context: Context) -> int:
 
 def follow(options: Options, context: Context) -> int:
     """Run a command, and let all its Python processes follow the clock."""
-    from pytest_flux.launcher.foreground import run_in_foreground
-    from pytest_flux.simtime.clock import follow_waits
-    from pytest_flux.simtime.errors import ClockError, NothingDue
+    from pytest_flux.clock.clock import follow_waits
+    from pytest_flux.clock.errors import ClockError, NothingDue
+    from pytest_flux.embedded.foreground import run_in_foreground
 
     with context.open() as flux:
         if _ask(flux, "now")["mode"] == "shared":

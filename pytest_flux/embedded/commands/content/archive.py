@@ -12,8 +12,8 @@ import os
 import stat
 import sys
 
-from pytest_flux import pedantic
 from pytest_flux.client.kvs import PRIMARY, WAITCREATE, Kvs, value_of
+from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, reason
 from pytest_flux.embedded.commands.content.content import BlobClient
 from pytest_flux.protocol import treeobj

@@ -6,8 +6,8 @@ import sys
 
 from pytest_flux.embedded.commands import Entry, find_entry
 from pytest_flux.embedded.commands.command import Command, Context, print_error, run_command
+from pytest_flux.embedded.pedantic import site_version
 from pytest_flux.findings.pitfalls import explain
-from pytest_flux.pedantic import site_version
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from pytest_flux.embedded.commands.command import CommandError, print_error, rea
 from pytest_flux.embedded.commands.format import Format, find_format
 from pytest_flux.embedded.commands.jobs.query import FILTERS, Query, count_pending, count_running, fetch, query_of
 from pytest_flux.embedded.commands.lost_broker import overlook_lost_broker
-from pytest_flux.pedantic.site_version import check_features
+from pytest_flux.embedded.pedantic.site_version import check_features
 from pytest_flux.protocol.accelerators import parse_format
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58, parse_fluid

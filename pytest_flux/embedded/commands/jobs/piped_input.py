@@ -9,15 +9,15 @@ from __future__ import annotations
 import os
 import stat
 
+from pytest_flux.embedded.pedantic import site_version
 from pytest_flux.findings.pitfalls import explain
-from pytest_flux.pedantic import site_version
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from pytest_flux.reactor.clock import Timer
-    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.embedded.reactor.clock import Timer
+    from pytest_flux.embedded.reactor.reactor import Reactor
 
 BUFFER_SIZE = 1 << 17
 _PAUSE = 0.5

@@ -7,24 +7,24 @@ import errno
 import os
 import sys
 
+from pytest_flux.client.report.page import NOT_A_REPORT, is_other_file
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
+from pytest_flux.embedded.traces.destination import check_destination, open_table
+from pytest_flux.embedded.traces.files import read_trace
+from pytest_flux.embedded.traces.formats import FORMATS
+from pytest_flux.embedded.traces.job import TraceJob
+from pytest_flux.embedded.traces.on_instance import replay_on
+from pytest_flux.embedded.traces.options import ReplayOptions
+from pytest_flux.embedded.traces.sacct.local_time import find_timezone
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.options import Option
-from pytest_flux.report.page import NOT_A_REPORT, is_other_file
-from pytest_flux.traces.destination import check_destination, open_table
-from pytest_flux.traces.files import read_trace
-from pytest_flux.traces.formats import FORMATS
-from pytest_flux.traces.job import TraceJob
-from pytest_flux.traces.on_instance import replay_on
-from pytest_flux.traces.options import ReplayOptions
-from pytest_flux.traces.sacct.local_time import find_timezone
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import IO, Any
 
+    from pytest_flux.embedded.traces.result import Replay
     from pytest_flux.protocol.options import Options
-    from pytest_flux.traces.result import Replay
 
 _DUMP = "dump"
 _OF_SIMULATION = ("cores", "policy", "depth", "fair-share")
@@ -105,7 +105,7 @@ def _report_rejections(result: Replay, options: Options, context: Context) -> No
 
 
 def _simulate(jobs: list[TraceJob], how: ReplayOptions, options: Options) -> Replay:
-    from pytest_flux.traces import api
+    from pytest_flux.embedded.traces import api
 
     keywords: dict[str, Any] = how._asdict()
     keywords["count"] = keywords.pop("most")
@@ -138,7 +138,7 @@ def _is_dump(path: str) -> bool:
 
 
 def _read_dump(path: str, context: Context) -> list[TraceJob]:
-    from pytest_flux.postmortem.dump import open_dump
+    from pytest_flux.embedded.postmortem import open_dump
 
     try:
         with open_dump(path) as dump:

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.client import Flux, Rpc
-    from pytest_flux.reactor.clock import Timer
-    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.embedded.reactor.clock import Timer
+    from pytest_flux.embedded.reactor.reactor import Reactor
 
 _STDIN = 0
 _CHUNK = 4096

@@ -23,8 +23,8 @@ from pytest_flux.embedded.commands.event_format import OPTIONS as FORMAT_OPTIONS
 from pytest_flux.embedded.commands.event_format import EventFormatter
 from pytest_flux.embedded.commands.jobs.common import parse_id
 from pytest_flux.embedded.commands.timeouts import wait_for_response
+from pytest_flux.embedded.pedantic import site_version
 from pytest_flux.findings.pitfalls import explain
-from pytest_flux.pedantic import site_version
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import f58

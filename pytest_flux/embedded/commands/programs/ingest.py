@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 import sys
 
+from pytest_flux.embedded.cli_plugins import has_bindings
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.programs.env import become_python
-from pytest_flux.feature_support.cli_plugins import has_bindings
 from pytest_flux.protocol.options import Option, Options
 
 _WORKER = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(__file__))), "libexec", "job-worker")

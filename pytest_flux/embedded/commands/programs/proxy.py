@@ -15,7 +15,7 @@ from pytest_flux.client.uri import host_of, local_uri, remote_uri, resolve, reso
 from pytest_flux.embedded.commands.argument_values import positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, note_error
-from pytest_flux.pedantic.reporter import is_pedantic
+from pytest_flux.embedded.pedantic.reporter import is_pedantic
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
 from pytest_flux.system.directories import discard_tree, socket_parent

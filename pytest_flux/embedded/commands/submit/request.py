@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 import sys
 
-from pytest_flux import pedantic
 from pytest_flux.client import jobspec as make
+from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.commands.argument_values import json_or_text
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.submit.inheritance import filter_environment, filter_limits

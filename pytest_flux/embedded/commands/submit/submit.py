@@ -6,8 +6,8 @@ import errno
 import os
 import sys
 
-from pytest_flux import pedantic
 from pytest_flux.client.jobs import signed_request, submit_again
+from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError, note_error, print_error, reason
 from pytest_flux.embedded.commands.lost_broker import overlook_lost_broker

@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.feature_support.own_requests import own_requests
+from pytest_flux.client.own_requests import own_requests
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 
@@ -83,7 +83,7 @@ class Attempt:
         self.has_more = index > self.target
         if index != self.target:
             return settings
-        from pytest_flux.fault_injection.days import settings_for_faults
+        from pytest_flux.instance.fault_injection.days import settings_for_faults
 
         self._wanted = settings
         self._changed = replace(settings, **settings_for_faults(settings.attrs))

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from pytest_flux.clock.driving.patches import find_time_machine, leave
 from pytest_flux.plugin.features.bad_days import attempt
 from pytest_flux.plugin.features.bad_days.attempt import Attempt
 from pytest_flux.plugin.features.planned_faults import read_marker
@@ -36,14 +37,13 @@ from pytest_flux.plugin.settings import given_settings, options
 from pytest_flux.plugin.verdict import filters
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase
-from pytest_flux.simtime.driving.patches import find_time_machine, leave
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
-    from pytest_flux.fault_injection.base import Fault
     from pytest_flux.faults import BadDay
+    from pytest_flux.instance.fault_injection.base import Fault
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.instance.settings import Settings
@@ -74,7 +74,7 @@ def pytest_flux_sessionstart(config: pytest.Config) -> None:
             option = f"--flux-{name.replace('_', '-')}"
             raise pytest.UsageError(f"--flux-bad-days, {option}: each test needs its own instances for its bad days")
     try:
-        import_module("pytest_flux.fault_injection.strategies")
+        import_module("pytest_flux.instance.fault_injection.strategies")
         find_time_machine()
     except ImportError as error:
         raise pytest.UsageError(f"--flux-bad-days: {error}") from None
@@ -85,7 +85,7 @@ def pytest_flux_sessionstart(config: pytest.Config) -> None:
 def _kinds(names: str) -> list[type[Fault]]:
     """The kinds of faults with these names. Raises UsageError."""
     from pytest_flux.client.hints import nearest
-    from pytest_flux.fault_injection.kinds import KINDS
+    from pytest_flux.instance.fault_injection.kinds import KINDS
 
     known = {kind.__name__: kind for kind in KINDS}
     kinds = []

@@ -9,20 +9,20 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.story import clock_state
+from pytest_flux.clock.errors import MOVE_THE_CLOCK
+from pytest_flux.clock.holds import WORKING
+from pytest_flux.clock.inspection import descriptions, thread_states
 from pytest_flux.environment import following
 from pytest_flux.findings import Finding
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.plugin.features.causes.jobs import some_jobs, started
 from pytest_flux.plugin.features.causes.unknown import OF_CLOCK, Unknown
 from pytest_flux.protocol.duration import format_duration
-from pytest_flux.simtime.errors import MOVE_THE_CLOCK
-from pytest_flux.simtime.holds import WORKING
-from pytest_flux.simtime.inspection import descriptions, thread_states
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
+    from pytest_flux.clock.driving.driver import Driver
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.simtime.driving.driver import Driver
 
 _BLOCKED = (thread_states.PASSIVE, thread_states.POLLING)
 _PYTHON = re.compile(r"python[\d.]*")
@@ -39,7 +39,7 @@ def state_of(instance: FluxInstance) -> dict[str, Any]:
 
 def driver_of(uri: str) -> Driver | None:
     """The driver of this process, if it follows the clock of the instance at ``uri``."""
-    patches = sys.modules.get("pytest_flux.simtime.driving.patches")
+    patches = sys.modules.get("pytest_flux.clock.driving.patches")
     return None if patches is None else patches.driver_of(uri)
 
 
@@ -47,7 +47,7 @@ def _with_own_view(state: dict[str, Any], uri: str) -> dict[str, Any]:
     """Under ``follow()``, this process may be ahead of the instance, and knows the holds of its own threads."""
     if (driver := driver_of(uri)) is None:
         return state
-    from pytest_flux.simtime.driving import patches
+    from pytest_flux.clock.driving import patches
 
     holds = [hold for mover in patches.movers[:] if mover.arbiter.is_running for hold in mover.arbiter.holds]
     # The mover's last look may be older than the wait in which a thread is now.

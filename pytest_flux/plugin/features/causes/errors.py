@@ -9,14 +9,14 @@ from traceback import walk_tb
 
 from pytest_flux.client.job_follow import JobFailed
 from pytest_flux.client.story import suggest_words
-from pytest_flux.feature_support.error_chain import chain_of
+from pytest_flux.clock.errors import ClockError, NothingDue, was_moving_clock
 from pytest_flux.findings import Finding
+from pytest_flux.findings.error_chain import chain_of
 from pytest_flux.findings.exceptions import describe
 from pytest_flux.instance import environ_blocks
 from pytest_flux.instance.errors import ProgramFailed, of_failed_program
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.plugin.session.tracebacks import lacks_bindings
-from pytest_flux.simtime.errors import ClockError, NothingDue, was_moving_clock
 from pytest_flux.system.unpatched import subprocess
 
 _OUTSIDE = Finding(

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.feature_support.error_chain import chain_of
 from pytest_flux.findings.codes import NOTICE, OF_CALLS
+from pytest_flux.findings.error_chain import chain_of
 from pytest_flux.findings.text import is_notice
 from pytest_flux.plugin.features.causes import failed_calls, remedies, search
 from pytest_flux.plugin.features.causes.jobs import mark_retry

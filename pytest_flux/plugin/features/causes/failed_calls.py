@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pytest_flux.environment.bindings_choice import loaded_c_version
 from pytest_flux.environment.login_node import instance_uri
-from pytest_flux.feature_support.bindings_choice import loaded_c_version
 from pytest_flux.findings import Finding, failed_calls
 from pytest_flux.findings.codes import OF_CALLS
 from pytest_flux.findings.failed_calls import C_BINDINGS, COMMAND, REQUEST, FailedCall

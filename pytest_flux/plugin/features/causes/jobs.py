@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.client.mpi_mismatch import find_mismatch
 from pytest_flux.client.pending_reason import why_active
-from pytest_flux.feature_support import rejection_log
-from pytest_flux.findings import Finding
+from pytest_flux.findings import Finding, rejection_log
 from pytest_flux.instance.history.details import read_details
 from pytest_flux.instance.history.endings import USE_PARENT, is_resubmission
 from pytest_flux.instance.history.stderr import lineage, read_stderr

@@ -16,13 +16,13 @@ from contextlib import suppress
 from types import CodeType, FrameType, FunctionType, ModuleType
 from typing import Any
 
-from pytest_flux.feature_support.error_chain import chain_of
+from pytest_flux.clock.following.collector import paused_collector
+from pytest_flux.clock.following.packages import TOOLS
 from pytest_flux.findings import Finding
+from pytest_flux.findings.error_chain import chain_of
 from pytest_flux.findings.exceptions import describe
 from pytest_flux.instance.errors import of_failed_program
 from pytest_flux.plugin.features.causes import errors
-from pytest_flux.simtime.following.collector import paused_collector
-from pytest_flux.simtime.following.packages import TOOLS
 from pytest_flux.system import process_table, unpatched
 from pytest_flux.system.unpatched import os, signal
 
@@ -83,7 +83,7 @@ def _kinds_of(value: object) -> set[str]:
 
 def _reachable(frames: Sequence[FrameType]) -> list[Any]:
     found: dict[int, object] = {}
-    # simtime/patching/debuggers.py explains why the collector must not run.
+    # clock/patching/debuggers.py explains why the collector must not run.
     with paused_collector:
         theirs = [frame for frame in frames if _is_the_tests(frame.f_globals.get("__name__"))]
         level = [value for frame in theirs for value in list(frame.f_locals.values())]

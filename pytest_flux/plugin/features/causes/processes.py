@@ -7,12 +7,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from pytest_flux.feature_support.rejection_log import job_of
+from pytest_flux.clock.inspection.descriptions import name_process
+from pytest_flux.clock.inspection.job_pipes import file_in_use, is_shell
 from pytest_flux.findings import Finding
+from pytest_flux.findings.rejection_log import job_of
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.simtime.inspection.descriptions import name_process
-from pytest_flux.simtime.inspection.job_pipes import file_in_use, is_shell
 from pytest_flux.system import process_table
 from pytest_flux.system.process_table import open_files, parent_of
 from pytest_flux.system.sockets import is_served

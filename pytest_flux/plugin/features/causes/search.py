@@ -10,8 +10,8 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from pytest_flux.client.job_follow import JobFailed
+from pytest_flux.client.own_requests import own_requests
 from pytest_flux.environment.login_node import instance_uri
-from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.findings import Finding
 from pytest_flux.findings.text import is_notice
 from pytest_flux.instance.job import Job

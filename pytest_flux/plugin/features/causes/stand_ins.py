@@ -17,8 +17,8 @@ from string import Template
 from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.exec.task_command import program_of
-from pytest_flux.feature_support import stand_in_list
-from pytest_flux.feature_support.stand_in_links import find_executable, starts_stand_in
+from pytest_flux.environment import stand_in_list
+from pytest_flux.environment.stand_in_links import find_executable, starts_stand_in
 from pytest_flux.findings import Finding
 from pytest_flux.instance.history.endings import has_lost_node
 from pytest_flux.instance.history.missing_programs import only_tasks

@@ -10,9 +10,9 @@ from traceback import walk_stack
 from types import FrameType
 
 from pytest_flux import findings
+from pytest_flux.clock.following.collector import paused_collector
+from pytest_flux.clock.following.threads import belongs_to_tool
 from pytest_flux.findings.exceptions import of_thread
-from pytest_flux.simtime.following.collector import paused_collector
-from pytest_flux.simtime.following.threads import belongs_to_tool
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import _thread, os
 

@@ -12,7 +12,7 @@ from itertools import takewhile
 import pytest
 
 from pytest_flux.environment import environ_changes
-from pytest_flux.ownership.rule import variable_of
+from pytest_flux.environment.ownership.rule import variable_of
 from pytest_flux.system.unpatched import os
 
 _PLUGIN = "flux-dead-values"

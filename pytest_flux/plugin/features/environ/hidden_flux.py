@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from pytest_flux.environment import dead_uri, enclosing_job
+from pytest_flux.instance.setting_table.table import OPTIONS
 from pytest_flux.launcher.engine import find_system_sockets
 from pytest_flux.plugin.features.environ import hiding
 from pytest_flux.plugin.features.environ.removed_uri import RemovedUri
@@ -23,7 +24,6 @@ from pytest_flux.plugin.session import pytest_private, users_flux
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options
 from pytest_flux.sandbox import SandboxError, system_instance
-from pytest_flux.settings.table import OPTIONS
 from pytest_flux.system.unpatched import os
 
 _BY_VARIABLES = f"{system_instance.ISOLATE_BY}=variables (or flux_isolate_by = variables)"

@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import pytest
 
+from pytest_flux.instance.setting_table.table import OPTIONS
 from pytest_flux.plugin.session import users_flux
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import interface, options
-from pytest_flux.settings.table import OPTIONS
 from pytest_flux.system.unpatched import os
 
 _LATE_USE = "flux-late-use"

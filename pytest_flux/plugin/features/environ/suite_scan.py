@@ -18,9 +18,9 @@ from pathlib import Path  # noqa: TID251 - runs before any test
 
 import pytest
 
+from pytest_flux.instance.setting_table.table import KEYWORDS, OPTIONS
 from pytest_flux.plugin import hooks
 from pytest_flux.plugin.session import pytest_private
-from pytest_flux.settings.table import KEYWORDS, OPTIONS
 from pytest_flux.system.unpatched import os
 
 _FIXTURES = frozenset({"flux_executor", "flux_instance", "flux_instance_async", "flux_instance_factory"})

@@ -9,8 +9,8 @@ from contextlib import suppress
 from textwrap import indent
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.client.own_requests import own_requests
 from pytest_flux.client.story import tell
-from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.findings.text import shorten
 from pytest_flux.plugin.features.causes.clock import span, state_of
 from pytest_flux.plugin.features.stuck.progress import open_connection, own_jobs

@@ -16,9 +16,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, NoReturn
 
+from pytest_flux.clock.following.collector import paused_collector
 from pytest_flux.plugin.features.stuck import location, waits
 from pytest_flux.plugin.session import pytest_private
-from pytest_flux.simtime.following.collector import paused_collector
 from pytest_flux.system import pipes
 from pytest_flux.system.program_exit import flush_output
 from pytest_flux.system.unpatched import _thread, os, signal, time

@@ -8,6 +8,7 @@ from functools import partial
 
 import pytest
 
+from pytest_flux.clock.errors import was_moving_clock
 from pytest_flux.findings.failed_calls import clear_all
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.plugin.features.causes.errors import has_ended_wait, listed_by
@@ -25,7 +26,6 @@ from pytest_flux.plugin.settings import resolve_settings
 from pytest_flux.plugin.verdict.collection import register_of
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase
-from pytest_flux.simtime.errors import was_moving_clock
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -12,13 +12,13 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
+from pytest_flux.clock.following.collector import paused_collector
+from pytest_flux.environment.ownership.hung_exit import kill_if_exit_hangs
+from pytest_flux.environment.ownership.process import Process, kill_each, with_descendants
 from pytest_flux.instance.started_by import kill_reason, report_programs
-from pytest_flux.ownership.hung_exit import kill_if_exit_hangs
-from pytest_flux.ownership.process import Process, kill_each, with_descendants
 from pytest_flux.plugin.features.stuck import pools, waits
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.ticker import ticker
-from pytest_flux.simtime.following.collector import paused_collector
 from pytest_flux.system.unpatched import _thread, time
 
 if TYPE_CHECKING:

@@ -14,8 +14,8 @@ from types import CoroutineType, FrameType, TracebackType
 
 import pytest
 
-from pytest_flux.simtime.following.collector import paused_collector
-from pytest_flux.simtime.following.packages import TOOLS
+from pytest_flux.clock.following.collector import paused_collector
+from pytest_flux.clock.following.packages import TOOLS
 from pytest_flux.system.unpatched import open
 
 _NOT_THE_USERS = {*TOOLS, *sys.stdlib_module_names, "__main__", "__channelexec__", "anyio", "trio"}
@@ -28,7 +28,7 @@ Calls = list[tuple[FrameType, int]]
 
 def of_thread(item: pytest.Item, thread: int) -> Calls:
     """The present calls of a test that runs in another thread."""
-    # simtime/patching/debuggers.py explains why the collector must not run.
+    # clock/patching/debuggers.py explains why the collector must not run.
     with paused_collector:
         return _from_user(item, [*reversed(list(walk_stack(sys._current_frames()[thread]))), *_awaiting(item)])
 

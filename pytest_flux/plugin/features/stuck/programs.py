@@ -6,13 +6,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
+from pytest_flux.clock.following.collector import paused_collector
+from pytest_flux.clock.inspection.descriptions import name_process
+from pytest_flux.environment.ownership.process import Process, kill_each, with_descendants
 from pytest_flux.instance.started_by import kill_reason, left_running, report_programs
-from pytest_flux.ownership.process import Process, kill_each, with_descendants
 from pytest_flux.plugin.features.stuck import waits
 from pytest_flux.plugin.features.stuck.leftovers import Leftovers
 from pytest_flux.plugin.instances import run
-from pytest_flux.simtime.following.collector import paused_collector
-from pytest_flux.simtime.inspection.descriptions import name_process
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import _thread
 
@@ -69,7 +69,7 @@ class Programs:
 
     def list_trees(self) -> list[Process]:
         """Return the running programs and their descendants."""
-        # simtime/patching/debuggers.py explains why the collector must not run.
+        # clock/patching/debuggers.py explains why the collector must not run.
         with paused_collector:
             spared = self._spared - waits.in_subprocess(self._thread)
         return with_descendants(sorted(process_table.children() - spared - process_table.own_servers))

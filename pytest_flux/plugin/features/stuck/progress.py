@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.story import clock_state
 from pytest_flux.client.uri import local_uri
+from pytest_flux.clock.holds import Hold
 from pytest_flux.plugin.features.causes.clock import driver_of
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.simtime.holds import Hold
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import os
 
@@ -71,7 +71,7 @@ def measure(instance: FluxInstance) -> Progress | None:
     with suppress(Exception), open_connection(instance) as flux:
         # An instance that an earlier release has kept alive does not report the times of jobs.
         with suppress(FluxError, KeyError):
-            # Do not ask job-list here: simtime/driving/stalls.py would take that for the polls of a stuck program.
+            # Do not ask job-list here: clock/driving/stalls.py would take that for the polls of a stuck program.
             clock = clock_state(flux)
             times = clock["job_times"]
             # This process is ahead of the instance while it has a lease.

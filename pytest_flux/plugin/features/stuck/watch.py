@@ -21,6 +21,9 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pytest_flux.clock.errors import was_moving_clock
+from pytest_flux.clock.following import interruption
+from pytest_flux.clock.patching.debuggers import is_in_debugger
 from pytest_flux.findings import Finding, report
 from pytest_flux.findings.text import report_sections
 from pytest_flux.instance.job_overview import list_submitted
@@ -34,9 +37,6 @@ from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.ticker import ticker
 from pytest_flux.plugin.verdict.collection import is_verbose, options_to_try, register_of
 from pytest_flux.plugin.verdict.filters import errors_of
-from pytest_flux.simtime.errors import was_moving_clock
-from pytest_flux.simtime.following import interruption
-from pytest_flux.simtime.patching.debuggers import is_in_debugger
 from pytest_flux.system import load
 from pytest_flux.system.unpatched import _thread, time
 

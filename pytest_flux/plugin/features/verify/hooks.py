@@ -12,13 +12,18 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.client import Flux
+from pytest_flux.client import Flux, waiting
+from pytest_flux.clock.following.collector import paused_collector
 from pytest_flux.environment.environ_changes import outside_blocks
-from pytest_flux.feature_support import waiting
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.plugin.features.verify.judge import Judge
+from pytest_flux.plugin.features.verify.plugins import find_submission_plugins
 from pytest_flux.plugin.features.verify.service import Result, Service
+from pytest_flux.plugin.features.verify.site import Site, ask_site, find_drift
+from pytest_flux.plugin.features.verify.submissions import Recorder
+from pytest_flux.plugin.features.verify.verifier import Verifier
 from pytest_flux.plugin.instances.broker_choice import preferring_embedded
 from pytest_flux.plugin.reports import summary
 from pytest_flux.plugin.session import pytest_private, users_flux
@@ -28,12 +33,6 @@ from pytest_flux.plugin.settings import options, resolve_settings
 from pytest_flux.plugin.verdict.evidence import Evidence
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.protocol.job_request import counted
-from pytest_flux.simtime.following.collector import paused_collector
-from pytest_flux.verify.judge import Judge
-from pytest_flux.verify.plugins import find_submission_plugins
-from pytest_flux.verify.site import Site, ask_site, find_drift
-from pytest_flux.verify.submissions import Recorder
-from pytest_flux.verify.verifier import Verifier
 
 _OPTION = "--flux-verify"
 _INSTALLED = "system"

@@ -15,14 +15,14 @@ import pytest
 
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.launcher import forkserver
+from pytest_flux.plugin.features.verify.submissions import Recording
+from pytest_flux.plugin.features.verify.verdict import Verdict
+from pytest_flux.plugin.features.verify.verifier import Verifier
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.current import is_forked
 from pytest_flux.protocol.job_request import counted
 from pytest_flux.system.pipes import NoSigpipe
 from pytest_flux.system.unpatched import time
-from pytest_flux.verify.submissions import Recording
-from pytest_flux.verify.verdict import Verdict
-from pytest_flux.verify.verifier import Verifier
 
 _CHANNEL = "flux_verify"
 _MOST_SHOWN = 10

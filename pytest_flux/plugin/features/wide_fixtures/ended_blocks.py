@@ -19,9 +19,9 @@ import pytest
 from pytest_flux.environment import environ_changes
 from pytest_flux.environment.login_node import SYSTEM_URI, instance_uri
 from pytest_flux.instance import environ_blocks
+from pytest_flux.instance.setting_table.table import SCOPES
 from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.session import current, users_flux
-from pytest_flux.settings.table import SCOPES
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.feature_support import waiting
-from pytest_flux.feature_support.own_requests import own_requests
+from pytest_flux.client import waiting
+from pytest_flux.client.own_requests import own_requests
 from pytest_flux.findings import Finding
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.history.details import read_details

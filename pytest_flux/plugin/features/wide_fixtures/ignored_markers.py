@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pytest_flux.findings import Finding
+from pytest_flux.instance.setting_table.table import OF_TEST
 from pytest_flux.plugin.features.wide_fixtures import notices
 from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.settings import marker_order, markers, resolve_settings
 from pytest_flux.plugin.settings.resolve_settings import FRESH
-from pytest_flux.settings.table import OF_TEST
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -17,7 +17,7 @@ import pytest
 from pytest_flux import findings
 from pytest_flux.client.job_follow import JobFailed
 from pytest_flux.environment import dead_uri
-from pytest_flux.feature_support.error_chain import chain_of
+from pytest_flux.findings.error_chain import chain_of
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.job import Job, JobTimeout
 from pytest_flux.plugin.features.wide_fixtures import ended_blocks, notices

@@ -20,7 +20,7 @@ from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
-    from pytest_flux.fault_injection.plan import Plan
+    from pytest_flux.instance.fault_injection.plan import Plan
     from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.plugin.instances.sharing.held import Held
     from pytest_flux.plugin.instances.sharing.state import State

@@ -33,7 +33,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.kvs import PRIMARY
-from pytest_flux.feature_support.own_requests import own_requests
+from pytest_flux.client.own_requests import own_requests
 from pytest_flux.plugin.instances.sharing.facts_query import FactsQuery
 from pytest_flux.plugin.instances.sharing.lost_jobs import find_lost_jobs
 from pytest_flux.plugin.instances.sharing.reloads import reloaded

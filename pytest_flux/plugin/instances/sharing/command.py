@@ -7,8 +7,8 @@ from contextlib import suppress
 import pytest
 
 from pytest_flux.environment import dead_uri
+from pytest_flux.environment.ownership.rule import variable_of
 from pytest_flux.instance.run_command import RunCommand
-from pytest_flux.ownership.rule import variable_of
 from pytest_flux.plugin import activation
 from pytest_flux.plugin.session import users_flux
 from pytest_flux.plugin.session.state import state_of

@@ -6,8 +6,8 @@ import errno
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.kvs import PRIMARY, Kvs
+from pytest_flux.client.own_requests import own_requests
 from pytest_flux.client.releases import OTHER_NAMES
-from pytest_flux.feature_support.own_requests import own_requests
 from pytest_flux.plugin.instances.sharing.reloads import read_loads, request_log
 from pytest_flux.plugin.instances.sharing.service_keys import is_service_directory, is_service_key
 from pytest_flux.plugin.instances.sharing.state import Entries, Facts

@@ -16,9 +16,9 @@ import contextlib
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
+from pytest_flux.clock.clock import ClockError
 from pytest_flux.plugin.instances.sharing.baseline import Baseline
 from pytest_flux.plugin.session import pytest_private
-from pytest_flux.simtime.clock import ClockError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

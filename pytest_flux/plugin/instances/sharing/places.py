@@ -12,6 +12,7 @@ from functools import partial
 
 import pytest
 
+from pytest_flux.instance.setting_table.table import SCOPES
 from pytest_flux.plugin.instances.broker_choice import with_preference
 from pytest_flux.plugin.instances.sharing.roles import Roles
 from pytest_flux.plugin.session import current, definitions, pytest_private
@@ -19,7 +20,6 @@ from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import resolve_settings
 from pytest_flux.plugin.settings.resolve_settings import Wanted
-from pytest_flux.settings.table import SCOPES
 
 __tracebackhide__ = is_plain
 _NO_PARAMETER = object()

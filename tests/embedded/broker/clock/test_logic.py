@@ -12,6 +12,9 @@ from unittest import mock
 
 import pytest
 
+from pytest_flux.clock import thresholds
+from pytest_flux.clock.following import file_ages
+from pytest_flux.clock.holds import WORKING, Hold
 from pytest_flux.embedded.broker.clock import nested, outliving, sleepers, socket_service, start, table
 from pytest_flux.embedded.broker.clock.leader import Advance, LeadingTimekeeper, Look
 from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
@@ -23,15 +26,11 @@ from pytest_flux.embedded.broker.clock.service import (
 )
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper, Workload, merge
 from pytest_flux.embedded.broker.overlay.peers import HEARTBEAT
-from pytest_flux.environment import following
-from pytest_flux.feature_support import clock_socket
+from pytest_flux.embedded.reactor.reactor import Reactor
+from pytest_flux.embedded.reactor.virtual_clock import VirtualClock
+from pytest_flux.environment import clock_socket, following
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import CONTROL
-from pytest_flux.reactor.reactor import Reactor
-from pytest_flux.reactor.virtual_clock import VirtualClock
-from pytest_flux.simtime import thresholds
-from pytest_flux.simtime.following import file_ages
-from pytest_flux.simtime.holds import WORKING, Hold
 
 S = 1_000_000
 START = 1000
@@ -133,7 +132,7 @@ class Broker:
 
 @pytest.fixture
 def broker(monkeypatch, tmp_path):
-    monkeypatch.setattr("pytest_flux.reactor.virtual_clock._real_now", lambda: 0)
+    monkeypatch.setattr("pytest_flux.embedded.reactor.virtual_clock._real_now", lambda: 0)
     monkeypatch.setenv(clock_socket.VARIABLE, "/outer/clock")
     return Broker(rundir=tmp_path)
 

@@ -11,7 +11,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux import flux_instance
-from pytest_flux.feature_support.clock_socket import SLEEP_DIRECTORY, VARIABLE, with_clock
+from pytest_flux.environment.clock_socket import SLEEP_DIRECTORY, VARIABLE, with_clock
 
 instance = flux_instance(size=2, broker="embedded", clock="manual", scope="module")
 

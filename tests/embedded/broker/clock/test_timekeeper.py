@@ -18,10 +18,10 @@ import pytest_flux
 from pytest_flux import flux_instance
 from pytest_flux.client import Flux, Rpc
 from pytest_flux.client.jobspec import MOCK_COMMAND, from_command, set_mock
+from pytest_flux.clock.clock import ClockError
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import CANCELED, COMPLETED
-from pytest_flux.simtime.clock import ClockError
 from tests.embedded.broker.clock.eventlogs import eventlog
 
 RUN, INACTIVE = 16, 64

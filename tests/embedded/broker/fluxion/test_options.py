@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from pytest_flux import pedantic
+from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker.fluxion.modules import Fluxion
 from pytest_flux.embedded.broker.modules.table import Modules
-from pytest_flux.pedantic.ignored import check_start
+from pytest_flux.embedded.pedantic.ignored import check_start
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.schedulers import OPTIONS_VARIABLES, QMANAGER, RESOURCE, VARIABLE
 

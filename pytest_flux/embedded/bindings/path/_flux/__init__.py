@@ -4,7 +4,7 @@ This directory can be on PYTHONPATH of a Python that has no pytest-flux installe
 the directory that contains this file, and sys.path is not changed. A Python that has pytest-flux uses its own copy,
 which may be an earlier release, so the files here must not depend on new names.
 
-If the C modules beside the Python files of `flux` can be loaded, ``feature_support/bindings_choice.py`` decides
+If the C modules beside the Python files of `flux` can be loaded, ``environment/bindings_choice.py`` decides
 whether they are used instead of this package. A Python that is too old for pytest-flux always uses them.
 
 Modules that have no replacement here (`_rhwloc_treepool`, which needs hwloc and no Flux) come from the next `_flux`
@@ -53,7 +53,7 @@ def _try_c_module() -> bool:
     if sys.version_info < (3, 10):  # noqa: UP036 - any Python may import this file
         return True
     _load()
-    from pytest_flux.feature_support.bindings_choice import keeps_c_module
+    from pytest_flux.environment.bindings_choice import keeps_c_module
 
     if not keeps_c_module():
         return False

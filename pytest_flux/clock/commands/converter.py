@@ -1,0 +1,47 @@
+"""Convert the times of files in a command, which asks the instance for the present time."""
+
+from __future__ import annotations
+
+from pytest_flux.clock.following.file_times import FileTimes
+from pytest_flux.environment import following
+from pytest_flux.environment.clock_socket import read_clock
+from pytest_flux.system.unpatched import os, time
+
+_YEAR = 365 * 86400 * 10**9
+
+
+class Converter:
+    """Converts the times of files at the present moment. Raises LookupError if processes do not follow the clock."""
+
+    def __init__(self) -> None:
+        now = read_clock()
+        if now is None:
+            raise LookupError("no clock")
+        self.now, self._real = now * 1000, time.time_ns()
+        self._times = FileTimes(os.environ[following.VARIABLE])
+        self._times.refresh()
+
+    def to_virtual(self, stamp: int) -> int:
+        """See FileTimes."""
+        return self._times.to_virtual(stamp, self.now, self._real)
+
+    def to_real(self, moment: int) -> int:
+        """See FileTimes."""
+        return self._times.to_real(moment, self.now, self._real)
+
+    @property
+    def last_virtual_stamp(self) -> int | None:
+        """Stamps up to this one are virtual times already, as from an archive. None if we cannot tell them apart."""
+        return (self.now + self._real) // 2 if self._real - self.now > _YEAR else None
+
+    def is_ambiguous(self, stamp: int) -> bool:
+        """See FileTimes."""
+        return self._times.is_ambiguous(stamp, self.now, self._real)
+
+    def make_stamp(self, moment: int, paths: list[str]) -> int:
+        """The stamp that ``paths`` are about to get for ``moment``."""
+        stamp = self._times.make_stamp(moment, self.now, self._real)
+        if moment > self.now:
+            for path in paths:
+                self._times.note_future(os.path.abspath(path), stamp, moment)
+        return stamp

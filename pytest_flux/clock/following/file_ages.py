@@ -1,0 +1,50 @@
+"""The broker logs its jumps outside ``follow(processes=True)`` blocks, so that files age (``file_times.py``).
+
+The kernel stamps files with a clock that ticks every few milliseconds. To tell the files before a jump from those
+after it, we may have to wait for the next tick. Most instances never have such a block, so until the first one
+these waits have a small budget. Beyond it, a file that is written just before a jump may get a time after the jump.
+"""
+
+from __future__ import annotations
+
+import contextlib
+
+from pytest_flux.clock import thresholds
+from pytest_flux.clock.following.file_times import FileTimes, read_file_clock
+from pytest_flux.environment import following
+from pytest_flux.system.unpatched import os, time
+
+_SECOND = 1_000_000
+
+
+class FileAges:
+    """The log of the instance whose processes join at ``directory``. Virtual times are microseconds."""
+
+    def __init__(self, directory: str) -> None:
+        self.is_needed = False
+        """Whether the instance has had a block."""
+        self._directory = directory
+        self._times = FileTimes(directory)
+        self._credit, self._refilled = thresholds.FILE_CLOCK_BUDGET, time.monotonic()
+        self._logged = 0
+
+    def note_jump(self, now: int, goal: int, *, is_look: bool) -> None:
+        """Called before time moves from ``now`` to ``goal``. Inside a block, the test logs its own looks."""
+        begin = time.monotonic()
+        self._credit = min(
+            self._credit + (begin - self._refilled) * thresholds.FILE_CLOCK_SHARE, thresholds.FILE_CLOCK_BUDGET
+        )
+        self._refilled = begin
+        is_exact = goal - now >= _SECOND and (self.is_needed or self._credit > thresholds.FILE_CLOCK_BUDGET / 4)
+        real = time.time_ns() if is_exact else read_file_clock() - 1
+        if real > self._logged and not (is_look and os.path.isdir(self._directory)):
+            self._logged = real
+            self._times.end_moment(real, now * 1000, is_exact=is_exact)
+            if is_exact:
+                self._credit -= time.monotonic() - begin
+
+    def close(self) -> None:
+        """Remove the log."""
+        for path in (following.file_log(self._directory), following.future_stamps(self._directory)):
+            with contextlib.suppress(OSError):
+                os.unlink(path)

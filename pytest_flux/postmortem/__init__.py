@@ -1,1 +1,0 @@
-"""Read the data that an instance has left behind, a dump archive or a statedir, without starting an instance."""

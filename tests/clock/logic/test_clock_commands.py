@@ -1,0 +1,156 @@
+"""The arguments that our ``date``, ``stat``, ``find`` and ``touch`` pass to the system's commands."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+
+from pytest_flux.clock.commands import common, converter, date, files
+
+SECOND = 1_000_000_000
+NOW = 946_728_000
+"""Saturday, 2000-01-01 12:00 UTC."""
+
+pytestmark = pytest.mark.skipif(sys.platform == "darwin", reason="only the GNU commands are converted")
+
+
+@pytest.mark.parametrize("word", ["", "-1", "1_0", "nan", " -1"])
+def test_invalid_durations(word):
+    with pytest.raises(ValueError):  # noqa: PT011 - the system's command explains the mistake
+        common.parse_duration(word)
+
+
+def test_the_real_command_is_the_next_on_path(tmp_path, monkeypatch, capsys):
+    for name in ("before", "ours", "plain", "after"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "date").touch(0o644 if name == "plain" else 0o755)
+    monkeypatch.setattr(common, "SLEEP_DIRECTORY", str(tmp_path / "ours"))
+    monkeypatch.setenv("PATH", ":".join(f"{tmp_path}/{name}" for name in ("before", "ours", "plain", "after")))
+    assert common.find_real_command("date") == f"{tmp_path}/after/date"
+    with pytest.raises(SystemExit, match=r"^125$"):
+        common.run_real_command("timeout", ["-x"])
+    assert capsys.readouterr().err == "timeout: invalid arguments: '-x'\n"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ("+%s", f"-d|@{NOW}|+%s"),
+        ("+%N", f"-d|@{NOW}.000005|+%N"),
+        ("-Ins", f"-d|@{NOW}.000005|-Ins"),
+        ("010100002001", "010100002001"),
+        ("-f|/missing", "-f|/missing"),
+        ("-u|-r|/missing", "-r|/missing|-u"),
+        ("-ud|Mon 2001-01-01", "-d|Mon 2001-01-01|-u"),
+        ("-ud|Mar 3 2001", "-d|Mar 3 2001|-u"),
+        ("-ud|3/4/01", "-d|3/4/01|-u"),
+        ("-ud|3/4 2001", "-d|3/4 2001|-u"),
+    ],
+)
+def test_date(monkeypatch, arguments, expected):
+    monkeypatch.setattr(date, "subprocess", mock.Mock(**{"run.return_value.returncode": 1}))
+    assert "|".join(date.at_time(arguments.split("|"), NOW * 1_000_000 + 5)) == expected
+
+
+def test_date_on_macos(monkeypatch):
+    monkeypatch.setattr(date, "sys", SimpleNamespace(platform="darwin"))
+    assert date.at_time(["+%s"], NOW * 1_000_000) == ["-r", str(NOW), "+%s"]
+
+
+def test_only_future_times_are_noted(monkeypatch):
+    monkeypatch.setattr(converter, "FileTimes", times := mock.Mock())
+    monkeypatch.setattr(converter, "read_clock", mock.Mock(side_effect=[1, None]))
+    monkeypatch.setenv(converter.following.VARIABLE, "/clock.d")
+    at_1000 = converter.Converter()
+    for moment in 1000, 1001:
+        at_1000.make_stamp(moment, ["/file"])
+    assert [call[0] for call in times().mock_calls] == ["refresh", "make_stamp", "make_stamp", "note_future"]
+    with pytest.raises(LookupError):
+        converter.Converter()
+
+
+@pytest.fixture
+def passed_on(monkeypatch, tmp_path):
+    """Return the arguments that the system's command gets. Stamps are 100 s behind the clock, and dates are "@5"."""
+    (tmp_path / "file").touch()
+    os.utime(tmp_path / "file", ns=(SECOND, 2 * SECOND))
+    monkeypatch.chdir(tmp_path)
+    clock = SimpleNamespace(now=NOW * SECOND + 100 * SECOND, make_stamp=lambda moment, _: moment)
+    clock.to_virtual, clock.to_real = (lambda stamp: stamp + 100 * SECOND), (lambda moment: moment - 100 * SECOND)
+    clock.is_ambiguous, clock.last_virtual_stamp = (lambda _: False), None
+    real = mock.Mock(side_effect=SystemExit)
+    monkeypatch.setattr(files, "Converter", lambda: clock)
+    monkeypatch.setattr(files, "parse_date", lambda text, now: now + 5 * SECOND)
+    monkeypatch.setattr(files, "run_real_command", real)
+    monkeypatch.setattr(files, "subprocess", SimpleNamespace(call=lambda argv, **_: real(argv[0], argv[1:])))
+
+    def passed_on(line):
+        name, *arguments = line.split()
+        with pytest.raises(SystemExit):
+            files.main(name, arguments)
+        return " ".join(real.call_args.args[1]).replace(".000000000", "").replace(".100000000", "")
+
+    return passed_on
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("stat -L -c %X,%5Y,%.2Y,%%Y file", "-L -c 101,  102,102.00,%%Y -- file"),
+        ("stat -c %Y missing", "-c %Y -- missing"),
+        ("find -mmin -1", f"-newermt @{NOW - 60}"),
+        ("find -atime +0", f"( ! -newerat @{NOW - 86400} )"),
+        ("find -cmin 2", f"( -newerct @{NOW - 120} ! -newerct @{NOW - 60} )"),
+        ("find -newermt soon", f"-newermt @{NOW + 5}"),
+        ("touch -c -d soon file", f"-c -d @{NOW + 105} -- file"),
+        ("touch -t 01010100 file", f"-d @{NOW + 105} -- file"),
+        ("touch -r file -d soon other", "-d @107 -- other"),
+    ],
+)
+def test_times_in_arguments_are_converted(passed_on, line, expected):
+    assert passed_on(line) == expected
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "line",
+    [
+        *("stat file", "stat -c %Y", "stat -c %n file", "stat -f file"),
+        *("find -mmin", "find -mmin soon", "find -name 5", "find -newermt", "find -printf", "find -printf %%"),
+        *("touch file", "touch -r file other", "touch -r file -t 01010100 other", "touch -t soon file"),
+    ],
+)
+def test_other_arguments_are_passed_on(passed_on, line):
+    assert passed_on(line) == line.partition(" ")[2]
+
+
+def test_the_digits_of_touch():
+    dates = [files._date_of_digits(text, NOW * SECOND) for text in ("03040506", "200103040506.07")]
+    assert dates == ["2000-03-04 05:06:0", "2001-03-04 05:06:07"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("3 Mar", "2000-03-03 00:00"),
+        ("Fri Mar 3", "2000-03-03 00:00"),
+        ("next monday", "2000-01-03 00:00"),
+        ("monday +1800 seconds", "2000-01-03 00:30"),
+        ("monday 1200", "2000-01-03 12:00"),
+        ("Mon, 10:00 +0200", "2000-01-03 08:00"),
+        ("Mar 3 +3600 seconds", "2000-03-03 01:00"),
+        ("2 days Mar 3", "2000-03-05 00:00"),
+        ("3/3 1440 minutes ago", "2000-03-02 00:00"),
+        ("Mar 3, 99", "1999-03-03 00:00"),
+        ("3 Mar +2010 seconds", "2010-03-03 00:00"),
+    ],
+)
+def test_incomplete_dates_mean_what_they_meant_to_gnu_date_in_2000(text, expected):
+    arguments = date.at_time(["-ud", text, "+%F %R"], NOW * 1_000_000)
+    assert subprocess.check_output(["date", *arguments], text=True) == f"{expected}\n"
