@@ -23,7 +23,7 @@ from typing import Any
 from packaging.version import Version
 
 import pytest_flux
-from pytest_flux import bindings, faults
+from pytest_flux import bindings, faults, plugin
 from pytest_flux.findings.codes import CODES, RETIRED
 
 CONSTRUCTED = ("AsyncFlux", "AsyncFluxInstance", "Dump", "Flux", "FluxInstance", "Kvs", "Settings")
@@ -79,11 +79,11 @@ def surface() -> Iterator[str]:
     from pytest_flux.instance.settings import MarkerKeywords
     from pytest_flux.instance.submission import SubmitKeywords
     from pytest_flux.launcher.flux_start import OPTIONS
-    from pytest_flux.plugin import fixtures, hooks
+    from pytest_flux.plugin import hooks
 
     yield from (f"pytest.mark.flux {name}=" for name in MarkerKeywords.__annotations__)
     yield from (f"submit {name}=" for name in SubmitKeywords.__annotations__)
-    yield from of_plugin(fixtures, hooks, OPTIONS)
+    yield from of_plugin(plugin, hooks, OPTIONS)
 
 
 def documented_surface(shown: set[str]) -> list[str]:
@@ -138,22 +138,10 @@ def of_classes(kinds: Iterable[type]) -> Iterator[str]:
         for base in reversed([base for base in kind.__mro__ if base.__module__.startswith("pytest_flux")]):
             members.update(dict.fromkeys(_assigned(base)))
             members.update(vars(base))
-        if kind is pytest_flux.FluxInstance:
-            members.update(_forwarded())
         for name, member in members.items():
             if not name.startswith("_"):
                 function = member.__func__ if isinstance(member, (classmethod, staticmethod)) else member
                 yield f"{kind.__name__}.{name}{_signature(function) if isinstance(function, FunctionType) else ''}"
-
-
-def _forwarded() -> dict[str, Any]:
-    """The earlier attributes of FluxInstance that still resolve. Methods are unbound."""
-    from pytest_flux._moved import MOVED_TO_LIFECYCLE
-
-    instance = pytest_flux.FluxInstance()
-    values = {name: getattr(instance, name) for name in MOVED_TO_LIFECYCLE}
-    instance.kill()
-    return {name: getattr(value, "__func__", value) for name, value in values.items()}
 
 
 def of_plugin(fixtures: object, hooks: object, options: Iterable[Any]) -> Iterator[str]:

@@ -1,6 +1,5 @@
 """A Flux handle in pure Python, for real and embedded instances alike."""
 
-from pytest_flux import _moved  # noqa: F401 - installs the aliases
 from pytest_flux.client.connection import Rpc
 from pytest_flux.client.handle import Flux
 

@@ -22,7 +22,6 @@ import sys
 
 from pytest_flux.environment import child_environment
 from pytest_flux.protocol.release import FOLLOWED
-from pytest_flux.system.direct_import import DirectFinder  # noqa: F401 - earlier `flux` scripts import it from here
 from pytest_flux.system.unpatched import os
 
 TYPE_CHECKING = False

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, get_args, overload
 
 from pytest_flux import _host, bindings, findings
-from pytest_flux._moved import MOVED_TO_LIFECYCLE
 from pytest_flux.client.control_connection import connect, find_spared_uri
 from pytest_flux.client.hints import EMBEDDED_MARKER, Hinting, nearest
 from pytest_flux.client.kvs import PRIMARY
@@ -166,15 +165,12 @@ class FluxInstance(Hinting):
         return f"<FluxInstance {shape}, {state}>"
 
     if not TYPE_CHECKING:
-        # Hide these methods from type checkers: otherwise they would accept any attribute name.
-        def __getattr__(self, name: str) -> object:
-            return getattr(self.lifecycle, name) if name in MOVED_TO_LIFECYCLE else super().__getattr__(name)
-
+        # Hide the method from type checkers: otherwise they would accept any attribute name.
         def __setattr__(self, name: str, value: object) -> None:
             if name in NAMES:
                 how = f"@pytest.mark.flux({name}={value!r}), or flux_instance_factory({name}={value!r})"
                 raise AttributeError(f"{name}={value!r}: settings cannot be changed on an instance; use {how}")
-            object.__setattr__(self.lifecycle if name in MOVED_TO_LIFECYCLE else self, name, value)
+            object.__setattr__(self, name, value)
 
     def __call__(self, size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> FluxInstance:
         """In a test, start another instance, exactly as ``flux_instance_factory`` does: ``flux_instance(size=2)``."""

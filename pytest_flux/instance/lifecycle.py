@@ -21,7 +21,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux import _host, findings
-from pytest_flux._moved import MOVED_FROM_LIFECYCLE, keep_names
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.environment import stand_in_list
 from pytest_flux.environment.environ_changes import outside_blocks
@@ -492,9 +491,6 @@ class Lifecycle:
         for program in self.use.programs:
             program.add_to(result)
         return result
-
-
-keep_names(Lifecycle, MOVED_FROM_LIFECYCLE)
 
 
 def _kept(directory: str | None) -> str:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux import _moved, _safeguards  # noqa: F401 - _moved installs the earlier names of modules
+from pytest_flux import _safeguards
 from pytest_flux.plugin import activation, events, hooks, host
 from pytest_flux.plugin.session.state import elapsed, state_of
 from pytest_flux.plugin.settings.interface import FAULTS_MARKER, MARKER, add_options, is_given

@@ -36,7 +36,6 @@ class Tree:
         for name in ("environment", "protocol", "system"):
             shutil.copytree(PACKAGE / name, package / name, ignore=shutil.ignore_patterns("__pycache__"))
         shutil.copy(PACKAGE / "embedded" / "flux_script.py", package / "embedded")
-        shutil.copy(PACKAGE / "_moved.py", package)
         for name in ("", "embedded", "embedded/commands"):
             (package / name / "__init__.py").touch()
         (package / "embedded" / "commands" / "flux.py").write_text(MAIN)
@@ -110,7 +109,7 @@ def test_where_the_package_can_be_imported(tree: Tree, rundir: Path, trap: Path)
 def test_another_version_on_pythonpath_is_ignored(tree: Tree, rundir: Path, trap: Path, tmp_path: Path) -> None:
     tree.write_script(rundir)
     other = Tree(tmp_path / "other")
-    (other.root / "pytest_flux" / "__init__.py").write_text("from pytest_flux.cli import flux\n")
+    (other.root / "pytest_flux" / "__init__.py").write_text("from pytest_flux.embedded.commands import flux\n")
     told = run_script(rundir, trap, PYTHONPATH=str(other.root))
     assert told["file"] == f"{tree.root}/pytest_flux/embedded/commands/flux.py"
 

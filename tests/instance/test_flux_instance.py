@@ -252,6 +252,6 @@ def test_limit_of_a_wait_is_for_all_events_together(outside: pytest_flux.FluxIns
 def test_wait_status_leaves_no_streaming_request_open(outside: pytest_flux.FluxInstance) -> None:
     """Otherwise, Flux would send a response at every status change until the connection is closed."""
     # On this connection, tests before may still wait for answers.
-    outside.close_connection()
+    outside.lifecycle.close_connection()
     outside.wait_status("full")
     assert outside.client.rpc("attr.list").matchtag == 1

@@ -158,7 +158,7 @@ def test_the_spooler_keeps_no_descriptor_of_rc1(tmp_path):
 
 
 def test_host_names_and_input_work_with_every_release(engine):
-    ours = [sys.executable, "-m", "pytest_flux.cli.flux"]
+    ours = [sys.executable, "-m", "pytest_flux.embedded.commands.flux"]
     with pytest_flux.start(broker=engine, hosts="node[1-2]", personality="minimal") as flux:
         assert flux.client.getattr("hostlist") == "node[1-2]"
         assert flux.run([*ours, "exec", "-r1", "cat"], input="text", timeout=30).stdout == "text"

@@ -12,7 +12,7 @@ import sys
 
 _HERE = os.path.dirname(os.path.abspath(__file__))
 _PACKAGE = os.path.dirname(os.path.dirname(_HERE))
-_INTERNAL = ("cli.", "embedded.", "environment.", "launcher.", "system.")
+_INTERNAL = ("embedded.", "environment.", "launcher.", "system.")
 """Each of our own ``python -c`` programs imports from one of these. A user's program imports the public names."""
 
 

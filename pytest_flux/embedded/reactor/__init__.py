@@ -4,5 +4,3 @@ We do not use asyncio for two reasons. Every `flux-start` needs the loop, and im
 long as starting the interpreter. And brokers are forked from a process whose loop is running, which asyncio
 does not support.
 """
-
-from pytest_flux import _moved  # noqa: F401 - installs the aliases

@@ -245,7 +245,7 @@ def test_threads_of_members_outside_our_waits(block, join, real, monkeypatch, st
         ("python", b"python\0-S\0tool.py\0", WAITING),
         ("flux", b"python\0bin/flux\0", ""),
         ("solver", b"python\0-IS\0bin/solver\0", ""),
-        ("python", b"python\0-c\0from pytest_flux.cli import main\0", ""),
+        ("python", b"python\0-c\0from pytest_flux.launcher.flux_start import main\0", ""),
     ],
 )
 def test_a_real_timeout_holds_the_clock_unless_it_is_ours(block, monkeypatch, name, command, state):

@@ -30,9 +30,8 @@ def install(library: Path) -> Path:
     embedded = library / "pytest_flux" / "embedded"
     (embedded / "broker").mkdir(parents=True)
     (embedded / "libexec").mkdir()
-    for name in ("environment", "protocol", "reactor", "system"):
+    for name in ("environment", "protocol", "embedded/reactor", "system"):
         shutil.copytree(PACKAGE / name, embedded.parent / name, ignore=shutil.ignore_patterns("__pycache__"))
-    shutil.copy(PACKAGE / "_moved.py", embedded.parent)
     for package in (embedded.parent, embedded, embedded / "broker"):
         (package / "__init__.py").touch()
     (embedded / "broker" / "main.py").write_text(MAIN)

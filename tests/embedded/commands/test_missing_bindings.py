@@ -50,5 +50,5 @@ def test_no_trace_remains(options):
 
 @pytest.mark.parametrize("variables", [{}, {"PYTEST_FLUX_HOSTS_FILE": os.devnull}])
 def test_the_program_can_import_the_whole_package(variables):
-    done = run("import pytest_flux.system.child_environment; from pytest_flux import start", **variables)
+    done = run("import pytest_flux.environment.child_environment; from pytest_flux import start", **variables)
     assert done.returncode == 0, done.stderr

@@ -63,7 +63,7 @@ def test_the_short_command(trace, installed, request):
     command = [
         sys.executable,
         "-m",
-        "pytest_flux.cli.flux_start",
+        "pytest_flux",
         "flux",
         "replay",
         "--nodes=8",

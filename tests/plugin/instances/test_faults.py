@@ -24,7 +24,7 @@ def test_brokers_one_by_one(run: Run) -> None:
             assert not broker.is_running and repr(broker) == "<broker 2, not running>"
             broker.start()
             flux.wait_status("full")
-            assert flux.dead_brokers() == {}
+            assert flux.lifecycle.run.dead_brokers() == {}
 
         @pytest.mark.flux(size=3)
         def test_kill_the_leader(flux_instance):

@@ -219,7 +219,7 @@ def test(flux_instance, is_awaited):
     flux_instance.kvs.put("name", "kept", sync=True)
     flux_instance.brokers[0].kill()
     if is_awaited:
-        while not flux_instance.dead_brokers():
+        while not flux_instance.lifecycle.run.dead_brokers():
             time.sleep(0.01)
     assert 0
 """

@@ -118,7 +118,7 @@ bad_day(drain(rank=1)).instance()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("module", ["pytest_flux", "pytest_flux.launcher.flux_start", "pytest_flux.cli.flux_start"])
+@pytest.mark.parametrize("module", ["pytest_flux", "pytest_flux.launcher.flux_start"])
 def test_flux_start(python, module):
     program = f"import runpy; runpy.run_module({module!r}, run_name='__main__')"
     shown, refused = python(program, "--version"), python(program, "-s2", "python", "--version")

@@ -13,7 +13,7 @@ import pytest
 import pytest_flux
 
 LOADED = {
-    *("_host", "_moved", "_safeguards", "protocol", "protocol.literals"),
+    *("_host", "_safeguards", "protocol", "protocol.literals"),
     *("plugin", "plugin.activation", "plugin.events", "plugin.hooks", "plugin.host"),
     *("plugin.reports", "plugin.reports.header"),
     *("plugin.session", "plugin.session.state", "plugin.settings", "plugin.settings.interface"),

@@ -497,7 +497,7 @@ def test_a_signal_before_the_limit(runner: Runner) -> None:
 @pytest.mark.slow
 @pytest.mark.flux(size=3, broker="embedded", attrs={"tbon.topo": "kary:1"})
 def test_a_broker_is_lost_while_a_job_runs(flux_instance: FluxInstance) -> None:
-    flux_instance.expected_ends.add(2)
+    flux_instance.lifecycle.run.ends.expected.add(2)
     runner = Runner(flux_instance)
     jobid = runner.submit("sleep", "1000", nodes=3, tasks=3)
     runner.jobs.wait_event(jobid, "shell.start", "guest.exec.eventlog", timeout=DEADLINE)

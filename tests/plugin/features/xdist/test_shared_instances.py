@@ -86,7 +86,7 @@ def test_a_shared_instance_that_has_exited_is_replaced(run: Run) -> None:
 
         def test_culprit(flux_instance):
             flux_instance.brokers[0].kill()
-            while not flux_instance.has_ended:
+            while not flux_instance.lifecycle.has_ended:
                 time.sleep(0.01)
 
         def test_next(flux_instance): flux_instance.kvs.put("a", "1")

@@ -116,7 +116,7 @@ def test_report_of_a_leak_does_not_show_the_stop_of_the_instance(run: Run) -> No
         def ended():
             instances = []
             yield instances
-            instances[0].finish_stop()
+            instances[0].lifecycle.finish_stop()
             print("signals in the log:", instances[0].log.count("signal 15"))
 
         def test(flux_instance, ended):
@@ -739,7 +739,7 @@ def test_a_broker_that_is_killed_by_a_test_that_does_not_use_it(run: Run) -> Non
         def test_culprit():
             for flux in (warm, held):
                 os.kill(flux.brokers[0].pid, 9)
-                while 0 not in flux.dead_brokers():
+                while 0 not in flux.lifecycle.run.dead_brokers():
                     time.sleep(0.001)
 
         def test_next(flux_instance):
