@@ -3,8 +3,8 @@
 import pytest
 
 import pytest_flux
+from tests.embedded.broker.guests.sites import write_site
 from tests.embedded.pedantic.printed import find_reports
-from tests.guests.sites import write_site
 
 
 @pytest.fixture(params=[{}, {"role": "guest", "pedantic": True}], ids=["owner", "pedantic guest"])

@@ -1,7 +1,7 @@
 """Report the requests of an owner's test that a guest of the same site could not make.
 
 Services reject most of them by the roles of a method. The rules here repeat the checks that depend on the payload;
-``tests/guests/test_reports.py`` runs each case in both roles, so that the two cannot drift apart.
+``tests/embedded/broker/guests/test_reports.py`` runs each case in both roles, so that the two cannot drift apart.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ import pytest
 import pytest_flux
 from pytest_flux.embedded.broker.guests.login import choose_login_rank
 from pytest_flux.launcher.role import BESIDE_SYSTEM
-from tests.guests.sites import write_site
+from tests.embedded.broker.guests.sites import write_site
 from tests.shell import PYTHON
 
 WHERE = "echo ${FLUX_URI-unset} $(hostname) $(for a in hostname rank size; do flux getattr $a; done)"

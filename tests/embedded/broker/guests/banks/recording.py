@@ -7,7 +7,7 @@ and a held job.
 
 To record, give the commands that run a program as each of two users on an idle instance::
 
-    python -m tests.banks.recording 'sudo -iu USER1' 'sudo -iu USER2' [PATTERN]
+    python -m tests.embedded.broker.guests.banks.recording 'sudo -iu USER1' 'sudo -iu USER2' [PATTERN]
 """
 
 from __future__ import annotations

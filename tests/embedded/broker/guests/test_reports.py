@@ -7,7 +7,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.environment.login_node import NEEDS_OWNER
-from tests.guests.sites import SITE, write_site
+from tests.embedded.broker.guests.sites import SITE, write_site
 from tests.shell import PYTHON
 
 HELD = "$(flux submit -q debug -t 10m --urgency=hold true)"

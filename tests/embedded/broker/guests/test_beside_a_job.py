@@ -3,7 +3,7 @@
 import pytest
 
 import pytest_flux
-from tests.guests.sites import write_site
+from tests.embedded.broker.guests.sites import write_site
 
 
 def running(flux, **how):

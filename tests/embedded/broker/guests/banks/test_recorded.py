@@ -7,8 +7,8 @@ import importlib.util
 import pytest
 
 import pytest_flux
-from tests.banks.conftest import BANKS, SITE
-from tests.banks.recording import BUSY, SNIPPETS, run
+from tests.embedded.broker.guests.banks.conftest import BANKS, SITE
+from tests.embedded.broker.guests.banks.recording import BUSY, SNIPPETS, run
 from tests.parity.differences import DIFFERENCES
 from tests.parity.scripting import read
 

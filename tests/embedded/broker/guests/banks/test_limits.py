@@ -13,7 +13,7 @@ from pytest_flux import FluxError
 from pytest_flux.embedded.broker.guests.bank_limits import Demand, Usage
 from pytest_flux.protocol.banks import Bank
 from pytest_flux.protocol.job_state import RUN, SCHED
-from tests.banks.conftest import BANKS
+from tests.embedded.broker.guests.banks.conftest import BANKS
 
 RUNNING, RESOURCES = "max-running-jobs-user-limit", "max-resources-user-limit"
 

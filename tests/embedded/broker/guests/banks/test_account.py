@@ -1,6 +1,6 @@
 """`flux account` prints what flux-accounting printed for the database that was captured.
 
-``account.json`` was recorded with flux-accounting 0.60. To record, run ``python -m tests.banks.test_account``
+``account.json`` was recorded with flux-accounting 0.60. To record, run ``python -m tests.embedded.broker.guests.banks.test_account``
 in an instance whose accounting service has a new, empty database.
 """
 

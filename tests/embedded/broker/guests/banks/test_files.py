@@ -15,7 +15,7 @@ from pytest_flux.launcher.requirements import unmet_requirement
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.banks import UNLIMITED, decode_accounts
 from pytest_flux.protocol.limits import MAX_BANKS
-from tests.banks.conftest import BANKS, SITE
+from tests.embedded.broker.guests.banks.conftest import BANKS, SITE
 
 ROWS = json.loads(BANKS.read_text())
 

@@ -6,7 +6,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux import FluxError, SettingsError
-from tests.guests.sites import SITE, write_site
+from tests.embedded.broker.guests.sites import SITE, write_site
 
 
 @pytest.fixture(scope="module")
