@@ -1,0 +1,1 @@
+"""Jobs of other users, and background loads."""
