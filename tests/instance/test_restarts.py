@@ -1,4 +1,4 @@
-"""What outlives a stop of an instance, and what does not. ``tests/lifetimes/model.py`` tries random sequences."""
+"""What outlives a stop of an instance, and what does not. ``tests/instance/model.py`` tries random sequences."""
 
 import asyncio
 import contextlib

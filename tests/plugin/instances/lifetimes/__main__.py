@@ -8,9 +8,9 @@ import sys
 
 from tests import leaks
 from tests.conftest import LEFT_OUT
-from tests.lifetimes.judge import judge
-from tests.lifetimes.layers import LayerGenerator, judge_layers
-from tests.lifetimes.projects import Generator
+from tests.plugin.instances.lifetimes.judge import judge
+from tests.plugin.instances.lifetimes.layers import LayerGenerator, judge_layers
+from tests.plugin.instances.lifetimes.projects import Generator
 from tests.warm import Template
 
 KINDS = {"stops": (Generator, judge), "layers": (LayerGenerator, judge_layers)}

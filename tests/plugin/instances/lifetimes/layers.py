@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.lifetimes.judge import run_project
-from tests.lifetimes.projects import IMPORTS, SCOPES, Project
+from tests.plugin.instances.lifetimes.judge import run_project
+from tests.plugin.instances.lifetimes.projects import IMPORTS, SCOPES, Project
 from tests.warm import Template
 
 # The names of functions in layer_bodies.py.

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from tests.lifetimes.model import Sequence
+from tests.instance.model import Sequence
 
 QUICK = 3
 COUNT = int(os.environ.get("MODEL_SEQUENCES", "30"))

@@ -1,10 +1,10 @@
-"""A few seeded projects on each broker. ``python -m tests.lifetimes`` runs many more."""
+"""A few seeded projects on each broker. ``python -m tests.plugin.instances.lifetimes`` runs many more."""
 
 import pytest
 
-from tests.lifetimes.judge import judge
-from tests.lifetimes.layers import LayerGenerator, judge_layers
-from tests.lifetimes.projects import Generator
+from tests.plugin.instances.lifetimes.judge import judge
+from tests.plugin.instances.lifetimes.layers import LayerGenerator, judge_layers
+from tests.plugin.instances.lifetimes.projects import Generator
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("pytester")]
 

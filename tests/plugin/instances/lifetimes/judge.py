@@ -14,7 +14,7 @@ from typing import NamedTuple
 import pytest
 
 from tests import leaks
-from tests.lifetimes.projects import Project
+from tests.plugin.instances.lifetimes.projects import Project
 from tests.warm import Template
 
 
