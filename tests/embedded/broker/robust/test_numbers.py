@@ -19,7 +19,7 @@ from pytest_flux.client import Flux
 from pytest_flux.client.jobspec import from_command
 from pytest_flux.client.kvs import Kvs
 from pytest_flux.protocol.errors import FluxError
-from tests.robust.probes import PEAK, check, memory
+from tests.embedded.broker.robust.probes import PEAK, check, memory
 
 TIMEOUT = 60.0
 HOSTS = "x[1-1048576]"

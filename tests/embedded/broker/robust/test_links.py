@@ -30,8 +30,8 @@ from pytest_flux.protocol.message import (
     encode_frame,
     encode_json,
 )
+from tests.embedded.broker.robust.probes import MEGABYTE, PEAK, Client, check, local, memory
 from tests.findings.support import recorded
-from tests.robust.probes import MEGABYTE, PEAK, Client, check, local, memory
 
 LOOKUP = {"key": "big", "flags": 0, "namespace": "primary"}
 

@@ -25,7 +25,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.json_value import decode_json
 from pytest_flux.protocol.message import MAX_MESSAGE, NODEID_ANY, REQUEST, Message, encode_frame, encode_json
 from pytest_flux.protocol.pmi_server import PmiServer, Reply
-from tests.robust.probes import PEAK, Client, memory
+from tests.embedded.broker.robust.probes import PEAK, Client, memory
 
 TIMEOUT = 30.0
 

@@ -1,6 +1,6 @@
 """Ten minutes of mixed load: nothing grows once the history of jobs is full.
 
-``python -m tests.robust.test_soak [JOBS]`` prints memory and times as it goes.
+``python -m tests.embedded.broker.robust.test_soak [JOBS]`` prints memory and times as it goes.
 """
 
 from __future__ import annotations
