@@ -61,7 +61,7 @@ EXEMPT = {
     "wrap": "its effect is that of the user's program",
     "allow_damaged": "applies only to damaged state, and only before the start",
     "timeout": "every row sets it",
-    "restore": "scenarios expect a clean instance; tests/plugin/instances/lifetimes combines it with fixtures and options",
+    "restore": "scenarios expect a clean instance; tests/plugin/instances/lifetimes covers it",
     "fresh": "--flux-bad-days sets it",
     "findings": "only markers accept it, and it changes no instance",
     "stall_timeout": "every row sets it",

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parent.parent / "pytest_flux"
+ROOT = Path(__file__).parents[3] / "pytest_flux"
 
 IN_INSTANCE_TIME = {
     "embedded.broker.exec.ending": "time limits of jobs, their warnings, exit-timeout",

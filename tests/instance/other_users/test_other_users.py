@@ -10,6 +10,9 @@ import pytest
 import pytest_flux
 from pytest_flux import FluxError, faults
 from pytest_flux.client.jobs import Jobs
+from tests.embedded.broker.guests.banks.conftest import start
+
+__all__ = ["start"]
 
 LARGE = """
 [[resource.config]]

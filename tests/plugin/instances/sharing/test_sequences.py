@@ -1,4 +1,4 @@
-"""``restore=False``: tests that build on each other. ``tests/plugin/instances/lifetimes`` combines it with scopes and options."""
+"""``restore=False``: tests that build on each other. ``../lifetimes/`` combines it with scopes and options."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Stopping an instance is ordinary. ``tests/plugin/instances/lifetimes`` combines the usual ways; these are the rarer ones."""
+"""Stopping an instance is ordinary. ``../lifetimes/`` combines the usual ways; these are the rarer ones."""
 
 import glob
 import tempfile

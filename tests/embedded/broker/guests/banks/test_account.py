@@ -1,7 +1,9 @@
 """`flux account` prints what flux-accounting printed for the database that was captured.
 
-``account.json`` was recorded with flux-accounting 0.60. To record, run ``python -m tests.embedded.broker.guests.banks.test_account``
-in an instance whose accounting service has a new, empty database.
+``account.json`` was recorded with flux-accounting 0.60. To record, run this in an instance whose accounting service
+has a new, empty database::
+
+    python -m tests.embedded.broker.guests.banks.test_account
 """
 
 from __future__ import annotations
