@@ -1,9 +1,8 @@
-"""What testing code that submits jobs costs: ``python -m benchmarks.submitting --flux /usr/bin/flux``.
+"""What testing code that submits jobs costs: ``python -m benchmarks.submitting``.
 
-``example`` times the README's ``test_retries_once``, from the start of its instance to its stop, against starting
-flux-core and running two empty batch jobs. ``jobs`` times reading 1,000 and 10,000 recorded jobs. ``unused`` times
-what every test pays for the history of its jobs. ``loops`` times tests that check or look up each job right after
-submitting it.
+``example`` times ``test_retries_once`` of ``examples/workflow``, from the start of its instance to its stop. ``jobs``
+times reading 1,000 and 10,000 recorded jobs. ``unused`` times what every test pays for the history of its jobs.
+``loops`` times tests that check or look up each job right after submitting it.
 """
 
 from __future__ import annotations
@@ -18,11 +17,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest_flux
-from benchmarks.pairs import run
 from pytest_flux.launcher import forkserver
 
 EXAMPLE = Path(__file__).parent.parent / "examples" / "workflow"
-TWO_BATCH_JOBS = "for i in 1 2; do flux job status $(flux batch -n1 --output=/dev/null --wrap true) || exit; done"
 
 
 def timed(function: Callable[[], object]) -> float:
@@ -38,21 +35,18 @@ def run_example() -> None:
     with (
         tempfile.TemporaryDirectory() as directory,
         pytest_flux.start(broker="embedded", cluster=EXAMPLE / "site.toml", clock="manual") as flux,
+        flux.environ(),
     ):
         test(flux, Path(directory))
 
 
-def example(flux: str | None, rounds: int) -> tuple[float, float]:
-    """Print and return the medians of the example and of flux-core, which take turns."""
+def example(rounds: int) -> float:
+    """Print and return the median time of the example."""
     sys.path.insert(0, str(EXAMPLE))
-    command = [flux or "", "start", "sh", "-c", TWO_BATCH_JOBS]
     # The first round warms up caches.
-    pairs = [(timed(run_example), run(command) if flux else 0.0) for _ in range(rounds + 1)][1:]
-    ours, theirs = (statistics.median(times) for times in zip(*pairs, strict=True))
-    print(
-        f"example: {ours:.2f} s" + (f"; flux-core: {theirs:.2f} s; {theirs / ours:.2f} times as fast" if flux else "")
-    )
-    return ours, theirs
+    seconds = statistics.median([timed(run_example) for _ in range(rounds + 1)][1:])
+    print(f"example: {seconds:.2f} s")
+    return seconds
 
 
 def record(count: int) -> dict[str, float]:
@@ -118,13 +112,12 @@ def main() -> None:
     """Run the chosen benchmarks, or all of them."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", choices=["example", "jobs", "loops", "unused"])
-    parser.add_argument("--flux", help="the flux command of flux-core, to compare the example with")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--jobs", type=int, default=1000, help="the smaller number of jobs")
     options = parser.parse_args()
     forkserver.keep()
     if options.only in (None, "example"):
-        example(options.flux, options.rounds)
+        example(options.rounds)
     if options.only in (None, "jobs"):
         jobs(options.jobs, options.rounds)
     if options.only in (None, "loops"):

@@ -64,15 +64,17 @@ class Setup(NamedTuple):
 
 
 class Row(NamedTuple):
-    """Seconds for pytest-flux, and for whatever ``beside`` names."""
+    """Seconds for pytest-flux, and for whatever ``beside`` names, if anything does the same work."""
 
     what: str
     ours: float
-    beside: str
-    theirs: float
+    beside: str = ""
+    theirs: float = 0.0
 
     def cells(self) -> list[str]:
         """The text of each column."""
+        if not self.beside:
+            return [self.what, format_seconds(self.ours), "", ""]
         ratio = f"{self.ours / self.theirs:#.3g}".rstrip(".")
         return [self.what, format_seconds(self.ours), f"{self.beside}: {format_seconds(self.theirs)}", ratio]
 
@@ -167,8 +169,7 @@ def data_rows(setup: Setup) -> Iterator[Row]:
 
 def tool_rows(setup: Setup) -> Iterator[Row]:
     """Tools on a modelled site."""
-    ours, theirs = submitting.example(setup.flux, setup.size(3))
-    yield Row("the README's ``test_retries_once``", ours, "flux-core, two empty batch jobs", theirs)
+    yield Row("the example ``test_retries_once``", submitting.example(setup.size(3)))
     small, large = stand_ins.compare(stand_ins.run_in_batch_job, "manual", setup.size(3))
     yield Row("a stand-in on 1,000 nodes of 96 cores, in a batch job", large, "on one core", small)
 
