@@ -1,4 +1,4 @@
-"""The register of our environment variables. ``docs/environment.rst`` shows those for users.
+"""The register of our environment variables. ``docs/reference.rst`` shows those for users.
 
 Features spell out the names that they use, because shell scripts and modules that import nothing need them too.
 ``tests/environment/test_child_environment.py`` fails for a name that is missing here, or that is no longer used.
@@ -6,7 +6,8 @@ Features spell out the names that they use, because shell scripts and modules th
 
 FOR_USERS = {
     "PYTEST_FLUX_BESIDE_SYSTEM_INSTANCE": (
-        "Set it to ``1`` to start a `guest's instance <guests.rst>`_ on a machine that has a real system instance."
+        "Set it to ``1`` to start a `guest's instance <cluster.rst#testing-as-a-guest>`_ on a machine that has a "
+        "real system instance."
     ),
     "PYTEST_FLUX_BINDINGS": (
         "Set it to ``installed`` or ``replacement`` to choose the `Python bindings <python.rst>`_ where Flux's C "

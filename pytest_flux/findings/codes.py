@@ -145,7 +145,7 @@ CODES = {
         NOTICE,
         "saved state that is damaged",
         "The instance has started from an empty or incomplete dump or database, so jobs and keys may be missing. "
-        "That usually needs `allow_damaged=True <recovery-details.rst#detecting-damaged-state>`_.",
+        "That usually needs `allow_damaged=True <recovery.rst#damaged-state>`_.",
     ),
     "marker-without-instance": Code(
         MISTAKE,
@@ -271,7 +271,7 @@ CODES = {
     "block-left-open": Code(
         NOTICE,
         "environ() blocks that outlive their instance",
-        "A block was `still open <isolation-details.rst#blocks-that-stay-open>`_ when its instance stopped, for "
+        "A block was `still open <real-jobs.rst#blocks-that-stay-open>`_ when its instance stopped, for "
         "example in a suspended generator. Until it ends, ``FLUX_URI`` is a dead address, so that its code cannot "
         "reach your real jobs. Later tests cannot use the enclosing instance either.",
     ),
@@ -298,7 +298,7 @@ CODES = {
         MISTAKE,
         "checks that could not read their evidence",
         "An ``error:`` filter, a condition or ``check(strict=True)`` `lacked its evidence "
-        "<failure-details.rst#what-filters-see>`_, as after ``kill()``, so the test could have passed wrongly. This "
+        "<failures.rst#what-filters-see>`_, as after ``kill()``, so the test could have passed wrongly. This "
         "is a guess for a bad day, for the job of an earlier test, and for a call of a condition in the "
         "background.",
     ),
@@ -358,7 +358,7 @@ CODES = {
         "Input for a job has been held back, because its pipe is still open and the command lacks ``--unbuffered``."
     ),
     "race-lost": _cause(
-        "A request came too early and `lost a race <pedantic.rst#races>`_: it failed, or got an outdated answer."
+        "A request came too early and `lost a race <proof.rst#races>`_: it failed, or got an outdated answer."
     ),
     "job-failed": _cause("A job of the test has failed."),
     "rejected-submission": _cause("A submission was rejected, and so left no job."),

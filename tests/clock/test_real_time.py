@@ -1,4 +1,4 @@
-"""What stays in real time, according to docs/clock-limits.rst."""
+"""What stays in real time, according to docs/limits.rst."""
 
 from __future__ import annotations
 

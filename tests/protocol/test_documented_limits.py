@@ -11,7 +11,7 @@ from pytest_flux.protocol import limits
 
 UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 NEVER_REJECT = {"UNREAD_IN_MEMORY", "UNREAD_OF_PEER"}
-# The words with which docs/sizes.rst states each limit. Many share a value, so the value alone proves nothing.
+# The words with which docs/limits.rst states each limit. Many share a value, so the value alone proves nothing.
 STATEMENTS = {
     "MAX_IDS": "can contain {} ids",
     "MAX_HOSTS": "A hostlist can contain {} names",
@@ -70,7 +70,8 @@ def test_every_limit_has_a_statement():
 
 @pytest.mark.parametrize("name", STATEMENTS)
 def test_the_manual_states_the_limit(name):
-    page = " ".join((Path(__file__).parents[2] / "docs/sizes.rst").read_text(encoding="utf-8").split())
+    _, _, section = (Path(__file__).parents[2] / "docs/limits.rst").read_text(encoding="utf-8").partition("\nSizes\n")
+    page = " ".join(section.split())
     before, after = map(re.escape, STATEMENTS[name].split("{}"))
     found = re.findall(rf"{before}(\d+(?:,\d+)*)(?: ([KMG]iB))?{after}", page)
     assert [int(number.replace(",", "")) * UNITS[unit] for number, unit in found] == [getattr(limits, name)]

@@ -16,7 +16,7 @@ from pytest_flux.system.unpatched import os
 _MOST_HOLDS = 5
 _COMMANDS = {"flux", "flux-start", "flux-broker", "flux-shell", "job-worker"}
 
-USE_THE_CLOCK = "give it a wait that follows the clock (see docs/clock-limits.rst)"
+USE_THE_CLOCK = "give it a wait that follows the clock (see docs/limits.rst#virtual-time)"
 
 # From outside, a loop that polls without a pause looks like any other computation, so the advice covers both.
 _BUSY_THREAD = (

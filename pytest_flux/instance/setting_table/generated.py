@@ -27,7 +27,7 @@ class SettingsFields:
       ``kvs``; ``minimal``, without rc scripts; ``system``, bootstrapped from a configuration file, with hosts named
       fake0 and so on.
     * ``rundir``: a directory for the sockets (default: a temporary one). A missing directory is created, and removed
-      afterwards. Jobs and the KVS are not saved there.
+      afterwards unless it has files of yours. Jobs and the KVS are not saved there.
     * ``recovery``: a state directory or dump file to start from; True for the state of the system instance.
     * ``attrs``: broker attributes by name. They are merged with ``--flux-attr``; None removes one.
     * ``conf``: the broker's configuration, as nested mappings. It is merged with ``--flux-conf``; None removes a key.

@@ -61,7 +61,7 @@ OF_INSTANCE = (
         Path(),
         None,
         doc="a directory for the sockets (default: a temporary one). A missing directory is created, and removed "
-        "afterwards. Jobs and the KVS are not saved there",
+        "afterwards unless it has files of yours. Jobs and the KVS are not saved there",
         is_exclusive=True,
         is_defining=False,
     ),

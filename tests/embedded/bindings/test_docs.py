@@ -11,6 +11,7 @@ PAGE = Path(__file__).parents[3] / "docs" / "limits.rst"
 
 
 def test_page_has_every_difference() -> None:
-    _, _, section = PAGE.read_text(encoding="utf-8").partition("Differences from the C module\n")
+    _, _, rest = PAGE.read_text(encoding="utf-8").partition("Differences from the C module\n")
+    section, _, _ = rest.partition("\n---")
     bullets = re.findall(r"^\* (.*\n(?:  .*\n)*)", section, re.MULTILINE)
     assert [" ".join(bullet.split()) for bullet in bullets] == list(DIFFERENCES.values())
