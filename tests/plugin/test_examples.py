@@ -19,7 +19,7 @@ from tests.conftest import WITHOUT_RETRIES
 from tests.plugin.conftest import Run
 from tests.plugin.examples import ROOT, SNIPPET, write_snippets, write_starter
 
-NOTICES = {"clock": ["waits-stretched"], "scopes": ["leaked-state"], "workers": ["leaked-state"]}
+NOTICES = {"clock": ["waits-stretched"], "scopes": ["leaked-state"]}
 """The notices that the tests of a page cause on purpose."""
 
 
