@@ -8,7 +8,7 @@ from tests.plugin.examples import ROOT, write_snippets
 
 @pytest.mark.slow
 def test_recipe_ends_the_faults_that_no_command_ends(pytester):
-    write_snippets(ROOT / "docs" / "isolation-details.rst", pytester.path)
+    write_snippets(ROOT / "docs" / "real-jobs.rst", pytester.path)
     killed = pytester.makepyfile("""
         import os
         from pytest_flux.faults import fill_disk, outage, slow
