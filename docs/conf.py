@@ -24,7 +24,7 @@ import pytest_flux
 
 ROOT = Path(__file__).parent.parent
 # Files in the root of the repository, and the pages that include them.
-INCLUDED = {ROOT / name: ROOT / "docs" / name.lower() for name in ("README.rst", "CHANGELOG.rst", "CONTRIBUTING.rst")}
+INCLUDED = {ROOT / name: ROOT / "docs" / name.lower() for name in ("CHANGELOG.rst", "CONTRIBUTING.rst")}
 
 project = "pytest-flux"
 author = "The pytest-flux developers"

@@ -19,7 +19,7 @@ from tests.conftest import LEFT_OUT, find_system_flux, system_version
 
 ROOT = Path(__file__).parent.parent
 README = ROOT / "README.rst"
-PAGES = [README, *(ROOT / "docs" / f"{name}.rst" for name in ("flux-start", "failure-details"))]
+PAGES = [README, *(ROOT / "docs" / f"{name}.rst" for name in ("flux-start", "failures"))]
 
 _VARIES = (
     (re.compile(r"^[A-Z][a-z]{2} [ \d]\d \d\d:\d\d:\d\d\.\d{6} \S+ \d{4}", re.MULTILINE), "TIME"),
@@ -105,12 +105,19 @@ def test_command_prints_what_it_says(command: str, output: str, request: pytest.
 
 @pytest.mark.slow
 def test_first_screen_shows_the_fixture_and_it_works(pytester):
-    first_screen = "\n".join(README.read_text(encoding="utf-8").splitlines()[:24])
+    first_screen = "\n".join(README.read_text(encoding="utf-8").splitlines()[:25])
     assert first_screen.count("python3 -m venv") == 2
     (code,) = (block for block in _blocks(first_screen + "\n\n") if "def test" in block)
     assert "flux_instance" in code
     pytester.makepyfile(code)
     pytester.runpytest_subprocess("--flux-broker=embedded").assert_outcomes(passed=1)
+
+
+@pytest.mark.slow
+def test_python_examples_pass(pytester, engine):
+    examples = [block for block in _blocks(README.read_text(encoding="utf-8")) if "def test" in block]
+    pytester.makepyfile("\n".join(examples))
+    pytester.runpytest_subprocess(f"--flux-broker={engine}").assert_outcomes(passed=2)
 
 
 @pytest.mark.slow

@@ -25,8 +25,6 @@ from tests.releases.comparison.installing import last_release
 ROOT = Path(__file__).parents[2]
 VARIABLE = "PYTEST_FLUX_SYSTEM"
 SEEDS = (sampling.VARIABLE, "ENDINGS_SEED")
-# The README's last example is an excerpt from a module with these imports.
-IMPORTS = "from datetime import timedelta\nimport pytest\nimport tool\n"
 # Code that may end a process or remove a file: a call with such a name, the name of a signal, or a shell command.
 DESTRUCTIVE = re.compile(
     r"(kill|signal|terminate|end_all|remove(?!prefix|suffix)|rmdir|rmtree|unlink|discard_tree)\w*\("
@@ -96,12 +94,8 @@ def run_readme(wheel, directory, path):
     for command, expected in re.findall(r"^    \$ (.*)\n((?:    .+\n)+)", readme, re.MULTILINE):
         require(shell(command) == textwrap.dedent(expected), f"expected:\n{expected}")
 
-    first, with_environ, last = map(textwrap.dedent, re.findall(r"code-block:: python\n\n((?:    .*\n|\n)+)", readme))
-    run_tests("test_jobs.py", first + with_environ)
-    shell(f"pip install --quiet {shlex.quote(f'{wheel}[clock]')}")
-    for name in ("site.toml", "tool.py"):
-        shutil.copy(ROOT / "examples" / "workflow" / name, directory)
-    run_tests("test_tool.py", IMPORTS + last)
+    examples = re.findall(r"code-block:: python\n\n((?:    .*\n|\n)+)", readme)
+    run_tests("test_jobs.py", "".join(map(textwrap.dedent, examples)))
 
 
 def run_tox(name, *arguments, flux="", sampled=True):
