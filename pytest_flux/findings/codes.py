@@ -385,7 +385,11 @@ CODES = {
         "success for ``afterok``."
     ),
     "mpi-mismatch": _cause("A job's Open MPI cannot use the PMI that the instance offers."),
-    "outside-environ": _cause("The test has used ``flux`` or ``FLUX_URI`` outside ``run()`` and ``environ()``."),
+    "outside-environ": _cause(
+        "Code has used ``flux`` or ``FLUX_URI`` without the environment of the test's instance. It has replaced that "
+        "environment, or runs `outside the instance <instances.rst#finding-the-instance>`_, as a fixture of wider "
+        "scope does."
+    ),
     "no-flux-uri": _cause("A guest's code has read ``FLUX_URI``, which is not set on a login node."),
     "stale-handle": _cause(
         "The test has used a ``flux.Flux`` handle that is connected to an earlier test's instance."

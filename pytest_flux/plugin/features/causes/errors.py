@@ -21,11 +21,12 @@ from pytest_flux.system.unpatched import subprocess
 
 _OUTSIDE = Finding(
     "outside-environ",
-    "`flux` and FLUX_URI lead to the test's instance only inside environ() and run()",
-    "run the code inside `with flux_instance.environ():`, or pass env=flux_instance.env to its process",
+    "the code has run without the `flux` and FLUX_URI of the test's instance",
+    "run the code inside `with flux_instance.environ():`, or pass env=flux_instance.env to its process; a fixture "
+    "of wider scope needs that, as does a test with flux_environ = no or with an instance from start()",
 )
-_NO_URI = _OUTSIDE._replace(fact="FLUX_URI leads to the test's instance only inside environ() and run()")
-_NO_SOCKET = _OUTSIDE._replace(fact="Flux finds the test's instance only inside environ() and run()")
+_NO_URI = _OUTSIDE._replace(fact="the code has run without the FLUX_URI of the test's instance")
+_NO_SOCKET = _OUTSIDE._replace(fact="the code has tried to connect without the address of the test's instance")
 _EXITED = Finding(_OUTSIDE.code, "the code has used the socket of an instance that has exited")
 _OF_GUEST = Finding(
     "no-flux-uri",
