@@ -3,15 +3,13 @@
 The library calls the methods of a :class:`Host`. Outside pytest they do nothing. The plugin provides its own host
 (``plugin/host.py``) for the length of a session. A session inside a test replaces the outer one's host until it ends.
 
-Every pytest run and most `flux` commands import this module, so it imports nothing.
+Every pytest run and most `flux` commands import this module, so it imports nothing of the package.
 """
 
 from __future__ import annotations
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-    from typing import Any
+from collections.abc import Callable, Mapping
+from typing import Any
 
 
 class Host:

@@ -18,16 +18,13 @@ import functools
 import re
 import sys
 import warnings
+from collections.abc import Iterator, Mapping, Sequence
 from importlib import import_module
+from types import ModuleType
 
 from pytest_flux.environment import bindings_choice, child_environment, login_node, python_path
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from pytest_flux.system.unpatched import _thread, os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
-    from types import ModuleType
 
 FLUX_PYTHON = FOLLOWED.rpartition(".")[0]
 """The newest release of `flux-python` with which this replacement was tested."""

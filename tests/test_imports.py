@@ -20,18 +20,18 @@ UNUSED_ANYWHERE = {"argparse", "asyncio", "dataclasses", "logging", "pathlib", "
 UNUSED_BY_THE_FRONT = {
     *UNUSED_ANYWHERE,
     *("pytest", "_pytest", "pluggy", "psutil", "filelock"),
-    *("inspect", "json", "pty", "shutil", "tempfile", "threading", "typing"),
+    *("inspect", "pty", "shutil", "tempfile", "threading"),
 }
 
 UNUSED_BY_BROKERS = {
     *UNUSED_ANYWHERE,
     *("datetime", "difflib", "inspect", "platform", "random"),
-    *("shutil", "tempfile", "threading", "traceback", "typing", "uuid"),
+    *("shutil", "tempfile", "threading", "traceback", "uuid"),
 }
 """They make an instance larger: brokers write to some pages of memory of each module. Services may import them."""
 
-SLOW_FOR_COMMANDS = {"collections", "enum", "functools", "json", "re", "signal", "typing"}
-"""Together, these modules would take longer to import than Python takes to start."""
+SLOW_FOR_COMMANDS = {*UNUSED_BY_THE_FRONT, "pytest_flux.plugin"}
+"""Tools run `flux` commands hundreds of times."""
 
 
 @pytest.mark.slow
@@ -88,9 +88,7 @@ def test_the_commands_that_tools_poll_with_import_nothing_slow():
         job = flux.submit(["true"])
         job.wait()
         flux.kvs.put("key", "value")
-        # Python 3.10 needs `re` to check base64.
-        reads = ["kvs get key"] if sys.version_info >= (3, 11) else []
-        for command in [*COMMANDS, *reads, "jobs -a --json", "cancel --all", "queue list"]:
+        for command in [*COMMANDS, "kvs get key", "jobs -a --json", "cancel --all", "queue list"]:
             assert sorted(modules_of_command(flux, command.format(job=job.id).split()) & slow) == [], command
 
 

@@ -16,8 +16,10 @@ from __future__ import annotations
 import asyncio
 import errno
 import sys
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from pytest_flux.client import waiting
 from pytest_flux.client.connection import connect, core_from_environ, default_uri, describe_hang_up, encode_payload
@@ -42,25 +44,23 @@ from pytest_flux.protocol.message import MATCHTAG_NONE, NODEID_ANY, Message
 from pytest_flux.system.alarms import alarm
 from pytest_flux.system.sockets import SHUT_RDWR, socket
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Awaitable, Callable
-    from typing import Any, Protocol, TypeVar
-
     from typing_extensions import Self
 
     from pytest_flux.client.connection import Payload
     from pytest_flux.client.jobs import JobId, Jobspec
     from pytest_flux.protocol.eventlog import Event
 
-    _T = TypeVar("_T")
 
-    class _Signal(Protocol):
-        """The methods that events of asyncio and trio have in common."""
+_T = TypeVar("_T")
 
-        def set(self) -> object: ...
 
-        async def wait(self) -> object: ...
+class _Signal(Protocol):
+    """The methods that events of asyncio and trio have in common."""
+
+    def set(self) -> object: ...
+
+    async def wait(self) -> object: ...
 
 
 _CHUNK = 1 << 16

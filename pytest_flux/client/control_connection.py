@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from pytest_flux.client import waiting
 from pytest_flux.environment import login_node
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
 

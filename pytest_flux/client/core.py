@@ -7,8 +7,8 @@ waits for the socket. Its users wait: :mod:`pytest_flux.client.handle` blocks, :
 from __future__ import annotations
 
 import errno
+from collections import deque
 
-from pytest_flux.protocol.containers import deque
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import (
     EVENT,

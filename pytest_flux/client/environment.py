@@ -5,6 +5,8 @@ from __future__ import annotations
 import errno
 import itertools
 import sys
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING
 
 from pytest_flux import _host
 from pytest_flux.environment import child_environment, login_node, python_path, topology
@@ -15,10 +17,7 @@ from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.rexec import FLAG_STDOUT
 from pytest_flux.system.unpatched import os, shutil
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-
     from pytest_flux.client.connection import Connection
 
 _VARIABLES = ("FLUX_CONNECTOR_PATH", "FLUX_EXEC_PATH", "FLUX_MODULE_PATH", "FLUX_START_URI", "PYTEST_FLUX_PYTHON")

@@ -7,10 +7,8 @@ name suggests the right one: first from a table of the names in other libraries,
 
 from __future__ import annotations
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
-    from typing import ClassVar
+from collections.abc import Collection, Mapping
+from typing import TYPE_CHECKING, ClassVar
 
 EMBEDDED_MARKER = (
     'To use the embedded broker, pass broker="embedded" to start(); for a fixture, '

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.limits import limit_note
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.client.handle import Flux
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Collection, Iterator
 from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.job_follow import MAIN, OutputLog
@@ -18,11 +20,7 @@ from pytest_flux.protocol.job_spool import spool_path
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
-    from typing import Any
-
     from pytest_flux.client.connection import Connection
     from pytest_flux.client.handle import Flux
     from pytest_flux.client.job_follow import JobOutput

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pytest_flux.client.handle import Flux
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.protocol.base_error import PytestFluxError
@@ -24,17 +26,13 @@ from pytest_flux.protocol.job_state import (
 )
 from pytest_flux.protocol.wait_status import describe_failure, exit_code, return_code
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-
     from pytest_flux.client.connection import Connection, Rpc
     from pytest_flux.findings import Finding
     from pytest_flux.protocol.eventlog import Event
     from pytest_flux.protocol.literals import JobState, JobStatus, ResultName
 
     EventCallback = Callable[[Event], None]
-    from typing import Any
 
 # The result of a job, from its event log (RFC 21, "Event Descriptions"). flux-core has two rules for it, which differ
 # if a job has a fatal exception and its tasks exit with 0, or if it has several exceptions. We follow job-list, as

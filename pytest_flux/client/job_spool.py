@@ -5,7 +5,9 @@ from __future__ import annotations
 import binascii
 import errno
 import json
+from collections.abc import Iterator
 from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.job_archive import read_key
@@ -20,11 +22,7 @@ from pytest_flux.protocol.jobspec import system_attributes
 from pytest_flux.system.current_process import FIRST_OTHER, open_descriptors
 from pytest_flux.system.unpatched import open, os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from typing import Any
-
     from pytest_flux.client.connection import Connection
 
 

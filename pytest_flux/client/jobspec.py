@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from typing import Any
+
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.job_state import OUR_MOCK
 from pytest_flux.system.unpatched import open, os
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from typing import Any
-
-    Jobspec = dict[str, Any]
+Jobspec = dict[str, Any]
 
 
 def from_command(

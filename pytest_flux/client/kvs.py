@@ -9,6 +9,8 @@ namespace.
 from __future__ import annotations
 
 import errno
+from collections.abc import Generator, Iterator
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.timeouts import ROUND_TRIP, allows_no_time, optional_seconds
@@ -16,19 +18,15 @@ from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import DIGEST_SIZES, blobref_of, decode_blobref, encode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.json_value import compact, loads
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.treeobj import DIR, SYMLINK, VALREF, TreeObject, decode_treeobj, join_key
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
-    from typing import Any
-
     from pytest_flux.client.connection import Connection, Rpc
     from pytest_flux.client.timeouts import Timeout
 
-    Json = Any
+
+Json = Any
 
 READDIR, READLINK, WATCH, WAITCREATE, TREEOBJ = 1, 2, 4, 8, 16
 WATCH_FULL, WATCH_UNIQ, WATCH_APPEND, STREAM = 64, 128, 256, 512

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.ioencode import decode_io, encode_io
 from pytest_flux.protocol.rexec import FLAG_WRITE_CREDIT, FLAGS_OUTPUT
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from typing import Any
-
     from pytest_flux.client.connection import Rpc
     from pytest_flux.client.handle import Flux
 

@@ -8,15 +8,13 @@ reading after the only answer that an old broker sends. What cannot be hidden is
 from __future__ import annotations
 
 import errno
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from typing import Any
-
     from pytest_flux.client.connection import Connection, Payload, Rpc
     from pytest_flux.protocol.release_features import Feature
 

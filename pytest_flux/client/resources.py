@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING, Any, NamedTuple
+
 from pytest_flux.client.releases import running_housekeeping
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.json_value import value_at
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import ResourceSet
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
-    from typing import Any
-
     from pytest_flux.client.connection import Connection
 
 STATES = ("up", "down", "allocated", "free", "all")

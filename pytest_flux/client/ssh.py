@@ -8,12 +8,9 @@ directories, and forward LD_LIBRARY_PATH. Unlike it, we keep the login's PATH, a
 from __future__ import annotations
 
 import shlex
+from collections.abc import Mapping
 
 from pytest_flux.system.unpatched import os, shutil
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 
 def ssh_command(uri: str, environ: Mapping[str, str]) -> list[str]:

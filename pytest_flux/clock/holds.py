@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pytest_flux.protocol.record import NamedTuple
+from typing import NamedTuple
 
 WORKING = "working"  # A process or thread computes.
 CHANGED = "changed"  # It has run since the last look, and may have woken another. The next look will tell.

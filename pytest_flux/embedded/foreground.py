@@ -7,13 +7,11 @@ signals only to this program, which passes them on to the command.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from pytest_flux.embedded.initial_program import initial_program
 from pytest_flux.system.stderr import report
 from pytest_flux.system.unpatched import os, signal, subprocess
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _FROM_TERMINAL = (signal.SIGINT, signal.SIGQUIT)
 _FROM_BROKER = (signal.SIGHUP, signal.SIGTERM)

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import stat
+from collections.abc import Sequence
 
 from pytest_flux.system.optional_features import forbids_programs
 from pytest_flux.system.unpatched import open, os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _LONGEST_FIRST_LINE = 256
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import weakref
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.job_follow import streams_contain
@@ -24,8 +25,6 @@ from pytest_flux.system.directories import discard_tree, find_statedir
 from pytest_flux.system.unpatched import open, os, tempfile
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
     from pytest_flux.protocol.treeobj import TreeObject
     from pytest_flux.storage.content_sqlite import SqliteBacking
 

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import sys
+from typing import Any
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.text import decode_plain_text, decode_verbatim
 from pytest_flux.system.unpatched import open, os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 
 def read_text(path: str | os.PathLike[str]) -> str:

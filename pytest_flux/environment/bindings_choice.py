@@ -22,17 +22,14 @@ Together with the plugin's advice, the first of these rules that matches decides
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable, Mapping
+from types import ModuleType
 
 from pytest_flux import _host
 from pytest_flux.environment import clock_socket, fake_node, login_node, site_environ
 from pytest_flux.protocol.release import parse_release
 from pytest_flux.protocol.release_features import PYPI_BINDINGS
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-    from types import ModuleType
 
 VARIABLE = "PYTEST_FLUX_BINDINGS"
 

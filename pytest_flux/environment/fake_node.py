@@ -6,11 +6,9 @@ tasks. Nested brokers, ``flux getattr`` and the ``hostname`` command of fake nod
 
 from __future__ import annotations
 
-from pytest_flux.environment import child_environment
+from collections.abc import Mapping
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
+from pytest_flux.environment import child_environment
 
 HOST = "PYTEST_FLUX_FAKE_HOST"
 """The host name of the node."""

@@ -7,11 +7,9 @@ real system instance. But it validates its retry count before it connects, so an
 
 from __future__ import annotations
 
-from pytest_flux.system.unpatched import os
+from collections.abc import Mapping, MutableMapping
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, MutableMapping
+from pytest_flux.system.unpatched import os
 
 SYSTEM_URI = "PYTEST_FLUX_SYSTEM_URI"
 """The variable with the URI of the test instance that acts as the system instance."""

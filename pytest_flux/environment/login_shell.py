@@ -10,12 +10,10 @@ file, which calls ``unalias``. So we export a function of that name, which makes
 
 from __future__ import annotations
 
+from collections.abc import Mapping, MutableMapping, Sequence
+
 from pytest_flux.environment.child_environment import CLOCK_COMMANDS, NODE_COMMANDS, is_in_any_installation
 from pytest_flux.system.unpatched import open, os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, MutableMapping, Sequence
 
 _DIRECTORIES = "PYTEST_FLUX_PATH"
 _USERS_SCRIPT = "PYTEST_FLUX_BASH_ENV"

@@ -8,14 +8,11 @@ lists them in a variable, and puts our ``ssh``, ``scp`` and ``sftp`` on PATH, be
 from __future__ import annotations
 
 import sys
+from collections.abc import Iterable, Mapping, MutableMapping
 
 from pytest_flux.environment.child_environment import SSH_COMMANDS, contribute
 from pytest_flux.environment.login_shell import keep_directories, kept_directories
 from pytest_flux.protocol.hostlist import HostSet, decode_host_ranges, encode_hostlist
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, MutableMapping
 
 VARIABLE = "PYTEST_FLUX_MODELLED_HOSTS"
 """For each domain, a word ``HOSTLIST/DOMAIN``. Names that end in a domain would not form ranges."""

@@ -14,16 +14,14 @@ Each line has three fields, and the newest stand-in comes first:
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator, Mapping
+
 from pytest_flux.environment import scratch
 from pytest_flux.environment.child_environment import NODE_COMMANDS
 from pytest_flux.environment.login_shell import keep_directories, kept_directories
 from pytest_flux.environment.stand_in import BY_PATH_SUFFIX, REPLACES_SUFFIX
 from pytest_flux.environment.stand_in_path import add_to_path
 from pytest_flux.system.unpatched import open, os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
 
 VARIABLE = "PYTEST_FLUX_STAND_INS"
 """The path of the list."""

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import MutableMapping
+
 from pytest_flux.environment.child_environment import SHELL_RC_PATH, contribute, withdraw
 from pytest_flux.environment.login_shell import keep_directories, kept_directories
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import MutableMapping
 
 
 def add_to_path(environ: MutableMapping[str, str], directory: str) -> None:

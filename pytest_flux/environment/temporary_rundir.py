@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import errno
 import stat
+from collections.abc import Iterator, Mapping
 
 from pytest_flux.environment import scratch
 from pytest_flux.environment.site_environ import HOSTS_FILE, RUNDIR_PREFIX
 from pytest_flux.system.directories import make_directory, should_avoid_as_pattern
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
 
 #: The longest path of a run directory: with ``/local-9999`` and a NUL it fills sockaddr_un.sun_path. flux-core's
 #: brokers have the same limit.

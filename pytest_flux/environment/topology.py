@@ -7,9 +7,7 @@ FLUX_HWLOC_XMLFILE_NOT_THISSYSTEM is no substitute: flux-core's job shell ignore
 
 from __future__ import annotations
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, MutableMapping
+from collections.abc import Mapping, MutableMapping
 
 FILE = "pytest-flux-topology.xml"
 """The name of the generated file in the rundir, by which we also tell it from a topology of the user."""

@@ -12,13 +12,11 @@ record, and the way to report one in pytest's process or in a broker.
 
 from __future__ import annotations
 
-from pytest_flux import _host
-from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system.unpatched import time
+from collections.abc import Callable
+from typing import NamedTuple
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from pytest_flux import _host
+from pytest_flux.system.unpatched import time
 
 
 class Finding(NamedTuple):

@@ -13,21 +13,18 @@ from __future__ import annotations
 
 import errno
 import posix
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from typing import NamedTuple
 
 from pytest_flux import _host
 from pytest_flux.environment import scratch
 from pytest_flux.findings.error_chain import chain_of
 from pytest_flux.findings.rejection_log import job_of
 from pytest_flux.protocol.json_value import compact_ascii, loads
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.signal_errors import is_from_signal_handler
 from pytest_flux.system.unpatched import _thread, fcntl, open, os, time
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 COMMAND, REQUEST = "command-failed", "request-failed"
 C_BINDINGS = "c-bindings"

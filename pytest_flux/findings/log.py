@@ -7,6 +7,7 @@ JSON. Unlike a request, a write never waits for a broker, and unlike stderr, it 
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from contextlib import suppress
 
 from pytest_flux.environment import scratch
@@ -15,10 +16,6 @@ from pytest_flux.findings import Finding, report
 from pytest_flux.findings.failed_calls import FailedCalls
 from pytest_flux.system import line_log
 from pytest_flux.system.unpatched import _thread, os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 _MAX_FACT = 2000
 _LOST = Finding(

@@ -8,20 +8,16 @@ from __future__ import annotations
 
 import json
 import shlex
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from typing import Any, NamedTuple
 
 from pytest_flux.environment import scratch
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58, parse_fluid
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system import line_log
 from pytest_flux.system.unpatched import os, time
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from typing import Any
 
 FILE = "rejections"
 _MAX_TEXT = 1000

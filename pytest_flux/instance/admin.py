@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from pytest_flux.client.hints import nearest
 from pytest_flux.client.jobs import job_id
@@ -13,7 +13,6 @@ from pytest_flux.client.resources import Resources
 from pytest_flux.instance.errors import named
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import encode_idset
-from pytest_flux.protocol.record import NamedTuple
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux

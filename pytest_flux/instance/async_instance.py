@@ -7,7 +7,8 @@ other tasks. For everything else, :meth:`AsyncFluxInstance.call` runs methods of
 from __future__ import annotations
 
 import errno
-from collections.abc import Awaitable, Callable
+import re
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, aclosing, suppress
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
 
@@ -30,9 +31,6 @@ from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
-    import re
-    from collections.abc import Iterable, Mapping
-
     from typing_extensions import Unpack
 
     from pytest_flux.client.job_follow import JobOutput, JobResult

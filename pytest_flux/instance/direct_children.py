@@ -6,16 +6,14 @@ start tells the two apart. The audit event of ``Popen`` comes too early to name 
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from functools import cache, wraps
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
 from pytest_flux.environment.ownership.rule import STARTED_BY
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os, subprocess
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 # The position of ``env`` among the arguments of Popen.
 _ENV = 10

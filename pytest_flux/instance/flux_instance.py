@@ -6,6 +6,7 @@ import contextlib
 import errno
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from types import CodeType, TracebackType
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, get_args, overload
 
 from pytest_flux import _host, bindings, findings
@@ -49,7 +50,6 @@ from pytest_flux.system.unpatched import os, subprocess
 if TYPE_CHECKING:
     from datetime import timedelta
     from pathlib import Path  # noqa: TID251 - for the test itself
-    from types import CodeType, TracebackType
 
     from typing_extensions import Unpack
 

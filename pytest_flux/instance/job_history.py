@@ -6,7 +6,7 @@ import math
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client import waiting
 from pytest_flux.client.handle import own_time
@@ -21,7 +21,6 @@ from pytest_flux.instance.job import Job
 from pytest_flux.instance.job_sync import GRACE
 from pytest_flux.protocol import job_spool
 from pytest_flux.protocol.duration import parse_starttime
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.directories import discard_tree
 from pytest_flux.system.unpatched import os, time
 

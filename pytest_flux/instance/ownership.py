@@ -10,10 +10,9 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from pytest_flux.environment.ownership import process
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system import process_table
 from pytest_flux.system.directories import is_local
 from pytest_flux.system.sockets import is_served

@@ -8,6 +8,7 @@ import json
 import shlex
 import stat
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from pytest_flux import _host
 from pytest_flux.environment import command_link, environ_changes, following, python_path, topology
@@ -22,7 +23,6 @@ from pytest_flux.launcher.saved_state import is_restart
 from pytest_flux.launcher.shell_initrc import with_our_initrc
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.idset import encode_idset
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.release_features import CONF, HOST_NAMES, MODPROBE
 from pytest_flux.system.directories import KEPT_STATE, discard_tree, make_socket_directory
 from pytest_flux.system.file_locks import has_locks

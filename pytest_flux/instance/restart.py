@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -12,8 +13,6 @@ from pytest_flux.launcher.scheduler import HOLD_REASON
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
     from pytest_flux.instance.broker_run import BrokerRun
 
 # Seconds for which a start waits until the queues are released. They stay held if needed nodes do not come up.

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+from typing import NoReturn
+
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.environment import ask_environment, enter
 from pytest_flux.client.handle import Flux
@@ -11,11 +14,6 @@ from pytest_flux.system import process_table
 from pytest_flux.system.execute import execute
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import os, shutil, tempfile
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-    from typing import NoReturn
 
 _TIMEOUT = 10.0
 

@@ -9,6 +9,8 @@ never does.
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.boot.table import bootstrap_hosts
 from pytest_flux.embedded.broker.core.config import ConfigError
@@ -21,11 +23,7 @@ from pytest_flux.protocol.release_features import GENERATED_TABLE
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from pytest_flux.system.unpatched import open, os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from typing import Any
-
     from pytest_flux.launcher.engine import Engine
 
 # What the user may give together with a generated table. In particular, a named run directory is missing: a script

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from pytest_flux.launcher.spec import LaunchSpec
 
 _OPTIONS = (

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from functools import partial
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.reactor.listener import listen
 from pytest_flux.embedded.reactor.reactor import Reactor
@@ -22,7 +23,6 @@ from pytest_flux.system.sockets import socket, socketpair
 from pytest_flux.system.stderr import report, write_error
 from pytest_flux.system.unpatched import os, signal
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.launcher.control import ControlService
     from pytest_flux.launcher.pmi_service import PmiService

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import stat
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 from pytest_flux.environment import scratch
 from pytest_flux.environment.login_node import unblock
@@ -11,10 +13,7 @@ from pytest_flux.launcher.spec import LaunchError, hostnames
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
 from pytest_flux.system.unpatched import open, os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from pytest_flux.launcher.engine import Engine
     from pytest_flux.launcher.spec import LaunchSpec
 

@@ -6,6 +6,8 @@ Requests and errors are those of flux-core's `flux start`, whose own tests use t
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.embedded.reactor.usock import Connection, UsockServer
@@ -15,27 +17,24 @@ from pytest_flux.protocol.message import REQUEST, ROLE_OWNER, Message, encode_js
 from pytest_flux.system.stderr import report
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any, Protocol
-
     from pytest_flux.system.sockets import socket
 
-    class Brokers(Protocol):
-        """The brokers that the service controls."""
 
-        def pids(self) -> list[int]:
-            """Process ids in the order of ranks; -1 for ranks that are not running."""
+class Brokers(Protocol):
+    """The brokers that the service controls."""
 
-        def pid(self, rank: int) -> int:
-            """Process id of a rank; -1 if it is not running. Raises LookupError if there is no such rank."""
+    def pids(self) -> list[int]:
+        """Process ids in the order of ranks; -1 for ranks that are not running."""
 
-        def exit_code_of(self, rank: int) -> int:
-            """Exit code of a rank that has ended; 0 while it is running."""
+    def pid(self, rank: int) -> int:
+        """Process id of a rank; -1 if it is not running. Raises LookupError if there is no such rank."""
 
-        def start(self, rank: int) -> None:
-            """Start a rank that is not running. Raises LaunchError."""
+    def exit_code_of(self, rank: int) -> int:
+        """Exit code of a rank that has ended; 0 while it is running."""
+
+    def start(self, rank: int) -> None:
+        """Start a rank that is not running. Raises LaunchError."""
 
 
 class ControlService:

@@ -7,6 +7,8 @@ and saved resources to discovered ones, so the counts cannot be combined with th
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded.broker.resource import discovery
 from pytest_flux.environment import scratch, topology
@@ -14,15 +16,10 @@ from pytest_flux.launcher.broker_options import all_attributes, parse_broker_opt
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.hwloc import encode_topology
 from pytest_flux.protocol.json_value import value_at
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.system.unpatched import open, os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-    from typing import Any
-
     from pytest_flux.launcher.engine import Engine
     from pytest_flux.launcher.spec import LaunchSpec
 

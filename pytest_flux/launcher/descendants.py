@@ -9,11 +9,9 @@ subreapers (macOS, gVisor). ``environment/ownership/of_instance.py`` finds those
 
 from __future__ import annotations
 
-from pytest_flux.system.unpatched import os, signal, time
+from collections.abc import Sequence
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Sequence
+from pytest_flux.system.unpatched import os, signal, time
 
 # The modules that look for processes are imported late: most instances end by themselves, and never need them.
 

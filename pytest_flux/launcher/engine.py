@@ -5,18 +5,16 @@ from __future__ import annotations
 import errno
 import stat
 import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.environment.child_environment import is_in_any_installation
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from pytest_flux.system.current_process import is_readable
 from pytest_flux.system.unpatched import open, os, time
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping, Sequence
-
     from pytest_flux.protocol.release import Release
     from pytest_flux.protocol.release_features import Feature
 

@@ -18,6 +18,9 @@ if __name__ == "__main__" or os.path.basename(sys.argv[0]) == "flux-start":
     # Imports create many objects and no garbage. Supervisor and brokers enable the collector before their loops run.
     gc.disable()
 
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NoReturn
+
 from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, copy_notice, with_conf_file
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, Engine, find_engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, validate
@@ -26,11 +29,7 @@ from pytest_flux.system.directories import SYSTEM_STATEDIR
 from pytest_flux.system.program_exit import end_by_signal, end_program
 from pytest_flux.system.stderr import report, write_error
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from typing import NoReturn
-
     from pytest_flux.launcher.rundir import Rundir
 
 _INTRODUCTION = (

@@ -38,6 +38,7 @@ import marshal
 import sys
 import threading
 from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from pytest_flux.environment.user_debugger import through_shell
 from pytest_flux.launcher import warm_python
@@ -50,10 +51,7 @@ from pytest_flux.system.optional_features import name_process, wake_with_parent
 from pytest_flux.system.sockets import receive_descriptors, send_descriptors, socket, socketpair
 from pytest_flux.system.unpatched import os, select, signal, time
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, NoReturn
-
     from pytest_flux.system.current_process import Surroundings
 
 _LENGTH = 4

@@ -9,6 +9,8 @@ runs the command as its child, waits, collects the page, and exits with the comm
 from __future__ import annotations
 
 import shlex
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from pytest_flux._version import __version__
 from pytest_flux.client.connection import default_uri
@@ -18,10 +20,7 @@ from pytest_flux.embedded.foreground import run_in_foreground
 from pytest_flux.system.stderr import report
 from pytest_flux.system.unpatched import time
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from pytest_flux.client import Flux
 
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
 from pytest_flux.system.stderr import report
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
     from pytest_flux.embedded.reactor.clock import Timer
     from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.launcher.engine import Engine

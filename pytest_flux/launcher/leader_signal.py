@@ -9,15 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.reactor.clock import Timer
 from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.launcher.query import BrokerQuery
 
 # The interval, in seconds, between requests to a starting broker.

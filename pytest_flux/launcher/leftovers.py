@@ -13,15 +13,12 @@ It is removed last, so that the next session can finish a cleanup that was inter
 from __future__ import annotations
 
 import stat
+from collections.abc import Collection
 
 from pytest_flux.environment import scratch
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system.directories import make_directory, remove_tree
 from pytest_flux.system.unpatched import open, os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Collection
 
 _SOCKET = r"start|local-\d+|tbon-(fake)?\d+"
 # A user may well choose one of these names, so in a shared directory, they are ours only if they are recorded.

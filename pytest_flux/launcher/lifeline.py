@@ -13,16 +13,14 @@ harm, because SIGCONT has no effect on a process that is running.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import NoReturn
+
 from pytest_flux.launcher.descendants import kill_descendants, kill_marked
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
 from pytest_flux.system.current_process import is_readable
 from pytest_flux.system.optional_features import become_subreaper, wake_with_parent
 from pytest_flux.system.unpatched import os, signal
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import NoReturn
 
 
 class Lifeline:

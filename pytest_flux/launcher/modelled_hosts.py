@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from pytest_flux.embedded.broker.resource.config import decode_config
 from pytest_flux.environment.site_environ import UNLISTED_LOGIN
 from pytest_flux.environment.ssh_guard import encode_hosts
@@ -11,7 +13,6 @@ from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.system.sockets import gethostname
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.launcher.spec import LaunchSpec
 

@@ -8,6 +8,7 @@ does not override resources that they load themselves. Embedded brokers use the 
 from __future__ import annotations
 
 import json
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.resource import discovery
 from pytest_flux.environment import scratch, topology
@@ -18,7 +19,6 @@ from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.launcher.engine import Engine
     from pytest_flux.launcher.spec import LaunchSpec

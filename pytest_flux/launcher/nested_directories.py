@@ -9,6 +9,8 @@ Nested embedded brokers need none of this: see ``environment/temporary_rundir.py
 
 from __future__ import annotations
 
+from typing import Any
+
 from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.environment.ownership.rule import variable_of
 from pytest_flux.launcher.query import BrokerQuery
@@ -16,10 +18,6 @@ from pytest_flux.launcher.rundir import Rundir
 from pytest_flux.launcher.statedir import GENERATED_NAME, temporary_statedir
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 # The time, in seconds, that all brokers together get for their answers.
 _TIMEOUT = 1.0

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import itertools
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 from pytest_flux.findings import Finding
 from pytest_flux.launcher.broker_options import parse_attributes
@@ -10,10 +12,7 @@ from pytest_flux.protocol.release_features import NEW_CHECKPOINTS, TEMPORARY_STA
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from pytest_flux.launcher.engine import Engine
     from pytest_flux.launcher.spec import LaunchSpec
 

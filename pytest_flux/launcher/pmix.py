@@ -5,12 +5,10 @@ Brokers bootstrap over PMI-1. If there is no such server, each of them silently 
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.spec import LaunchSpec
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 # PMIx itself has no variable for the number of tasks.
 _SIZES = ("OMPI_COMM_WORLD_SIZE", "SLURM_STEP_NUM_TASKS", "FLUX_JOB_SIZE")

@@ -5,11 +5,12 @@ flux-core creates both with the umask, which we cannot change, because jobs inhe
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from pytest_flux.launcher.broker_options import all_attributes
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.launcher.spec import LaunchSpec
 

@@ -6,6 +6,7 @@ Only real brokers need this. Embedded brokers report to the launcher by themselv
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 from pytest_flux.embedded.reactor.clock import Timer
 from pytest_flux.embedded.reactor.reactor import Reactor
@@ -15,11 +16,7 @@ from pytest_flux.protocol.message import NODEID_ANY, REQUEST, FrameDecoder, Mess
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.system.unpatched import time
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    Requests = tuple[tuple[str, dict[str, Any]], ...]
+Requests = tuple[tuple[str, dict[str, Any]], ...]
 
 _GROWTH = 0.1
 

@@ -7,6 +7,8 @@ the launcher makes it, and passes it to them in place of the original.
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.launcher.broker_options import all_attributes
@@ -16,10 +18,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir, is_working_in
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pytest_flux.launcher.engine import Engine
     from pytest_flux.launcher.spec import LaunchSpec
 

@@ -5,13 +5,13 @@ flux-core only keeps the nodes offline. It still ends the jobs that were running
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
 from pytest_flux.findings import Finding
 from pytest_flux.protocol.release_features import RECOVERY_WITHOUT_EXECUTION, RECOVERY_WITHOUT_SCRIPTS
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from pytest_flux.launcher.engine import Engine
     from pytest_flux.launcher.spec import LaunchSpec
 

@@ -5,17 +5,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
 from pytest_flux.launcher.old_broker import unreadable_statedir
 from pytest_flux.launcher.role import risk_to_cluster
 from pytest_flux.launcher.scheduler import has_fluxion
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.release_features import CONF, FAKE_NODES
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from typing import Any
-
     from pytest_flux.launcher.engine import Engine
     from pytest_flux.launcher.spec import LaunchSpec
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
 from pytest_flux.launcher.engine import find_system_socket
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from pytest_flux.launcher.spec import LaunchSpec
 
 BESIDE_SYSTEM = "PYTEST_FLUX_BESIDE_SYSTEM_INSTANCE"

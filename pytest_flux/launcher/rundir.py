@@ -8,6 +8,8 @@ Brokers, URIs and the marks of processes then know only the path of the link.
 from __future__ import annotations
 
 import stat
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
 
 from pytest_flux.environment.temporary_rundir import (
     MAX_RUNDIR,
@@ -17,14 +19,9 @@ from pytest_flux.environment.temporary_rundir import (
 )
 from pytest_flux.launcher import leftovers
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.directories import make_directory, remove_tree
 from pytest_flux.system.stderr import report
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
 
 LINK = "flux-long-rundir"
 """The name of the link. The prefix lets nested instances move up into its directory (see temporary_parent)."""

@@ -12,6 +12,7 @@ import marshal
 import resource
 import sys
 from collections.abc import Callable, Sequence
+from typing import NoReturn
 
 from pytest_flux.launcher import warm_python
 from pytest_flux.launcher.engine import Engine
@@ -23,10 +24,6 @@ from pytest_flux.sandbox import SandboxError, is_inside
 from pytest_flux.system.directories import make_directory
 from pytest_flux.system.optional_features import become_subreaper
 from pytest_flux.system.unpatched import open, os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import NoReturn
 
 _OUTPUT_ATTRIBUTES = ("content.dump", "log-filename")
 

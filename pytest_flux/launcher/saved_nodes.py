@@ -6,6 +6,9 @@ That drain would be saved too, so one restart without ``cores=``, ``gpus=`` or `
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from typing import TYPE_CHECKING
+
 from pytest_flux.embedded.broker.resource import discovery
 from pytest_flux.launcher.counts import configured_resources, read_sources, saved_resources
 from pytest_flux.launcher.spec import MAX_TEST_CORES, MAX_TEST_GPUS
@@ -13,10 +16,7 @@ from pytest_flux.protocol.json_value import value_at
 from pytest_flux.system.sockets import gethostname
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Collection
-
     from pytest_flux.launcher.engine import Engine
     from pytest_flux.launcher.spec import LaunchSpec
     from pytest_flux.protocol.resource_set import Node

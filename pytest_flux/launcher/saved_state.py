@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from pytest_flux.findings import Finding
 from pytest_flux.launcher.broker_options import all_attributes
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.launcher.spec import LaunchSpec
 

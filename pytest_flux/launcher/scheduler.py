@@ -6,15 +6,15 @@ Fluxion, so choosing sched-simple there means disabling Fluxion's modules.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.launcher.saved_state import is_restart
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER, VARIABLE
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from pytest_flux.launcher.engine import Engine
     from pytest_flux.launcher.spec import LaunchSpec
 

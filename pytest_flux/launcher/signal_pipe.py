@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from pytest_flux.protocol.record import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
+
 from pytest_flux.system.unpatched import signal, time
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.launcher.sweeper import Sweeper
     from pytest_flux.launcher.terminal import Terminal

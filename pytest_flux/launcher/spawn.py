@@ -32,11 +32,11 @@ import gc
 import resource
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from typing import NamedTuple
 
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.current_process import keep_to_ourselves, open_descriptors
 from pytest_flux.system.optional_features import name_process
 from pytest_flux.system.program_exit import exit_after, flush_output

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from pytest_flux.protocol.base_error import PytestFluxError
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.schedulers import SCHEDULERS
 
 EXIT_MODES = ("any", "leader")

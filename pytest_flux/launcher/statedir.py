@@ -12,16 +12,14 @@ from __future__ import annotations
 
 import stat
 from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.launcher.rundir import Rundir
 from pytest_flux.system.directories import is_local
 from pytest_flux.system.unpatched import os, time
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     import psutil
 
     from pytest_flux.launcher.query import BrokerQuery

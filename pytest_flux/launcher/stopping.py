@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection
 from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.embedded.reactor.clock import Timer
 from pytest_flux.embedded.reactor.reactor import Reactor
@@ -14,31 +15,29 @@ from pytest_flux.launcher.signal_pipe import COPY_INTERVAL
 from pytest_flux.system.stderr import report
 from pytest_flux.system.unpatched import os, signal
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Protocol
-
     from pytest_flux.launcher.query import BrokerQuery
     from pytest_flux.launcher.witness import Witness
     from pytest_flux.protocol.message import Message
 
-    class Brokers(Protocol):
-        """The interface to the brokers that are stopped."""
 
-        def running(self) -> Collection[int]:
-            """The ranks that are running."""
+class Brokers(Protocol):
+    """The interface to the brokers that are stopped."""
 
-        def pid(self, rank: int) -> int:
-            """Process id of a rank; -1 if it is not running."""
+    def running(self) -> Collection[int]:
+        """The ranks that are running."""
 
-        def signal(self, signum: int) -> list[int]:
-            """Send a signal to all running brokers, and return their ranks."""
+    def pid(self, rank: int) -> int:
+        """Process id of a rank; -1 if it is not running."""
 
-        def resume(self) -> None:
-            """Resume every suspended process of the instance."""
+    def signal(self, signum: int) -> list[int]:
+        """Send a signal to all running brokers, and return their ranks."""
 
-        def kill(self) -> None:
-            """Kill every process of the instance."""
+    def resume(self) -> None:
+        """Resume every suspended process of the instance."""
+
+    def kill(self) -> None:
+        """Kill every process of the instance."""
 
 
 _DEFAULT_TIMEOUT = 20.0

@@ -27,17 +27,14 @@ Invariants:
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 from pytest_flux.launcher.leftovers import is_superseded
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
 from pytest_flux.system import pipes
 from pytest_flux.system.posix_spawn import posix_spawn
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from typing import Any
 
 _SHELL = "/bin/sh"
 _DISMISSAL = b"end\n"

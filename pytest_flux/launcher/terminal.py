@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from pytest_flux.protocol.record import NamedTuple
-from pytest_flux.system.unpatched import os, signal
+from typing import Any, NamedTuple
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
+from pytest_flux.system.unpatched import os, signal
 
 
 class TerminalInterrupt(KeyboardInterrupt):

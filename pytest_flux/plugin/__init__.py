@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import sys
 import threading
+from collections.abc import Generator
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -21,8 +22,6 @@ from pytest_flux.plugin.session.state import elapsed, state_of
 from pytest_flux.plugin.settings.interface import FAULTS_MARKER, MARKER, add_options, is_given
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
-
     from pytest_flux.instance.async_instance import AsyncFluxInstance
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.instances.fixture_setup import FluxInstanceFactory

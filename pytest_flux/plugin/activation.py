@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import threading
+from collections.abc import Iterable
 from importlib import import_module
 from typing import TYPE_CHECKING
 
@@ -13,8 +14,6 @@ from pytest_flux.plugin.session.state import may_reach_flux, state_of
 from pytest_flux.plugin.settings import interface
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from pytest_flux.instance.flux_instance import FluxInstance
 
 WHEN_ACTIVE = (

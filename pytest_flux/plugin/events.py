@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
 import pytest
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-    from contextlib import AbstractContextManager
-
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.instance.settings import Settings

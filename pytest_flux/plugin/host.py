@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -11,8 +12,6 @@ from pytest_flux.plugin import activation
 from pytest_flux.plugin.session.state import state_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
     from pytest_flux.findings import Finding
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.lifecycle import Lifecycle

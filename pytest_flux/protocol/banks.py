@@ -7,16 +7,12 @@ are read alike. A limit that is left out is unlimited. The last two tables only 
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from difflib import get_close_matches
+from typing import Any, NamedTuple
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import MAX_BANKS, MAX_CONFIG_DEPTH, MAX_SITE_BANKS
-from pytest_flux.protocol.record import NamedTuple
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from typing import Any
 
 BANKS, QUEUES, TREE, PROJECTS = "banks", "bank-queues", "bank-tree", "bank-projects"
 UNLIMITED = 2**31 - 1

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from pytest_flux.protocol.errors import ProtocolError
+from collections.abc import Callable
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from pytest_flux.protocol.errors import ProtocolError
 
 DIGEST_SIZES = {"sha1": 20, "sha256": 32}
 """Hash functions that name blobs, and the bytes of their digests."""

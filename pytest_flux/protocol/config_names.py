@@ -9,12 +9,9 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Mapping
+from typing import Any
 
 from pytest_flux.protocol.release import FOLLOWED
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 Type = tuple[type, ...]
 

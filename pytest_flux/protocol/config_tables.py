@@ -10,17 +10,14 @@ has the same messages. A table that no module of flux-core checks is not checked
 from __future__ import annotations
 
 import math
+from collections.abc import Callable, Iterable
+from typing import Any
 
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import unpack
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-    from typing import Any
-
-    Config = dict[str, Any]
+Config = dict[str, Any]
 
 EXEC_METHODS = ("bulk-exec", "bgexec")
 """Values of ``exec.method``, the default first. Embedded brokers accept both, and start jobs in the same way."""

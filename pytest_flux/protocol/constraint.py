@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection
+from typing import Any, NamedTuple
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import HostSet, decode_host_ranges
@@ -24,14 +25,9 @@ from pytest_flux.protocol.limits import (
     Budget,
     check_limit,
 )
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
-    Constraint = dict[str, Any]
-    Token = tuple[str, str, int]
+Constraint = dict[str, Any]
+Token = tuple[str, str, int]
 
 
 _UNFIT = frozenset("&'\"`|()")

@@ -10,12 +10,9 @@ from __future__ import annotations
 
 import sys
 from math import inf, isinf, isnan
+from re import Match
 
 from pytest_flux.protocol.errors import ProtocolError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from re import Match
 
 _SECONDS = {"": 1.0, "ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 

@@ -11,15 +11,11 @@ is emoji. Any other text is a number: hexadecimal if it begins with ``0x``, othe
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable, Mapping
+from functools import lru_cache
+from typing import Any
 
-from pytest_flux.protocol.containers import Cache
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-    from typing import Any
-
 
 # The table of job ids in emoji (RFC 19, "FLUID Emoji Encoding").
 
@@ -116,10 +112,13 @@ def dothex(fluid: int) -> str:
 
 def kvs_key(fluid: int, name: str = "") -> str:
     """The key of a job's directory in the KVS, or of one entry in it (RFC 16, "Primary KVS Namespace")."""
-    return f"{_job_directories[fluid]}.{name}" if name else _job_directories[fluid]
+    directory = _job_directory(fluid)
+    return f"{directory}.{name}" if name else directory
 
 
-_job_directories: Cache[int, str] = Cache(lambda fluid: "job." + dothex(fluid), 1024)
+@lru_cache(1024)
+def _job_directory(fluid: int) -> str:
+    return "job." + dothex(fluid)
 
 
 def emoji(fluid: int) -> str:

@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import ItemsView, ValuesView
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from typing import Any
+from collections.abc import ItemsView, Iterator, ValuesView
+from typing import Any
 
 
 class Environment(dict[str, str]):

@@ -18,16 +18,13 @@ flux-core drops the name ``"a99999999999999999999"``. Here it is an ordinary nam
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import chain, groupby, islice
+from typing import NamedTuple
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import in_ranges, merge_ranges
 from pytest_flux.protocol.limits import MAX_HOSTS, LimitError, check_limit
-from pytest_flux.protocol.record import NamedTuple
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Sequence
 
 #: The longest name: _POSIX_HOST_NAME_MAX. MAX_NAME and MAX_HOSTS limit the size of the list that a text expands to.
 MAX_NAME = 255

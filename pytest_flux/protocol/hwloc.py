@@ -6,12 +6,12 @@ The XML lists objects in the order of their logical indices, so this module does
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import MAX_CORES, check_limit
 from pytest_flux.protocol.resource_set import Node
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from xml.etree.ElementTree import Element
 

@@ -12,12 +12,10 @@ keeps ranges, and functions that return single ids refuse more than ``limit`` of
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import MAX_IDS, check_limit
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 #: The largest id that flux-core's sets hold.
 MAX_ID = 2**31 - 1

@@ -6,12 +6,9 @@ output of a job's terminal is a message of flux-core's libterminus.
 
 from __future__ import annotations
 
-from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.record import NamedTuple
+from typing import Any, NamedTuple
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
+from pytest_flux.protocol.errors import ProtocolError
 
 
 class StreamData(NamedTuple):

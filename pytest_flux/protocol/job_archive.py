@@ -10,13 +10,10 @@ from __future__ import annotations
 import binascii
 import json
 import zlib
+from collections.abc import Callable, Iterable
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog, encode_event, make_event
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
 
 Record = dict[str, str]
 

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import binascii
-from typing import Any
+from typing import Any, NamedTuple
 
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, set_path, system_attributes
-from pytest_flux.protocol.record import NamedTuple
 
 
 class Totals(NamedTuple):

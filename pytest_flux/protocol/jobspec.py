@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator
+from typing import Any, NamedTuple
 
 from pytest_flux.protocol.constraint import validate_constraint
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import decode_json
 from pytest_flux.protocol.limits import MAX_DEPENDENCIES, MAX_FILES, MAX_RESOURCE_DEPTH, check_limit
-from pytest_flux.protocol.record import NamedTuple
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 Jobspec = dict[str, "Any"]
 

@@ -10,13 +10,10 @@ from __future__ import annotations
 import errno
 import os
 from fnmatch import fnmatchcase
+from typing import Any
 
 from pytest_flux.protocol.config_tables import unpack_table
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _BUILTINS = (
     ".priority-default",

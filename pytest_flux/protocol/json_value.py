@@ -3,20 +3,17 @@
 Python's parser accepts NaN, integers and reals of any size, and halves of surrogate pairs. jansson refuses them, and
 so does :func:`decode_json`: if we passed them on, other programs could not read our JSON.
 
-The package `json` is slow to import (see ``accelerators.py``), so this module imports it only to report errors.
+Tests replace ``json.dumps`` and ``json.loads`` while our code runs in their process. The encoders and decoders here
+are created once, so such patches do not reach them.
 """
 
 from __future__ import annotations
 
-from pytest_flux.protocol.accelerators import encode_basestring, encode_basestring_ascii, json_encoder, json_scanner
+from json import JSONDecoder, JSONEncoder
+from typing import Any, NoReturn
+
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import MAX_JSON, Budget
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any, NoReturn
-
 
 _SAFE_DIGITS = 18
 
@@ -76,34 +73,8 @@ def _cost(text: str) -> int:
     return sum(text.count(mark) * cost for mark, cost in _COSTS)
 
 
-class _Decoder:
-    """The settings that the C scanner reads, named as in ``json.JSONDecoder``."""
-
-    strict = True
-    object_hook = object_pairs_hook = array_hook = None
-
-    def __init__(self, *parsers: Callable[[str], Any]) -> None:
-        self.parse_int, self.parse_float, self.parse_constant = parsers
-        self._scan = json_scanner(self)
-
-    def decode(self, text: str) -> Any:  # noqa: ANN401 - JSON
-        stripped = text.strip(" \t\n\r")
-        try:
-            value, end = self._scan(stripped, 0)
-            if end == len(stripped):
-                return value
-        except (StopIteration, ValueError, SystemError):
-            # Before Python 3.12, the scanner raises SystemError for a syntax error if `json` is not imported.
-            pass
-        import json
-
-        return json.JSONDecoder(
-            parse_int=self.parse_int, parse_float=self.parse_float, parse_constant=self.parse_constant
-        ).decode(text)
-
-
-_decode = _Decoder(json_integer, json_real, _constant).decode
-_decode_leniently = _Decoder(int, float, float).decode
+_decode = JSONDecoder(parse_int=json_integer, parse_float=json_real, parse_constant=_constant).decode
+_decode_leniently = JSONDecoder().decode
 
 
 def loads(data: str | bytes) -> Any:  # noqa: ANN401 - JSON
@@ -111,38 +82,13 @@ def loads(data: str | bytes) -> Any:  # noqa: ANN401 - JSON
     return _decode_leniently(data if isinstance(data, str) else data.decode("utf-8", "surrogatepass"))
 
 
-_LONG = 1 << 12
-_FEW = 3
-# The backslash must be replaced first, because the other replacements contain backslashes.
-_ESCAPES = {mark: encode_basestring(mark)[1:-1] for mark in ("\\", '"', *map(chr, range(32)))}
-
-
-def quote(text: str) -> str:
-    """Encode a text as JSON string.
-
-    Python's encoder looks at each character. For long texts, searching for the few characters that need an escape,
-    and replacing them, takes a third to a tenth of the time.
-    """
-    if len(text) >= _LONG:
-        found = [mark for mark in _ESCAPES if mark in text]
-        if len(found) <= _FEW:
-            for mark in found:
-                text = text.replace(mark, _ESCAPES[mark])
-            return f'"{text}"'
-    quoted: str = encode_basestring(text)
-    return quoted
-
-
-compact = json_encoder(encode_basestring)
+compact = JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
 """The JSON text of a value without blanks, as Flux sends and stores it."""
 
-compact_long = json_encoder(quote)
-"""The same text as :data:`compact`: faster for values with long strings, such as the output of tasks, else slower."""
-
-compact_ascii = json_encoder(encode_basestring_ascii)
+compact_ascii = JSONEncoder(separators=(",", ":")).encode
 """As :data:`compact`, but ASCII only, for places that refuse lone surrogates: arguments of programs, SQLite."""
 
-dumps = json_encoder(encode_basestring_ascii, ", ", ": ")
+dumps = JSONEncoder().encode
 """The text that ``json.dumps`` gives by default, as Flux's Python commands print it."""
 
 

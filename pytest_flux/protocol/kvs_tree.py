@@ -9,22 +9,19 @@ from __future__ import annotations
 
 import errno
 from collections import deque
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
 
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import MAX_STRING_SIZE
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.limits import MAX_TREE_DEPTH, TOO_DEEP
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.treeobj import DIR, DIRREF, VALREF, TreeObject, load_treeobj
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    Load = Callable[[str], bytes]
-    Visit = Callable[[tuple[str, ...]], None]
-    Store = Callable[[bytes], str]
-    Tree = dict[str, "Tree | bytes"]
+Load = Callable[[str], bytes]
+Visit = Callable[[tuple[str, ...]], None]
+Store = Callable[[bytes], str]
+Tree = dict[str, "Tree | bytes"]
 
 VALUE_MAX = 512 << 20
 """The largest value, in bytes. Values that flux-core restores when an instance starts are smaller."""

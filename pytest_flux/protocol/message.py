@@ -13,15 +13,11 @@ from __future__ import annotations
 
 import os
 import struct
+from typing import Any
 
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.json_value import compact, compact_long, decode_json
+from pytest_flux.protocol.json_value import compact, decode_json
 from pytest_flux.protocol.limits import MAX_PARTS
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
 
 REQUEST = 1
 RESPONSE = 2
@@ -67,12 +63,9 @@ def encode_text(text: str | None) -> bytes | None:
     return text.encode("utf-8", "replace") + b"\0" if text else None
 
 
-def encode_json(value: dict[str, Any], *, long: bool = False) -> bytes:
-    """A JSON object as payload (RFC 3, "Payload Conventions"): compact JSON and a NUL, which is part of the payload.
-
-    Set ``long`` if the object may have long strings, such as the output of tasks: encoding it is then faster.
-    """
-    return (compact_long if long else compact)(value).encode("utf-8", "surrogatepass") + b"\0"
+def encode_json(value: dict[str, Any]) -> bytes:
+    """A JSON object as payload (RFC 3, "Payload Conventions"): compact JSON, and a NUL as part of the payload."""
+    return compact(value).encode("utf-8", "surrogatepass") + b"\0"
 
 
 class Message:

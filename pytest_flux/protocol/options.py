@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 import os
-
-from pytest_flux.protocol.record import NamedTuple
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple
 
 INT_MIN, INT_MAX = -(2**31), 2**31 - 1
 LEFT_MARGIN = 2

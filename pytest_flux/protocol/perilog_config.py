@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import math
 import re
+from typing import Any, NamedTuple
 
 from pytest_flux.protocol.config_tables import unpack_table
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.posix_regex import compile_extended
-from pytest_flux.protocol.record import NamedTuple
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _KINDS: dict[str, type] = {
     "command": object,

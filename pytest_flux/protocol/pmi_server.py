@@ -9,11 +9,11 @@ for 1.1 gets 1.1, even if it also supports 1.2, like MPICH 5.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from typing import NamedTuple
 
 from pytest_flux.protocol import pmi
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import LEAST_PMI, MAX_PMI
-from pytest_flux.protocol.record import NamedTuple
 
 # flux start prefixes this message with "channel_cb: " (recorded case pmi-garbage).
 PROTOCOL_ERROR = "pmi_simple_server_request: Protocol error"

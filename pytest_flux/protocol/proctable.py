@@ -14,16 +14,12 @@ Embedded brokers send a simpler form, which all readers accept: plain names, and
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable, Iterator
 from itertools import islice, pairwise
+from typing import Any, NamedTuple
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import MAX_TASKS
-from pytest_flux.protocol.record import NamedTuple
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-    from typing import Any
 
 
 class Process(NamedTuple):

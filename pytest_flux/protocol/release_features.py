@@ -6,7 +6,8 @@ that a client can see in a broker's answers, and hide from the user, are handled
 
 from __future__ import annotations
 
-from pytest_flux.protocol.record import NamedTuple
+from typing import NamedTuple
+
 from pytest_flux.protocol.release import Release, parse_release
 
 

@@ -9,8 +9,8 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
+from typing import NamedTuple
 
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import Node, ResourceSet, ids_of, lowest
 
 Wanted = Callable[[int], int]

@@ -7,7 +7,10 @@ an enclosing instance.
 
 from __future__ import annotations
 
-from pytest_flux.protocol.containers import Cache
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import lru_cache
+from typing import Any, NamedTuple
+
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import HostRange, decode_host_ranges, encode_hostlist, expand
 from pytest_flux.protocol.idset import decode_idset, decode_ranges, encode_idset
@@ -21,17 +24,10 @@ from pytest_flux.protocol.limits import (
     check_limit,
     limit_note,
 )
-from pytest_flux.protocol.record import NamedTuple
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
-    from typing import Any
 
 _UNFIT = frozenset("!&'\"^`|()")
 """Characters that a property's name may not contain (RFC 20, "R Format", properties)."""
 
-_MASK_TEXTS: Cache[int, str] = Cache(lambda mask: encode_idset(ids_of(mask)), 4096)
 _SINGLE_NODES: dict[str, dict[int, Node]] = {}
 _MAX_SINGLE_NODES, _MAX_KEY = 256, 200
 _FEW_PROPERTIES = 16
@@ -75,9 +71,10 @@ def ids_of(mask: int) -> list[int]:
     return [number for number, bit in enumerate(f"{mask:b}"[::-1]) if bit == "1"]
 
 
+@lru_cache(4096)
 def text_of(mask: int) -> str:
     """The idset for a bit mask."""
-    return _MASK_TEXTS[mask]
+    return encode_idset(ids_of(mask))
 
 
 def children_text(cores: int, gpus: int) -> str:

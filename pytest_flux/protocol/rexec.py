@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import errno
 import os
+from typing import Any
 
 from pytest_flux.protocol.errors import FluxError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 FLAG_STDOUT, FLAG_STDERR, FLAG_CHANNEL, FLAG_WRITE_CREDIT, FLAG_WAITABLE = 1, 2, 4, 8, 16
 FLAGS_OUTPUT = FLAG_STDOUT | FLAG_STDERR

@@ -9,13 +9,10 @@ from __future__ import annotations
 
 import math
 import re
+from typing import Any
 
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 TABLE = "pytest-flux"
 SCRIPTS = ("prolog", "epilog", "housekeeping")

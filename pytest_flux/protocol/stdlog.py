@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import re
 import time
+from typing import NamedTuple
 
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.record import NamedTuple
 
 # Severities (RFC 5424 section 6.2.1), under the names that Flux gives them.
 LOG_EMERG = 0

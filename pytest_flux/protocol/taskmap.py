@@ -18,14 +18,12 @@ Errors have the messages of flux-core, because users see them (``flux start --te
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import decode_ranges, encode_ranges
 from pytest_flux.protocol.json_value import kind_of, unpack
-from pytest_flux.protocol.record import NamedTuple
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
 
 # flux-core keeps the numbers of a block in C ints, where larger numbers wrap around. Refuse them here.
 _MAX_NUMBER = 2**31 - 1

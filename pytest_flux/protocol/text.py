@@ -10,11 +10,9 @@ Word processors replace quotes, spaces and dashes by similar characters, which p
 
 from __future__ import annotations
 
-from pytest_flux.protocol.errors import ProtocolError
+from collections.abc import Iterator
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
+from pytest_flux.protocol.errors import ProtocolError
 
 _MARKS = ((b"\xef\xbb\xbf", "utf-8-sig"), (b"\xff\xfe", "utf-16"), (b"\xfe\xff", "utf-16"))
 

@@ -8,20 +8,17 @@ from __future__ import annotations
 
 import binascii
 import sys
+from collections.abc import Sequence
+from functools import lru_cache
+from json import JSONEncoder
+from typing import Any
 
-from pytest_flux.protocol.accelerators import encode_basestring
 from pytest_flux.protocol.blobref import decode_blobref
-from pytest_flux.protocol.containers import Cache
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import loads
 from pytest_flux.protocol.limits import MAX_TREE_DEPTH
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from typing import Any
-
-    Json = Any
+Json = Any
 
 
 # Keys of the key-value store. No RFC defines their form; flux-core's kvs_util.c does.
@@ -267,14 +264,14 @@ def _canonical(text: str) -> bytes:
         raise ProtocolError("text is not Unicode", ascii(text)[:80]) from None
 
 
+_encode_sorted = JSONEncoder(separators=(",", ":"), sort_keys=True, ensure_ascii=False).encode
+
+
 def _encode_value(value: object) -> bytes:
-    import json
-
-    if isinstance(value, str):
-        return _canonical(encode_basestring(value))
-    return _canonical(json.dumps(value, separators=(",", ":"), sort_keys=True, ensure_ascii=False))
+    return _canonical(_encode_sorted(value))
 
 
-_names: Cache[str, bytes] = Cache(lambda name: _canonical(encode_basestring(name)) + b":", 1 << 14)
-encode_name = _names.__getitem__
-"""The JSON of an entry's name, with the colon after it."""
+@lru_cache(1 << 14)
+def encode_name(name: str) -> bytes:
+    """The JSON of an entry's name, with the colon after it."""
+    return _encode_value(name) + b":"

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import Node, children_text
 
 _KINDS = ("hostname", "core", "gpu")

@@ -12,8 +12,8 @@ from __future__ import annotations
 import stat
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
+from typing import NamedTuple
 
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.sandbox import MARKER, MIRROR, STORAGE, SandboxError
 from pytest_flux.sandbox.policy import is_within
 from pytest_flux.system.directories import discard_tree

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 
 from pytest_flux.environment.login_shell import kept_directories
@@ -9,10 +10,6 @@ from pytest_flux.environment.stand_in import BY_PATH_SUFFIX
 from pytest_flux.environment.stand_in_links import find_executable
 from pytest_flux.sandbox import is_inside
 from pytest_flux.system.unpatched import open, os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 
 def is_concealed(pid: int) -> bool:

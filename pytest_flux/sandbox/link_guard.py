@@ -19,10 +19,9 @@ import stat
 import sys
 from contextlib import suppress
 from types import FrameType
-from typing import Any
+from typing import Any, NamedTuple
 
 from pytest_flux import _host
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.sandbox import originals
 from pytest_flux.sandbox.link_calls import acts_on_link, wrap_functions
 from pytest_flux.sandbox.mounts import MAX_LINKS

@@ -7,9 +7,9 @@ import stat
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from typing import NamedTuple
 
 from pytest_flux import _host
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.sandbox import SandboxError
 from pytest_flux.system.unpatched import os
 

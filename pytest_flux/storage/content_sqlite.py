@@ -13,7 +13,9 @@ from __future__ import annotations
 import errno
 import json
 import sqlite3
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
+from typing import Any
 
 from pytest_flux.protocol.blobref import DIGEST_SIZES, decode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -27,11 +29,6 @@ try:
     import lz4.block as fast_lz4  # type: ignore[import-untyped]
 except ImportError:
     fast_lz4 = None
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
-    from typing import Any
 
 
 # Decode the rows of a `content.sqlite`, in the schema of flux-core's content-sqlite module. The rows may be damaged.

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import errno
 import stat
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Iterator
 
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.storage.database_logs import LOG_SUFFIXES, find_log
 from pytest_flux.system.unpatched import fcntl, open, os
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
 
 DATABASE = "content.sqlite"
 

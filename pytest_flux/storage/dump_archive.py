@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import errno
 import itertools
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import IO, TYPE_CHECKING, Any, cast
+from typing import IO, TYPE_CHECKING, Any, NamedTuple, cast
 
 from pytest_flux.protocol.blobref import encode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.kvs_tree import TreeBuilder, walk
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.treeobj import SYMLINK as LINK
 from pytest_flux.protocol.treeobj import VAL, VALREF
 from pytest_flux.storage.tar import END, FILE, SYMLINK, Member, TarDecoder, encode_member, padding
@@ -21,12 +21,11 @@ from pytest_flux.system.replacing import replacing
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
     from pytest_flux.protocol.kvs_tree import Found
     from pytest_flux.storage.content_sqlite import SqliteBacking
 
-    Store = Callable[[bytes], str]
+
+Store = Callable[[bytes], str]
 
 SIZE_MAX = (1 << 31) - 1
 """The largest value that a content store accepts, in bytes."""

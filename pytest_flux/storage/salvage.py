@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import errno
 import sqlite3
+from collections.abc import Iterator
 from contextlib import closing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from pytest_flux.protocol.blobref import DIGEST_SIZES, decode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -25,9 +26,6 @@ from pytest_flux.storage.content_sqlite import (
 )
 from pytest_flux.storage.database_copy import DATABASE, copy_database
 from pytest_flux.system.unpatched import os
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 SALVAGED_MAX = 256 << 20
 """The largest blob that is salvaged, in bytes: it must fit into memory several times."""

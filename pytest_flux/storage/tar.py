@@ -9,12 +9,10 @@ long to write.
 
 from __future__ import annotations
 
-from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.record import NamedTuple
+from collections.abc import Iterator
+from typing import NamedTuple
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
+from pytest_flux.protocol.errors import ProtocolError
 
 FILE, SYMLINK, OTHER = "file", "symlink", "other"
 

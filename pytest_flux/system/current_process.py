@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import errno
 import sys
+from collections.abc import Iterable
 
 from pytest_flux.system.optional_features import allowed_cpus, read_umask, room_for_writing, use_cpus
 from pytest_flux.system.unpatched import open, os, select
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    Surroundings = tuple[str, int, dict[int, tuple[int, int]], frozenset[int]]
+Surroundings = tuple[str, int, dict[int, tuple[int, int]], frozenset[int]]
 
 #: The first descriptor after standard input, output and error.
 FIRST_OTHER = 3

@@ -7,12 +7,9 @@ from __future__ import annotations
 
 import errno
 import stat
+from collections.abc import Callable
 
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _LOCAL_FILE_SYSTEMS = "apfs bcachefs btrfs ext2 ext3 ext4 f2fs hfs overlay ramfs rootfs tmpfs xfs zfs".split()
 

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Mapping
+from typing import NoReturn
 
 from pytest_flux.system.unpatched import os, signal
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from typing import NoReturn
 
 
 def execute(program: str, argv: list[str], environ: Mapping[str, str]) -> NoReturn:

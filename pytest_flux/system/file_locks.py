@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Iterator
 from contextlib import contextmanager
 
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.unpatched import fcntl, os, time
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 _INTERVAL = 0.02
 

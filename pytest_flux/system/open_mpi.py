@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from pytest_flux.system.unpatched import open, os
+from collections.abc import Mapping, Sequence
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+from pytest_flux.system.unpatched import open, os
 
 _LIBRARY = b"libmpi.so.40"
 """The library of Open MPI 3 to 5. Its name appears near the start of a program that links to it."""

@@ -8,15 +8,14 @@ user, and only the main thread could change it. So we block the signal in the wr
 from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]  # neither tests nor the virtual clock patch these functions
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.system.optional_features import has_timed_signal_waits
 from pytest_flux.system.unpatched import _thread, os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
     from subprocess import CompletedProcess, Popen  # noqa: TID251 - only types
-    from typing import Any
 
 _SIGPIPE = (_signal.SIGPIPE,)
 

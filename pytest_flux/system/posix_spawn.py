@@ -11,14 +11,11 @@ from __future__ import annotations
 import _signal  # type: ignore[import-not-found]  # `signal` converts each number to an enum, which is slow
 import errno
 from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NoReturn
 
 from pytest_flux.system.unpatched import open, os, signal
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any, NoReturn
-
-    Actions = Sequence[tuple[Any, ...]]
+Actions = Sequence[tuple[Any, ...]]
 
 # After these errors, fork instead: the system or a sandbox may not allow posix_spawn. EPERM may also mean that the
 # program itself is forbidden. Then the fork fails with EPERM, too.

@@ -6,11 +6,9 @@ On Linux, psutil reads the same files, but importing it takes longer than a shor
 
 from __future__ import annotations
 
-from pytest_flux.system.unpatched import open, os, time
+from collections.abc import Callable, Container, Iterable
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable
+from pytest_flux.system.unpatched import open, os, time
 
 # Tests patch sys.platform, and this module may be imported while they do.
 _HAS_PROC = os.uname().sysname == "Linux"

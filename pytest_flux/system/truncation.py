@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import sys
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from pytest_flux.system.unpatched import open, os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     import mmap
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from pytest_flux.protocol import json_value
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.json_value import compact, compact_ascii, compact_long, decode_json
+from pytest_flux.protocol.json_value import compact, compact_ascii, decode_json
 from pytest_flux.protocol.message import REQUEST, Message
 
 NUMBERS = st.integers(-(1 << 63), (1 << 63) - 1) | st.floats(allow_nan=False, allow_infinity=False)
@@ -32,12 +32,6 @@ def test_what_python_writes_is_read_back(value: object, strict: bool, escaped: b
 def test_compact_text_is_read_back(value: object) -> None:
     assert decode_json(compact(value)) == decode_json(compact_ascii(value)) == value
     assert compact_ascii(value).isascii()
-
-
-@given(st.text(st.sampled_from('"\\\n\r\t\x00\x1b\x1f\x7fan/€\U0001f600\ud800'), min_size=1, max_size=12))
-def test_long_strings_are_encoded_alike(text: str) -> None:
-    value = {"short": text, "long": [text * 5000]}
-    assert compact_long(value) == compact(value)
 
 
 def test_compact_text() -> None:

@@ -6,15 +6,12 @@ import getopt
 import re
 import sys
 from datetime import date, timedelta
+from typing import NoReturn
 
 from pytest_flux.clock.commands.common import find_real_command, other_options, run_real_command
 from pytest_flux.clock.commands.converter import Converter
 from pytest_flux.environment.clock_socket import read_clock
 from pytest_flux.system.unpatched import open, os, subprocess, time
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import NoReturn
 
 _SECOND = 1_000_000_000
 _UTC = frozenset(("-u", "--utc", "--universal"))

@@ -6,16 +6,13 @@ import getopt
 import re
 import sys
 from contextlib import suppress
+from typing import NoReturn
 
 from pytest_flux.clock.commands.common import find_real_command, original_environ, other_options, run_real_command
 from pytest_flux.clock.commands.converter import Converter
 from pytest_flux.clock.commands.date import parse_date
 from pytest_flux.environment import clock_socket, following
 from pytest_flux.system.unpatched import os, subprocess, time
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import NoReturn
 
 _SECOND = 1_000_000_000
 _AHEAD = _SECOND // 10

@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import math
 import sys
+from typing import TYPE_CHECKING
 
 from pytest_flux.clock.commands.common import (
     find_real_command,
@@ -21,7 +22,6 @@ from pytest_flux.clock.commands.common import (
 from pytest_flux.environment.clock_socket import ORPHAN_RECHECK, is_abandoned, start_alarm
 from pytest_flux.system.unpatched import os, select, signal, time
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.system.sockets import socket
 

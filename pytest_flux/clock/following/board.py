@@ -10,13 +10,10 @@ from __future__ import annotations
 import math
 import mmap
 import struct
+from collections.abc import Sequence
 
 from pytest_flux.clock.following import polls
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 NEVER = 2**63 - 1
 

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import sys
 import threading
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client import waiting
 from pytest_flux.system.unpatched import _thread
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
     from pytest_flux.clock.following.follower import Follower
     from pytest_flux.clock.following.wait import FollowedThread
 

@@ -8,21 +8,18 @@ from __future__ import annotations
 
 import math
 import sys
+from collections.abc import Callable, Iterator, Mapping
+from types import FrameType
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from pytest_flux.clock.following.packages import BINDINGS, is_real
 from pytest_flux.clock.following.wait import MICROSECONDS
 from pytest_flux.clock.loops import ROUNDING
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
-    from types import FrameType
-    from typing import Any
-
-    Variables = Mapping[str, Any]
-    Timers = tuple[object, float, list[float]]
-    """A loop, its time and its deadlines, in seconds."""
+Variables = Mapping[str, Any]
+Timers = tuple[object, float, list[float]]
+"""A loop, its time and its deadlines, in seconds."""
 
 
 def _of_asyncio(variables: Variables) -> Timers:

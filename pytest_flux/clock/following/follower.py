@@ -7,6 +7,7 @@ The test and its children share this class. They differ only in who moves time: 
 from __future__ import annotations
 
 import math
+from collections.abc import Callable, Collection
 
 from pytest_flux.clock import thresholds
 from pytest_flux.clock.errors import ClockError
@@ -17,10 +18,6 @@ from pytest_flux.clock.following.timeline import Timeline
 from pytest_flux.clock.following.topics import LOOKUPS, only_reads
 from pytest_flux.clock.following.wait import FollowedThread, Wait
 from pytest_flux.system.unpatched import select
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
 
 
 class Follower(Timeline):

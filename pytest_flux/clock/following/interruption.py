@@ -5,14 +5,13 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import FrameType
 from typing import TYPE_CHECKING
 
 from pytest_flux.clock.following.current import current
 from pytest_flux.system.unpatched import signal
 
 if TYPE_CHECKING:
-    from types import FrameType
-
     from pytest_flux.clock.following.wait import FollowedThread
 
 # Hardly any program uses this signal, and it is ignored by default, so one that arrives late does no harm.

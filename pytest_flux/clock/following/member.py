@@ -12,6 +12,7 @@ import _signal  # type: ignore[import-not-found]
 import errno
 import math
 from _thread import start_new_thread
+from collections.abc import Callable
 
 from pytest_flux.clock import thresholds
 from pytest_flux.clock.following import board as shared
@@ -23,10 +24,6 @@ from pytest_flux.clock.inspection.thread_states import UNTIMED, state_of
 from pytest_flux.environment import following
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.system.unpatched import os, time
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 # The messages of the driver. Each also makes the member check the waits that have no descriptor.
 WAKE_FIRST, WAKE_ALL, CHECK = b"1", b"a", b"c"

@@ -7,12 +7,10 @@ read in virtual time gets no lead, so that it can measure how long the block rea
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from pytest_flux.clock.following.wait import MICROSECONDS
 from pytest_flux.system.unpatched import time
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 CLOCKS = ("monotonic", "perf_counter")
 

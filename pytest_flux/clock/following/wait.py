@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import math
 import threading
+from collections.abc import Callable, Collection
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from pytest_flux.client import waiting
 from pytest_flux.clock.following.polls import Polls
@@ -12,10 +14,7 @@ from pytest_flux.clock.loops import Loop
 from pytest_flux.system.sockets import MSG_DONTWAIT, socket, socketpair
 from pytest_flux.system.unpatched import _thread, os, select
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
-
     from pytest_flux.clock.holds import Hold
 
 MICROSECONDS = 1_000_000

@@ -13,6 +13,9 @@ Without /proc we only have CPU times, because psutil reports every process on ma
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
 from pytest_flux.clock import thresholds
 from pytest_flux.clock.holds import CHANGED, WAITING, WORKING, Hold
 from pytest_flux.clock.inspection import real_sleep
@@ -26,13 +29,8 @@ from pytest_flux.clock.inspection.thread_states import (
     UNKNOWN,
     read_thread,
 )
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import time
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
 
 
 class _Process(NamedTuple):

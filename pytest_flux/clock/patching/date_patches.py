@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import gc
 import time
+from collections.abc import Callable, Iterator
 from types import BuiltinFunctionType
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.clock.following.current import Builtin, active_follower, caller
 from pytest_flux.clock.following.monotonic import continued
@@ -17,11 +19,7 @@ from pytest_flux.clock.following.packages import is_real
 from pytest_flux.clock.patching.time_patches import rebind, replace_gettime
 from pytest_flux.system import unpatched
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from typing import Any
-
     from pytest_flux.clock.patching.replacements import Place, Places
 
 

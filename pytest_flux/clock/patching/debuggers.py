@@ -8,6 +8,9 @@ from __future__ import annotations
 import math
 import sys
 from _thread import get_ident
+from collections.abc import Callable, Collection
+from types import FrameType
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from pytest_flux.client import waiting
 from pytest_flux.clock.following import board as shared
@@ -16,15 +19,11 @@ from pytest_flux.clock.following.current import active_follower
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os, time
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
-    from types import FrameType
-    from typing import Any, TypeVar
-
     from pytest_flux.clock.patching.replacements import Place, Places
 
-    _T = TypeVar("_T")
+
+_T = TypeVar("_T")
 
 _PROMPTS = {
     "interaction": ("pdb", "pudb", "IPython"),

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import threading
+from typing import Any
 
 from pytest_flux.clock.following.packages import BINDINGS
 from pytest_flux.clock.following.stretch import EXECUTOR
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 
 def _private(thread: threading.Thread, name: str) -> Any:  # noqa: ANN401

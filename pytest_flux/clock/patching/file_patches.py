@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
+
 from pytest_flux.client import waiting
 from pytest_flux.clock.following.current import Builtin, active_follower, before_effect, caller, current, followers
 from pytest_flux.clock.following.monotonic import continued
 from pytest_flux.clock.following.packages import is_real
 from pytest_flux.system.unpatched import os, time
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from typing import Any
-
     from pytest_flux.clock.patching.replacements import Place, Places
 
 _TIMES = {7: "st_atime", 8: "st_mtime", 9: "st_ctime"}

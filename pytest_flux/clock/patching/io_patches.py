@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable, Collection, Iterator
 from types import BuiltinFunctionType, FunctionType
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client import waiting
 from pytest_flux.clock import thresholds
@@ -19,11 +21,7 @@ from pytest_flux.clock.patching.saved_environ import on_clock
 from pytest_flux.system import pipes, process_table, unpatched
 from pytest_flux.system.unpatched import os, select
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator
-    from typing import Any
-
     from pytest_flux.clock.patching.replacements import Place, Places
 
 # Higher layers, which we recognize in the stack. tests/clock/logic/test_module_names.py checks the names.

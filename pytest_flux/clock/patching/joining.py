@@ -9,6 +9,9 @@ from __future__ import annotations
 
 import atexit
 import sys
+from collections.abc import Callable, Iterator
+from types import FrameType
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client import waiting
 from pytest_flux.clock.following.collector import paused_collector
@@ -28,12 +31,7 @@ from pytest_flux.clock.patching.zmq_patches import ZMQ_PLACES
 from pytest_flux.environment import following
 from pytest_flux.system.unpatched import os, time
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from types import FrameType
-    from typing import Any
-
     from pytest_flux.clock.patching.replacements import Place, Places
 
 _applied: list[Replacements] = []

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import math
 import sys
+from collections.abc import Callable, Iterator
 from types import BuiltinFunctionType
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.clock.following.board import ELAPSED, Table
 from pytest_flux.clock.following.current import Builtin, active_follower, before_effect, caller, current
@@ -15,11 +17,7 @@ from pytest_flux.clock.patching.time_patches import rebind
 from pytest_flux.system import optional_features
 from pytest_flux.system.unpatched import select
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from typing import Any
-
     from pytest_flux.clock.patching.replacements import Place, Places
 
 

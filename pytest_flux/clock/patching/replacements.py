@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from types import ModuleType
+from typing import TYPE_CHECKING, Any
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
     from importlib.machinery import ModuleSpec
-    from types import ModuleType
-    from typing import Any
 
-    Place = tuple[Any, str, object]
-    """An attribute to replace: its owner, its name and its new value."""
 
-    Places = Mapping[str, Callable[[Any], Iterable[Place]]]
-    """For names of modules, functions that receive the module and yield the attributes to replace."""
+Place = tuple[Any, str, object]
+"""An attribute to replace: its owner, its name and its new value."""
+
+Places = Mapping[str, Callable[[Any], Iterable[Place]]]
+"""For names of modules, functions that receive the module and yield the attributes to replace."""
 
 
 class Replacements:

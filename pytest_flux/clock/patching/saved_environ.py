@@ -7,16 +7,14 @@ would not have on a cluster either.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from pytest_flux.environment import child_environment, clock_socket, fake_node, following, site_environ
 from pytest_flux.environment.environ_changes import IMPLICIT
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.environment.ownership.rule import STARTED_BY
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 
 def on_clock(environ: Mapping[str, str], directory: str) -> dict[str, str] | None:

@@ -12,6 +12,8 @@ import math
 import operator
 import sys
 import threading
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.clock.following.current import Builtin, active_follower, before_effect, caller, current
 from pytest_flux.clock.following.member import Member
@@ -22,11 +24,7 @@ from pytest_flux.environment import following
 from pytest_flux.system import optional_features
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from typing import Any
-
     from pytest_flux.clock.following.follower import Follower
     from pytest_flux.clock.patching.replacements import Place, Places
 

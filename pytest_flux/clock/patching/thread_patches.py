@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import threading
 from types import FunctionType
+from typing import TYPE_CHECKING
 
 from pytest_flux.client import waiting
 from pytest_flux.clock.following.current import active_follower, caller, current, here
@@ -15,7 +16,6 @@ from pytest_flux.clock.patching.executor_threads import stop_if_finished
 from pytest_flux.clock.thresholds import SHORTEST_PAUSE
 from pytest_flux.system.unpatched import _thread, time
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from typing import Any

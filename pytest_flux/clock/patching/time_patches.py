@@ -5,7 +5,9 @@ from __future__ import annotations
 import math
 import sys
 import time
+from collections.abc import Callable
 from types import BuiltinFunctionType
+from typing import Any
 
 from pytest_flux.client import waiting
 from pytest_flux.clock import thresholds
@@ -15,11 +17,6 @@ from pytest_flux.clock.following.packages import is_real
 from pytest_flux.clock.following.stretch import EXECUTOR
 from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
 
 _CLOCKS = ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns")
 

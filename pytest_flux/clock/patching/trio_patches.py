@@ -8,16 +8,14 @@ than the ``with`` block. So while we follow the clock, each piece of work gets a
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.clock.following.current import current
 from pytest_flux.clock.patching.io_patches import wait_for_descriptors
 from pytest_flux.system.unpatched import select
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from typing import Any
-
     from pytest_flux.clock.patching.replacements import Place, Places
 
 

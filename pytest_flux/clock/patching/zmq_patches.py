@@ -10,6 +10,8 @@ from __future__ import annotations
 import math
 import sys
 import threading
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.waiting import real_time
 from pytest_flux.clock import thresholds
@@ -17,11 +19,7 @@ from pytest_flux.clock.following.current import before_request, current
 from pytest_flux.system.process_table import is_runnable
 from pytest_flux.system.unpatched import os, select, time
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from typing import Any
-
     from pytest_flux.clock.patching.replacements import Place, Places
 
 

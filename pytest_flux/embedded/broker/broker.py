@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.boot import tbon
 from pytest_flux.embedded.broker.boot.bizcard import Bizcard
@@ -53,10 +54,7 @@ from pytest_flux.protocol.message import USERID_UNKNOWN, Message, random_uuid
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR, LOG_INFO
 from pytest_flux.system.sockets import gethostname, socket
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.clock.timekeeper import Timekeeper
     from pytest_flux.embedded.broker.core.node_socket import NodeSocket
     from pytest_flux.embedded.broker.departure import Departure

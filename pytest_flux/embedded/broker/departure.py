@@ -15,12 +15,12 @@ of the steps are blocked too.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from pytest_flux.clock.holds import WAITING
 from pytest_flux.clock.inspection.activity import ProcessWatch
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.services.groups import GroupsService

@@ -7,6 +7,7 @@ to rank 0. The state behind the services is in subsystems.py.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker.core.service import LazyService
@@ -14,7 +15,6 @@ from pytest_flux.embedded.broker.modules.table import FLUXION, decode_arguments
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog

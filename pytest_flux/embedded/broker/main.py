@@ -10,6 +10,7 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from pytest_flux import findings
 from pytest_flux.embedded import pedantic
@@ -50,25 +51,23 @@ from pytest_flux.system.optional_features import name_process
 
 __all__ = ["main", "preload", "prepare"]
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, NoReturn, Protocol
-
     from pytest_flux.embedded.broker.boot.boot import Boot
 
-    class Lifeline(Protocol):
-        """The connection by which a forked broker notices that its launcher is dead."""
 
-        descriptor: int
+class Lifeline(Protocol):
+    """The connection by which a forked broker notices that its launcher is dead."""
 
-        def has_ended(self) -> bool:
-            """Whether the launcher is dead."""
+    descriptor: int
 
-        def wake_parent(self, signum: int) -> None:
-            """Resume the process that cleans up, in case it is suspended."""
+    def has_ended(self) -> bool:
+        """Whether the launcher is dead."""
 
-        def kill_instance(self, clean_up: Callable[[], None]) -> NoReturn:
-            """Kill and remove the rest of the instance."""
+    def wake_parent(self, signum: int) -> None:
+        """Resume the process that cleans up, in case it is suspended."""
+
+    def kill_instance(self, clean_up: Callable[[], None]) -> NoReturn:
+        """Kill and remove the rest of the instance."""
 
 
 PARSER = OptionParser(

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
 from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
@@ -12,10 +15,7 @@ from pytest_flux.embedded.pedantic.ignored import check_start
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from pytest_flux.embedded.broker.broker import Broker
     from pytest_flux.embedded.broker.races.tracker import Races
     from pytest_flux.protocol.message import Message

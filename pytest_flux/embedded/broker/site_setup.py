@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded import pedantic
 from pytest_flux.environment import fake_node, scratch, site_environ
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
 
 _TABLE = "pytest-flux"

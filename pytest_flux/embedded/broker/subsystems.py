@@ -13,6 +13,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.boot.recovery import is_in_place, is_recovery, may_roll_back, place, restore
 from pytest_flux.embedded.broker.core import defaults
@@ -28,10 +29,7 @@ from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router

@@ -11,13 +11,12 @@ Subcommands of `flux job` are listed in ``jobs/job.py`` instead. Other subcomman
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, NamedTuple
+
 from pytest_flux.protocol.options import Option
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from pytest_flux.embedded.commands.command import Command
 
 OPTIONS = (

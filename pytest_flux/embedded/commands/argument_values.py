@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Sequence
+from typing import Any
 
 from pytest_flux.embedded.commands.arguments import ArgumentParser
 from pytest_flux.embedded.commands.command import CommandError, Context
 from pytest_flux.protocol.options import OptionExit, Options
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from typing import Any
 
 
 def invalid(context: Context, name: str, text: str) -> OptionExit:

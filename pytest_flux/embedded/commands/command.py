@@ -5,16 +5,13 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from collections.abc import Callable, Sequence
 
 from pytest_flux.client import Flux
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    Run = Callable[[Options, "Context"], int]
+Run = Callable[[Options, "Context"], int]
 
 COLOR = Option(
     "color",

@@ -15,6 +15,7 @@ they offer files. After a command that runs a program (``flux run``, ``flux-star
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 
 from pytest_flux.embedded.commands.manual import (
     Topic,
@@ -26,10 +27,6 @@ from pytest_flux.embedded.commands.manual import (
     values_of,
 )
 from pytest_flux.protocol.options import Option
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 _NOTE = "written by pytest_flux.embedded.commands.completion"
 

@@ -15,26 +15,24 @@ from __future__ import annotations
 import os
 import sys
 import time
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from string import Formatter
+from typing import Any, NamedTuple, Protocol
 
 from pytest_flux.findings.pitfalls import explain
-from pytest_flux.protocol.accelerators import parse_format
 from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.limits import MAX_FIELD_WIDTH, check_limit
 from pytest_flux.protocol.options import OptionExit
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-    from typing import Any, Protocol
 
-    class Item(Protocol):
-        """An object that can be printed with a format, because it has named fields."""
+class Item(Protocol):
+    """An object that can be printed with a format, because it has named fields."""
 
-        def field(self, name: str) -> Any:  # noqa: ANN401
-            """Return the value of a field. Raises AttributeError."""
+    def field(self, name: str) -> Any:  # noqa: ANN401
+        """Return the value of a field. Raises AttributeError."""
 
-    Formats = Mapping[str, tuple[str, str]]
+
+Formats = Mapping[str, tuple[str, str]]
 
 _EPOCH = "1970-01-01T00:00:00"
 
@@ -146,7 +144,8 @@ class Field(NamedTuple):
 
 def _parse(form: str, names: Container[str]) -> list[Field]:
     parts = [
-        Field(text, name or "", spec or "", conversion or "") for text, name, spec, conversion in parse_format(form)
+        Field(text, name or "", spec or "", conversion or "")
+        for text, name, spec, conversion in Formatter().parse(form)
     ]
     for part in parts:
         if part.name and part.name not in names:

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
 
 from pytest_flux.embedded.commands import OPTIONS, TABLE, Entry
 from pytest_flux.embedded.commands.command import Command
 from pytest_flux.launcher import flux_start
 from pytest_flux.protocol.options import Option
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.release import FOLLOWED
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
 
 # Manual pages and shell completion are generated from a tree of all commands.
 

@@ -11,12 +11,10 @@ import errno
 import io
 import os
 import sys
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TextIO
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any, TextIO
-
     from pytest_flux.embedded.reactor.reactor import Reactor
 
 MAX_READ = 1 << 20

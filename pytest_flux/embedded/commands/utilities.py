@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 import sys
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, naming
 from pytest_flux.environment import site_environ
 from pytest_flux.protocol.options import Option
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 

@@ -14,13 +14,11 @@ each process is one broker or one command. Every broker imports this file, so it
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from pytest_flux.environment import login_node
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 VARIABLE = "PYTEST_FLUX_PEDANTIC"
 """The variable that makes a broker pedantic. Tasks get it too, so that nested instances inherit the mode."""

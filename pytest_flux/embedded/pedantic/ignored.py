@@ -8,6 +8,8 @@ may belong to a module or a plugin.
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable, Mapping
+from typing import Any
 
 from pytest_flux.embedded import pedantic
 from pytest_flux.environment import topology
@@ -20,11 +22,6 @@ from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-    from typing import Any
 
 _SYSTEMD = "uses it to run jobs under systemd"
 _SHELL_RC = "runs the Lua scripts there in each job shell"

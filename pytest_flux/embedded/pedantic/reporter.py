@@ -7,10 +7,10 @@ a command or job is often what a test asserts on, so a report must not change it
 from __future__ import annotations
 
 import errno
+from typing import TYPE_CHECKING
 
 from pytest_flux.protocol.errors import FluxError
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.client.connection import Connection
 

@@ -6,15 +6,12 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Iterable
 
 from pytest_flux.embedded import pedantic
 from pytest_flux.environment import site_environ
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.release import parse_release
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterable
 
 PROGRAMS = ("flux alloc", "flux batch", "flux bulksubmit", "flux run", "flux submit", "flux-jobs")
 

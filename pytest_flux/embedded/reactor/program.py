@@ -31,20 +31,15 @@ import resource
 import stat
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, partial
+from typing import Any, NamedTuple, NoReturn
 
 from pytest_flux.embedded.reactor.pipe import PipeReader, PipeWriter
 from pytest_flux.embedded.reactor.reactor import Reactor
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.current_process import keep_to_ourselves, open_standard_descriptors, signal_leaderless_group
 from pytest_flux.system.limits import KINDS
 from pytest_flux.system.optional_features import O_PATH
 from pytest_flux.system.posix_spawn import posix_spawn
 from pytest_flux.system.unpatched import os, signal
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any, NoReturn
-
 
 STDIN, STDOUT, STDERR = range(3)
 

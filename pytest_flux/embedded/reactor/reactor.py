@@ -39,20 +39,17 @@ from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]  # `signal` would slow down `flux run`, and cost memory
 import math
+from collections import deque
+from collections.abc import Callable
+from typing import Any
 
 from pytest_flux.embedded.reactor.clock import Clock, Timer
-from pytest_flux.protocol.containers import deque
 from pytest_flux.system.optional_features import epoll
 from pytest_flux.system.unpatched import os, select, time
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
-    Callback = Callable[[], None]
-    StatusCallback = Callable[[int], None]
-    ErrorCallback = Callable[[Exception, object], None]
+Callback = Callable[[], None]
+StatusCallback = Callable[[int], None]
+ErrorCallback = Callable[[Exception, object], None]
 
 # Do not import `selectors`: that would cost 0.1 MiB in each broker.
 # poll and epoll have the same numbers for readable and writable. Both also report errors and hangups, which callbacks

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from datetime import tzinfo
 from functools import partial
-from typing import TYPE_CHECKING, Literal, TypedDict, overload
+from typing import TYPE_CHECKING, Literal, NamedTuple, TypedDict, overload
 
 from pytest_flux.client.timeouts import to_seconds
 from pytest_flux.embedded.traces.cluster import Cluster, Priority
@@ -19,7 +19,6 @@ from pytest_flux.embedded.traces.options import ReplayOptions
 from pytest_flux.embedded.traces.result import JobFile, Replay
 from pytest_flux.embedded.traces.sacct.local_time import find_timezone
 from pytest_flux.protocol.config_tables import QUEUE_POLICIES
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:

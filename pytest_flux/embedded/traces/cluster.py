@@ -5,14 +5,10 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping, Sequence
 from itertools import pairwise
+from typing import Literal, NamedTuple
 
 from pytest_flux.embedded.traces.job import TraceJob
 from pytest_flux.protocol.limits import MAX_CORES, MAX_NODES
-from pytest_flux.protocol.record import NamedTuple
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Literal
 
 Priority = Callable[[TraceJob, float, float], float]
 """A function of a job, the seconds that it has waited, and the usage of its user. The highest result comes first."""

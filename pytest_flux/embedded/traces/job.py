@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.record import NamedTuple
 
 SHORTEST = 1e-6
 """The run time of a job that is recorded with 0 seconds: the resolution of a virtual clock."""

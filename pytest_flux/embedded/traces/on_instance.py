@@ -15,6 +15,7 @@ from __future__ import annotations
 import errno
 import itertools
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from pytest_flux.client.jobs import signed_request
 from pytest_flux.embedded.traces.job import ReplayedJob, TraceJob
@@ -24,7 +25,6 @@ from pytest_flux.protocol.config_tables import queue_policies
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, URGENCY_DEFAULT
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.client.connection import Connection, Rpc
 

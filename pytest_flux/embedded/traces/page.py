@@ -7,31 +7,30 @@ chooses them.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.client.report import page
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from typing import Any, Protocol
-
     from pytest_flux.embedded.traces.job import ReplayedJob
 
-    class Replay(Protocol):
-        """The parts of a replay's result that the page shows."""
 
-        jobs: Sequence[ReplayedJob]
-        refused: list[str]
-        reasons: list[str]
-        interrupted: list[str]
-        processors: int
-        trace: str
-        policy: str
+class Replay(Protocol):
+    """The parts of a replay's result that the page shows."""
 
-        def summary(self) -> dict[str, float]:
-            """Return the counts and means."""
+    jobs: Sequence[ReplayedJob]
+    refused: list[str]
+    reasons: list[str]
+    interrupted: list[str]
+    processors: int
+    trace: str
+    policy: str
+
+    def summary(self) -> dict[str, float]:
+        """Return the counts and means."""
 
 
 _MOST_REFUSED = 1000

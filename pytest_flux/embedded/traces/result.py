@@ -5,15 +5,11 @@ from __future__ import annotations
 import csv
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from typing import IO, Any
 
 from pytest_flux.embedded.traces.destination import Path, check_destination, open_table
 from pytest_flux.embedded.traces.job import ReplayedJob
 from pytest_flux.system.unpatched import open, os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import IO, Any
-
 
 _DERIVED = ("wait", "turnaround", "bounded_slowdown")
 """Computed columns of the table, in addition to the fields of ReplayedJob."""

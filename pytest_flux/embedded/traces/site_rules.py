@@ -13,10 +13,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Hashable, Mapping
+from typing import NamedTuple
 
 from pytest_flux.embedded.traces.cluster import Priority
 from pytest_flux.embedded.traces.job import TraceJob
-from pytest_flux.protocol.record import NamedTuple
 
 _DECAY = math.log(2) / (7 * 86400)
 

@@ -7,6 +7,8 @@ fixtures and pools, and only other instances have a claim.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from pytest_flux.environment.ownership.paths import belongs_to
 from pytest_flux.environment.ownership.process import Process, identify
 from pytest_flux.environment.ownership.rule import (
@@ -20,10 +22,6 @@ from pytest_flux.environment.ownership.rule import (
 )
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 
 def marks_of(rundir: str) -> tuple[str, str]:

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from pytest_flux.protocol.record import NamedTuple
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os, signal, time
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
 
 # Seconds from SIGKILL until we give up on a process that hangs in the kernel, or is another user's.
 _KILL_LIMIT = 5.0

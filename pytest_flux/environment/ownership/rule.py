@@ -14,14 +14,12 @@ it gave it one, or if it is a fork of such a program.
 
 from __future__ import annotations
 
+from collections.abc import Container, Iterable
+
 from pytest_flux.environment.ownership.paths import belongs_to
 from pytest_flux.environment.ownership.process import Process, identify
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Container, Iterable
 
 STARTED_BY = "PYTEST_FLUX_STARTED_BY"
 """The mark of tests and fixtures: ``PID-TOKEN``, or only the starter's ``PID`` if no teardown ends the program."""

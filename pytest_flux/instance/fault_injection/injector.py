@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from types import CodeType
+from typing import NamedTuple
 
 from pytest_flux import findings
 from pytest_flux.client import waiting
@@ -27,7 +28,6 @@ from pytest_flux.instance.fault_injection.plan import Broken, Entry, History, In
 from pytest_flux.instance.fault_injection.target import Condition, Instance, has_clock, time_of
 from pytest_flux.instance.fault_injection.watcher import Watcher
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.unpatched import time
 
 __all__ = ["Broken", "Faults", "History", "tell"]

@@ -8,13 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client.releases import require_journal
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import CLEANUP, NEW, next_state
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 
 if TYPE_CHECKING:

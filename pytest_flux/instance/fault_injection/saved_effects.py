@@ -6,6 +6,7 @@ After a kill, or a stop from which the test might have restarted the instance, t
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -18,8 +19,6 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import encode_idset
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from pytest_flux.client import Flux
     from pytest_flux.instance.fault_injection.base import Fault
     from pytest_flux.instance.fault_injection.target import Instance

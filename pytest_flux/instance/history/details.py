@@ -6,7 +6,7 @@ import json
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.job_archive import end_of_run, nested_uri
@@ -19,7 +19,6 @@ from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.hidden_values import Environment
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, set_path, system_attributes
-from pytest_flux.protocol.record import NamedTuple
 
 if TYPE_CHECKING:
     from typing_extensions import Self

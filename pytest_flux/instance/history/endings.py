@@ -11,7 +11,7 @@ import math
 import re
 import shlex
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.client.handle import own_time
 from pytest_flux.instance.history.stderr import lineage
@@ -19,7 +19,6 @@ from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.json_value import value_at
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.unpatched import signal
 
 if TYPE_CHECKING:

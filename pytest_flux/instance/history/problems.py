@@ -13,7 +13,7 @@ import sys
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import timedelta
 from functools import cache, cached_property, partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.client.job_follow import JobFailed, JobResult
 from pytest_flux.client.story import tell
@@ -41,7 +41,6 @@ from pytest_flux.instance.history.shell_errors import (
 from pytest_flux.instance.history.stderr import lineage, read_stderr, unopened_files
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_request import counted
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.sandbox.reports import READ_ONLY_REMEDY
 
 if TYPE_CHECKING:

@@ -10,8 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 from functools import cache
-
-from pytest_flux.protocol.record import NamedTuple
+from typing import NamedTuple
 
 _MAX_LINE = 4096
 

@@ -13,7 +13,7 @@ import math
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from pytest_flux.client import waiting
 from pytest_flux.client.control_connection import connect
@@ -36,7 +36,6 @@ from pytest_flux.protocol.eventlog import decode_event, decode_eventlog
 from pytest_flux.protocol.fluid import f58, f58plain
 from pytest_flux.protocol.job_spool import decode_spool, spool_path
 from pytest_flux.protocol.jobspec import system_attributes
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import open, os

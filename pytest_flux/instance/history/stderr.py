@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.client.job_archive import read_key
 from pytest_flux.client.job_follow import OUTPUT, JobOutput, OutputLog
@@ -12,7 +12,6 @@ from pytest_flux.embedded.stderr_copy import StderrCopy
 from pytest_flux.instance.history.output_files import find_files, read_files
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.sandbox.reports import report_lost_directory
 from pytest_flux.system.unpatched import os
 

@@ -5,12 +5,11 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.protocol.config_tables import queue_table
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.json_value import value_at
-from pytest_flux.protocol.record import NamedTuple
 
 if TYPE_CHECKING:
     from pytest_flux.client.resources import ResourceList

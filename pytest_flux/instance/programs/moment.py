@@ -8,14 +8,13 @@ from __future__ import annotations
 import errno
 import math
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.client import waiting
 from pytest_flux.client.handle import instance_time
 from pytest_flux.client.own_requests import own_requests
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import CLEANUP
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:

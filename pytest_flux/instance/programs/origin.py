@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.own_requests import own_requests
@@ -12,7 +12,6 @@ from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.proctable import decode_hostpids
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.process_table import name_of, parent_of
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import os

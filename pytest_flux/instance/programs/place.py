@@ -7,10 +7,9 @@ own instance lie outside its rundir, in a directory that is removed even if pyte
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.environment import scratch
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.directories import make_socket_directory
 from pytest_flux.system.optional_features import forbids_programs
 from pytest_flux.system.unpatched import os, tempfile, time

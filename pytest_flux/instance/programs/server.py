@@ -6,7 +6,7 @@ import errno
 import marshal
 from collections.abc import Callable
 from contextlib import closing, suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from pytest_flux.environment import stand_in
 from pytest_flux.environment.user_debugger import exempt_thread
@@ -14,7 +14,6 @@ from pytest_flux.findings import Finding
 from pytest_flux.findings.shortage import shortage_of
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, bind, receive_descriptors, socket, socketpair
 from pytest_flux.system.unpatched import _thread, os, select
 

@@ -9,6 +9,8 @@ before those of the user, which can therefore override single values.
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.resource.config import configured_resources
 from pytest_flux.launcher.cluster.access import with_access
@@ -23,11 +25,7 @@ from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.schedulers import FLUXION_MODULES
 from pytest_flux.protocol.site_model import TABLE, find_changes
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from typing import Any
-
     from pytest_flux.launcher.spec import LaunchSpec
 
 _COMPACT = (",", ":")

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
+from typing import TYPE_CHECKING
 
 from pytest_flux.launcher.cluster.mistakes import check, error_at
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.launcher.cluster.files import Site
     from pytest_flux.launcher.spec import LaunchSpec

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from difflib import get_close_matches
+from typing import Any
 
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.banks import BANKS, PROJECTS, QUEUES, RECORDS, TREE, UNLIMITED, most_rows
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _COMMANDS = "the output of 'flux account view-user $USER' or 'flux account list-queues --json'"
 _REQUIRED = ("default_bank", "max_running_jobs", "max_active_jobs", "queues")

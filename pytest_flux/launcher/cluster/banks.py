@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from pytest_flux.launcher.cluster.mistakes import error_at
 from pytest_flux.protocol.banks import BANKS, QUEUES, RECORDS, BankError, decode_accounts
 from pytest_flux.protocol.site_model import TABLE
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.launcher.cluster.files import Site
 
 _MISSPELLED = {

@@ -7,13 +7,13 @@ before it. So we remove these nodes from the configuration. Jobs get the same ho
 from __future__ import annotations
 
 import json
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.resource.config import configured_resources
 from pytest_flux.launcher.cluster.nodes import entries_of, excluded_ranks
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import encode_idset
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.launcher.spec import LaunchSpec
 

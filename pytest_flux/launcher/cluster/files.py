@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import re
 from bisect import bisect_left
+from collections.abc import Callable, Iterator, Sequence
 from itertools import takewhile
+from typing import Any, NamedTuple
 
 from pytest_flux.embedded.broker.core.config import ConfigError, parse_toml
 from pytest_flux.launcher.cluster.account_rows import tables_of_rows
@@ -15,15 +17,9 @@ from pytest_flux.launcher.cluster.size import SiteSize
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.config_tables import overlaid
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.site_model import TABLE
 from pytest_flux.protocol.text import find_look_alike
 from pytest_flux.system.unpatched import os, time
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from typing import Any
 
 Key = tuple[str | int, ...]
 """The path to a value: names of tables and indexes of arrays."""

@@ -13,6 +13,7 @@ import re
 from bisect import bisect_left
 from difflib import get_close_matches
 from itertools import takewhile
+from typing import Any
 
 from pytest_flux.embedded.broker.core.config import ConfigError, parse_toml
 from pytest_flux.embedded.broker.modules.config_check import check_start
@@ -22,10 +23,6 @@ from pytest_flux.protocol.config_names import explain_unknown_key, find_mistake
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.site_model import TABLE, check_model
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _MAX_SIBLINGS = 200
 """The search tries at most this many keys of one table, because each try checks the whole configuration."""

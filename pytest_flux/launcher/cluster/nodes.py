@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Any
 
 from pytest_flux.embedded.broker.resource.config import configured_resources
 from pytest_flux.launcher.cluster.counts import check_counts
@@ -15,10 +16,6 @@ from pytest_flux.protocol.idset import decode_ranges, encode_idset
 from pytest_flux.protocol.limits import MAX_NODES, Budget
 from pytest_flux.protocol.resource_set import ResourceSet, text_of
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _SAVE_R = "run 'flux resource R > R' on the site, and put that file next to the configuration"
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.resource.config import decode_config
 from pytest_flux.launcher.cluster.files import has_key
@@ -20,10 +21,7 @@ from pytest_flux.protocol.release import FOLLOWED, parse_release
 from pytest_flux.protocol.resource_set import is_property
 from pytest_flux.protocol.site_model import TABLE
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.launcher.cluster.files import Site
     from pytest_flux.launcher.spec import LaunchSpec
 

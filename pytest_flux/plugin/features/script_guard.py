@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import functools
 import sys
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -19,8 +20,6 @@ from pytest_flux.plugin.session import current
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
     from pytest_flux.instance.flux_instance import FluxInstance
 
 __tracebackhide__ = True

@@ -13,6 +13,7 @@ adds to an attached or shared instance last until the fixture's teardown.
 from __future__ import annotations
 
 import inspect
+from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING
@@ -24,8 +25,6 @@ from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.tracebacks import is_plain
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
-
     from pytest_flux.instance.fault_injection.owners import Owners
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.lifecycle import Lifecycle

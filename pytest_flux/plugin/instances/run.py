@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
+from collections.abc import Generator
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -18,8 +19,6 @@ from pytest_flux.plugin.verdict import outcome
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
-
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.instances.fixture_setup import FluxInstanceFactory
     from pytest_flux.plugin.instances.sharing.pool import Pool

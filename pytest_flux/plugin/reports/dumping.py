@@ -7,6 +7,7 @@ import errno
 import itertools
 import re
 import shlex
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -24,8 +25,6 @@ from pytest_flux.system.replacing import create_like
 from pytest_flux.system.unpatched import os, tempfile, time
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.instances.sharing.held import Held
 

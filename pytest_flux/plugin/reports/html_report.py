@@ -26,6 +26,7 @@ import itertools
 import json
 import re
 import shlex
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
@@ -50,8 +51,6 @@ from pytest_flux.protocol.stdlog import LOG_INFO, SEVERITY_NAMES
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.log import InstanceLog
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from traceback import format_exception_only, walk_tb
-from typing import TYPE_CHECKING
+from types import CodeType, FrameType
 
 import pytest
 
@@ -21,9 +21,6 @@ from pytest_flux.plugin.session.tracebacks import lacks_bindings
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.system.unpatched import subprocess
-
-if TYPE_CHECKING:
-    from types import CodeType, FrameType
 
 _ADVICE = (
     "pytest_flux.flux_instance() is not a {}, or define a fixture at the top of the module with"

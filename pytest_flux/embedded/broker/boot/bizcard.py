@@ -11,17 +11,13 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Sequence
+from typing import Any, NamedTuple
 
 from pytest_flux.embedded.broker.boot.pmi_client import BootError
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.json_value import compact_ascii, loads
-from pytest_flux.protocol.record import NamedTuple
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 # Characters that some PMI servers change. Hydra and Slurm cut values at white space, and Hydra of MPICH 5 drops
 # backslashes, which JSON needs. The path in a URI may contain such characters, so they are written as %XX.

@@ -14,6 +14,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import Any, NamedTuple, NoReturn
 
 from pytest_flux.embedded.broker.boot.bizcard import Bizcard, machine_identity, require_one_machine
 from pytest_flux.embedded.broker.boot.methods import (
@@ -26,12 +27,7 @@ from pytest_flux.embedded.broker.boot.methods import (
 from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.taskmap import decode_taskmap
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any, NoReturn
 
 __all__ = ["Boot", "BootError", "PeerCards", "Trace", "bootstrap", "interface_hint", "mapping"]
 

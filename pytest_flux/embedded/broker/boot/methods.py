@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.boot.bizcard import Bizcard
 from pytest_flux.embedded.broker.boot.pmi_client import BootError, PmiClient, Refused
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Protocol
 else:

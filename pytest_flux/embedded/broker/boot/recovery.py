@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import errno
 import os
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.boot.rundir import DATABASE, Cleanup, create_directory
 from pytest_flux.embedded.broker.core.log import BrokerLog
@@ -21,7 +22,6 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 from pytest_flux.system.directories import is_working_in
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
 

@@ -6,6 +6,7 @@ import errno
 import os
 import sys
 from collections.abc import Callable
+from typing import Any, TypeAlias
 
 from pytest_flux.embedded.broker.boot import recovery
 from pytest_flux.embedded.broker.boot.boot import Boot, interface_hint, mapping
@@ -27,10 +28,6 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Options
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
 from pytest_flux.system.sockets import gethostname
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any, TypeAlias
 
 _SOCKET_PATH_MAX = 107
 

@@ -8,17 +8,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any, NamedTuple
 
 from pytest_flux.embedded.broker.core.config import Config, ConfigError
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.json_value import unpack
 from pytest_flux.protocol.limits import limit_note
-from pytest_flux.protocol.record import NamedTuple
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 # The longest URI in the [bootstrap] table, and the longest path of a socket in it.
 _MAX_URI = 2048

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.core.topology import Topology, custom_parents
@@ -12,10 +13,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.json_value import kind_of
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.boot.boot import Boot
 
 _TIMES = {"connect_timeout": "30s", "tcp_user_timeout": "20s", "torpid_min": "5s", "torpid_max": "30s"}

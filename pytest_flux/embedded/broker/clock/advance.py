@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.clock.table import Look
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.service import Request
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from pytest_flux.clock import thresholds
 from pytest_flux.clock.holds import UNASKED, WAITING, Hold
 from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
@@ -10,7 +12,6 @@ from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.table import HoldTable
 from pytest_flux.embedded.broker.clock.timekeeper import Workload
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.service import Request
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.clock import thresholds
 from pytest_flux.clock.holds import CHANGED, FIRM, Hold
@@ -13,12 +14,8 @@ from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
 from pytest_flux.embedded.broker.clock.root import RootTimekeeper
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.table import HoldTable, Look
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.reactor.reactor import Reactor
 

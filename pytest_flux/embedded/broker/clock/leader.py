@@ -11,6 +11,7 @@ import errno
 import math
 from collections import deque
 from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.clock import reports, thresholds
 from pytest_flux.clock.arbiter import JUMP, RUN, Arbiter, Force, over_all, over_none
@@ -37,10 +38,7 @@ from pytest_flux.embedded.reactor.virtual_clock import VirtualClock
 from pytest_flux.findings import Finding
 from pytest_flux.protocol.errors import FluxError
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.clock.turns import Turn
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.router import Router

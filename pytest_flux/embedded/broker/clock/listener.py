@@ -28,16 +28,14 @@ import contextlib
 import json
 import os
 from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.reactor.listener import listen
 from pytest_flux.embedded.reactor.pipe import LineBuffer
 from pytest_flux.embedded.reactor.stream import Stream
 from pytest_flux.system.sockets import accept, socket
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.reactor.reactor import Reactor
 
 _LONGEST_LINE = 1 << 22

@@ -17,16 +17,13 @@ import os
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.clock.listener import Channel
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper
 from pytest_flux.environment import clock_socket
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 
 class NestedInstance:

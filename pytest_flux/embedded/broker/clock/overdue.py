@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import math
 import os
+from typing import TYPE_CHECKING
 
 from pytest_flux.clock import thresholds
 from pytest_flux.clock.holds import CHANGED
@@ -35,7 +36,6 @@ from pytest_flux.system.process_table import (
     read_status,
 )
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.clock.root import RootTimekeeper
     from pytest_flux.embedded.broker.clock.sleepers import Sleepers

@@ -8,10 +8,10 @@ are not queued while processes run, because a task may have to submit a job befo
 from __future__ import annotations
 
 from collections import deque
+from typing import TYPE_CHECKING
 
 from pytest_flux.clock import thresholds
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.reactor.clock import Timer

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 from pytest_flux.clock.holds import FIRM, Hold
 from pytest_flux.embedded.broker.clock.listener import Channel
@@ -16,7 +17,6 @@ from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS, VirtualCloc
 from pytest_flux.protocol.fluid import f58plain
 from pytest_flux.system.process_table import has_exited
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.router import Router

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from functools import partial
+from typing import TYPE_CHECKING
 
 from pytest_flux.clock.holds import Hold
 from pytest_flux.embedded.broker.clock.advance import Advance
@@ -18,7 +19,6 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import USERID_UNKNOWN, Message, encode_json
 from pytest_flux.protocol.stdlog import LOG_ERR, format_timestamp
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog

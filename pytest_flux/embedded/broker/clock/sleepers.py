@@ -7,17 +7,14 @@ import os
 import signal
 from collections.abc import Callable, Collection
 from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.clock import thresholds
 from pytest_flux.embedded.broker.clock.turns import Turn, Turns
 from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.process_table import ancestors_of, start_time
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.clock.listener import Channel
     from pytest_flux.embedded.broker.clock.polling import Pause, Polling
     from pytest_flux.embedded.reactor.clock import Clock, Timer

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.clock import thresholds
 from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
@@ -17,10 +18,7 @@ from pytest_flux.environment import clock_socket
 from pytest_flux.protocol.job_state import RUN
 from pytest_flux.protocol.message import USERID_UNKNOWN
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.reactor.reactor import Reactor
 

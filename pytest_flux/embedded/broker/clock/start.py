@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS, VirtualClock
 from pytest_flux.environment import clock_socket
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
 
 MODES = ("manual", "auto")

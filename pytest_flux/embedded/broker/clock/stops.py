@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.clock.holds import FIRM, Hold
 from pytest_flux.embedded.broker.clock.root import RootTimekeeper
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.service import Request
 
 

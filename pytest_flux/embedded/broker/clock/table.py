@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.clock import reports, thresholds
 from pytest_flux.clock.holds import FIRM, NESTED, WAITING, WORKING, Hold
@@ -10,7 +11,6 @@ from pytest_flux.clock.inspection.activity import ProcessWatch
 from pytest_flux.clock.inspection.descriptions import describe, find_real_timer
 from pytest_flux.clock.inspection.thread_states import LOCK, PASSIVE, POLLING, UNKNOWN, read_thread, state_of
 from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.process_table import (
     ancestors_of,
     has_exited,
@@ -21,10 +21,7 @@ from pytest_flux.system.process_table import (
     read_file,
 )
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.clock.listener import Channel
     from pytest_flux.embedded.broker.clock.sleepers import Sleepers
     from pytest_flux.embedded.broker.clock.timekeeper import Report

@@ -26,18 +26,15 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.clock.start import set_start
 from pytest_flux.embedded.broker.overlay.peers import HEARTBEAT, Child
 from pytest_flux.environment import clock_socket
 from pytest_flux.protocol.message import CONTROL, Message
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request

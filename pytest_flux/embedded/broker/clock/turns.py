@@ -17,9 +17,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
 from pytest_flux.clock import thresholds
-from pytest_flux.protocol.record import NamedTuple
 
 
 class Turn(NamedTuple):

@@ -10,12 +10,12 @@ from __future__ import annotations
 import errno
 import os
 import re
+from typing import TYPE_CHECKING
 
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hostlist import decode_hostlist
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.protocol.resource_set import ResourceSet
 

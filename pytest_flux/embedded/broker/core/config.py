@@ -12,16 +12,13 @@ import os
 import re
 import sys
 from datetime import date, datetime, time
+from typing import Any
 
 from pytest_flux.embedded.broker.core.files import read_bounded, read_regular
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import json_integer, json_real, merge_tables
 from pytest_flux.protocol.limits import MAX_CONFIG_FILE
 from pytest_flux.protocol.text import decode_plain_text
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 Config = dict[str, "Any"]
 

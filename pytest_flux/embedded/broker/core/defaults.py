@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 
 from pytest_flux.environment import child_environment, command_link, python_path, scratch
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.release import FOLLOWED
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 VERSION = FOLLOWED
 """The release of flux-core whose protocols and attributes this broker has. Tools compare it with their own."""

@@ -32,13 +32,13 @@ from __future__ import annotations
 import os
 from collections import deque
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.reactor.usock import Connection
 from pytest_flux.protocol.limits import FEW_OPEN_REQUESTS, OPEN_REQUESTS_OF_CLIENT, OPEN_REQUESTS_OF_CLIENTS
 from pytest_flux.protocol.message import FLAG_NORESPONSE, FLAG_UPSTREAM, REQUEST, ROLE_OWNER, Message, encode_json
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker.core.findings import is_fixture, record
@@ -12,7 +13,6 @@ from pytest_flux.findings import Finding
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.unpatched import os
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.service import Request

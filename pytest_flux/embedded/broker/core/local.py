@@ -7,6 +7,7 @@ import os
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.embedded.broker.core.flow import Ledger, Total
 from pytest_flux.embedded.broker.core.leniency_reports import answer_report
@@ -36,10 +37,7 @@ from pytest_flux.protocol.message import (
     Message,
 )
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Protocol
-
     from pytest_flux.embedded.broker.core.node_socket import NodeSocket
     from pytest_flux.embedded.broker.core.ports import Admission, Congestion
     from pytest_flux.embedded.broker.core.router import Router
@@ -47,17 +45,18 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.system.sockets import socket
 
-    class Role(Protocol):
-        """The rights of the user of a site. See ``guests/role.py``."""
 
-        is_guest: bool
-        owner_uri: str
+class Role(Protocol):
+    """The rights of the user of a site. See ``guests/role.py``."""
 
-        def admit(self, connection: Connection) -> None:
-            """Set the role of a new client."""
+    is_guest: bool
+    owner_uri: str
 
-        def intercept(self, request: Message, pid: int) -> bool:
-            """Prepare a request for routing. Return True if it has been answered instead."""
+    def admit(self, connection: Connection) -> None:
+        """Set the role of a new client."""
+
+    def intercept(self, request: Message, pid: int) -> bool:
+        """Prepare a request for routing. Return True if it has been answered instead."""
 
 
 # The memory that a subscription needs in addition to its text, in bytes.

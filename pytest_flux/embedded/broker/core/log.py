@@ -15,6 +15,7 @@ import os
 import sys
 from collections import deque
 from collections.abc import Callable
+from typing import Final, TextIO
 
 from pytest_flux.embedded.broker.core.attributes import Attributes, parse_integer
 from pytest_flux.embedded.reactor.clock import Clock
@@ -33,10 +34,6 @@ from pytest_flux.protocol.stdlog import (
     split_text,
 )
 from pytest_flux.system.current_process import write_all
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Final, TextIO
 
 _RING_SIZE: Final = 1024
 # Negative levels are valid: they hide all messages.

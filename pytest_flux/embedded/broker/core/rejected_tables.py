@@ -6,15 +6,12 @@ A recovery skips these checks, so that saved state always opens.
 from __future__ import annotations
 
 import errno
+from collections.abc import Mapping
+from typing import Any
 
 from pytest_flux.embedded.pedantic import site_version
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.json_value import value_at
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from typing import Any
 
 
 def check_tables(config: Mapping[str, Any], before: Mapping[str, Any]) -> None:

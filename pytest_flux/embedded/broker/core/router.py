@@ -10,6 +10,7 @@ import errno
 import os
 from collections.abc import Callable
 from itertools import count
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import (
@@ -28,10 +29,7 @@ from pytest_flux.protocol.message import (
     encode_text,
 )
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.topology import Topology
 
 Receiver = Callable[[Message], None]

@@ -6,6 +6,7 @@ import errno
 import os
 import resource
 from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, ClassVar, TypeAlias, TypeVar, overload
 
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.idset import decode_idset, decode_ranges
@@ -22,15 +23,13 @@ from pytest_flux.protocol.message import (
 from pytest_flux.protocol.stdlog import LOG_ERR
 from pytest_flux.system.optional_features import usage_targets
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, ClassVar, TypeAlias, TypeVar, overload
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
 
-    T = TypeVar("T")
-    H = TypeVar("H", bound="Handler")
+
+T = TypeVar("T")
+H = TypeVar("H", bound="Handler")
 
 ALL = ROLE_OWNER | ROLE_USER
 OWNER = ROLE_OWNER

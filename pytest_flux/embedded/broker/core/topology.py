@@ -12,10 +12,7 @@ from __future__ import annotations
 import re
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
+from typing import Any
 
 # flux-core parses K with strtoul(), which accepts leading white space and a plus sign.
 _COUNT = r"[ \t\n\v\f\r]*\+?([0-9]+)"

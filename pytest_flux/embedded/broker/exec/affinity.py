@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
 
 from pytest_flux.embedded.broker.exec.options import (
     ERROR,
@@ -11,13 +12,7 @@ from pytest_flux.embedded.broker.exec.options import (
 )
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.limits import MAX_CORES, Budget, LimitError, check_limit
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import Node, ids_of
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
-
 
 Cpus = frozenset[int]
 

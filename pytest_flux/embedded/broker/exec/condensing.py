@@ -15,6 +15,7 @@ from __future__ import annotations
 import os
 import re
 from itertools import count
+from typing import Any
 
 from pytest_flux.embedded.broker.exec.job_path import prefer_stand_ins
 from pytest_flux.embedded.broker.exec.options import shell_options
@@ -24,10 +25,6 @@ from pytest_flux.environment.stand_in import RANKS_SUFFIX
 from pytest_flux.environment.stand_in_links import find_executable
 from pytest_flux.environment.stand_in_list import add_late_stand_ins
 from pytest_flux.protocol.json_value import value_at
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _TAG_OF_TASK_OR_NODE = r"\{\{(task|node\.|tmpdir)"
 

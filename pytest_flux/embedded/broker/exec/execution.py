@@ -30,6 +30,7 @@ import signal
 from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum, auto
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.exec.ending import ExitPolicy, KillLadder, LimitWarning, is_time_limit, kill_config
@@ -76,10 +77,7 @@ from pytest_flux.protocol.proctable import Process, encode_proctable
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.wait_status import exit_code, signal_text
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.kvs import Kvs

@@ -8,13 +8,14 @@ jobs.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from pytest_flux.embedded.broker.exec.condensing import representatives, starts_instance
 from pytest_flux.embedded.broker.exec.options import ShellFailure, shell_options
 from pytest_flux.embedded.broker.exec.placement import LimitExceeded, Placement, place
 from pytest_flux.protocol.limits import MAX_CONDENSED_TASKS, MAX_FAKE_BROKERS, MAX_FAKE_TASKS
 from pytest_flux.protocol.resource_set import ResourceSet
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.start import Work
 

@@ -19,6 +19,7 @@ import sys
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
+from typing import NoReturn
 
 from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker import races
@@ -30,10 +31,6 @@ from pytest_flux.protocol.fluid import wants_ascii, write_ascii
 from pytest_flux.system.current_process import FIRST_OTHER, keep_to_ourselves, open_descriptors
 from pytest_flux.system.optional_features import name_process
 from pytest_flux.system.program_exit import exit_after
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import NoReturn
 
 _INHERITED_FRAMES = 50
 

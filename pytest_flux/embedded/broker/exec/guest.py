@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.exec.options import (
@@ -22,10 +23,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import kvs_key
 from pytest_flux.protocol.json_value import value_at
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.jobs.start import Work
     from pytest_flux.embedded.broker.kvs import Kvs
     from pytest_flux.embedded.reactor.clock import Timer

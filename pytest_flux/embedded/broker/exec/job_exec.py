@@ -8,6 +8,7 @@ import signal
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from math import inf
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core import owner_rights
 from pytest_flux.embedded.broker.exec.ending import is_time_limit
@@ -30,10 +31,7 @@ from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR
 from pytest_flux.protocol.wait_status import exit_code
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.ports import Groups

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import os
+from typing import Any
 
 from pytest_flux.embedded.broker.exec.options import ShellFailure
 from pytest_flux.environment import scratch
 from pytest_flux.protocol.jobspec import system_attributes
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.system.directories import discard_tree
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _MAX_SPARE = 64
 

@@ -6,12 +6,10 @@ the same stage as in flux-core. ``option_types.py`` checks the shell options.
 
 from __future__ import annotations
 
-from pytest_flux.protocol.json_value import kind_of, value_at
+from collections.abc import Iterator, Mapping
+from typing import Any
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
-    from typing import Any
+from pytest_flux.protocol.json_value import kind_of, value_at
 
 _NAMES = {str: "a string", int: "an integer", dict: "an object"}
 _FILE_TYPE = 0o170000

@@ -8,15 +8,12 @@ the cache, we do this only for jobs that show signs of Open MPI.
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
 from pytest_flux.embedded.broker.exec.job_path import first_on_path
 from pytest_flux.environment import scratch
 from pytest_flux.system import open_mpi
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
 
 _SOURCE = os.path.join(os.path.dirname(os.path.abspath(__file__)), "libpmi.c")
 _ALWAYS_SET = "OMPI_MCA_btl_vader_backing_directory"

@@ -15,15 +15,11 @@ output.
 from __future__ import annotations
 
 import signal
+from typing import Any, NamedTuple, TypeVar
 
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any, TypeVar
-
-    _Said = TypeVar("_Said")
+_Said = TypeVar("_Said")
 
 
 class Ready(NamedTuple):

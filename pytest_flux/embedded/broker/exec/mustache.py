@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from typing import Any, NamedTuple
 
 from pytest_flux.protocol import fluid
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import compact_ascii, value_at
 from pytest_flux.protocol.limits import MAX_TEMPLATE, Budget
-from pytest_flux.protocol.record import NamedTuple
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 Tag = Callable[[str], str | None]
 """Returns the text for a tag; None for an unknown tag, which is then not replaced."""

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from pytest_flux.embedded.broker.exec.jobspec_types import mistakes_for_plugins, mistakes_for_shell
 from pytest_flux.embedded.broker.exec.options import ERROR, ShellFailure, UnreadableJobspec
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import unpack
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _STREAM = {"type": str, "path": str, "label": bool, "buffer": {"type": str}}
 _TYPES: dict[str, Any] = {

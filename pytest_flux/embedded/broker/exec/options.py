@@ -5,16 +5,12 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Sequence
+from typing import Any, NamedTuple
 
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import unpack, value_at
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.size import parse_size
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 OUTPUT_LIMIT = 1 << 30
 """The most bytes of one stream of a job that the KVS stores (flux-core's SINGLEUSER_OUTPUT_LIMIT)."""

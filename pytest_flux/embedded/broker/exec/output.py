@@ -12,6 +12,7 @@ import json
 import os
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import NamedTuple
 
 from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask
 from pytest_flux.embedded.broker.exec.options import ERROR, OutputOptions, ShellFailure, plugin_failure
@@ -22,8 +23,7 @@ from pytest_flux.embedded.stderr_copy import StderrCopy
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.eventlog import encode_event, make_event
 from pytest_flux.protocol.ioencode import decode_io
-from pytest_flux.protocol.json_value import quote
-from pytest_flux.protocol.record import NamedTuple
+from pytest_flux.protocol.json_value import compact
 from pytest_flux.sandbox import is_inside
 from pytest_flux.sandbox.output_files import note_sandbox
 from pytest_flux.sandbox.reports import report_protected_output
@@ -47,7 +47,7 @@ def data_lines(now: float, stream: str, rank: int, pieces: Sequence[bytes]) -> s
     lines = []
     for piece in pieces:
         try:
-            lines.append(f'{head}"data":{quote(piece.decode())}}}}}\n')
+            lines.append(f'{head}"data":{compact(piece.decode())}}}}}\n')
         except UnicodeDecodeError:
             import base64
 

@@ -6,6 +6,7 @@ import os
 from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import chain, cycle, islice
+from typing import Any, NamedTuple
 
 from pytest_flux.embedded.broker.core.files import read_regular
 from pytest_flux.embedded.broker.exec.options import ERROR, ShellFailure
@@ -14,14 +15,9 @@ from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import HostRange, decode_host_ranges
 from pytest_flux.protocol.jobspec import jobspec_counts
 from pytest_flux.protocol.limits import MAX_TASKS, check_limit
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import ResourceSet, lowest, text_of
 from pytest_flux.protocol.taskmap import Block, Taskmap, decode_taskmap
 from pytest_flux.protocol.text import decode_verbatim
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 
 class Placement(NamedTuple):

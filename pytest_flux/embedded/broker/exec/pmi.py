@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.exec.options import ShellFailure
 from pytest_flux.embedded.reactor.reactor import Reactor
@@ -13,10 +14,7 @@ from pytest_flux.protocol.pmi import VALLEN_MAX, encode_line
 from pytest_flux.protocol.pmi_server import Abort, ClientError, Event, PmiServer, Reply
 from pytest_flux.system.sockets import socket, socketpair
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.protocol.taskmap import Taskmap
 

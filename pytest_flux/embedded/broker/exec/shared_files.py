@@ -7,14 +7,11 @@ flux-core does. For jobs on one node, ``output.py`` does both.
 from __future__ import annotations
 
 import os
+from typing import Any
 
 from pytest_flux.embedded import pedantic
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.resource_set import ResourceSet
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 
 class SharedFiles:

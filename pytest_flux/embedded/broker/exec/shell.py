@@ -10,6 +10,7 @@ import errno
 import os
 import signal
 from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.exec import options
 from pytest_flux.embedded.broker.exec.condensing import starts_instance
@@ -55,10 +56,7 @@ from pytest_flux.protocol.limits import MAX_CONDENSED_TASKS
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.wait_status import exit_code
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.exec.usage import Usage
     from pytest_flux.embedded.reactor.reactor import Reactor

@@ -42,6 +42,7 @@ import struct
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence, Set
 from functools import partial
+from typing import Any, NoReturn
 
 from pytest_flux.embedded.broker.exec import forked_tasks
 from pytest_flux.embedded.reactor.program import STDIN, Program, close_all, spawn
@@ -51,10 +52,6 @@ from pytest_flux.system.current_process import close_all_but
 from pytest_flux.system.optional_features import allowed_cpus, name_process, traits, use_cpus
 from pytest_flux.system.process_table import environment_of, has_exited, with_environment
 from pytest_flux.system.sockets import receive_descriptors, send_descriptors, socket, socketpair
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any, NoReturn
 
 _CHUNK = 1 << 16
 _MAX_DESCRIPTORS = 16

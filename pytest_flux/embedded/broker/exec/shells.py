@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.broker.exec.job_tmpdir import Directories
@@ -40,10 +41,7 @@ from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.limits import MAX_TASKS
 from pytest_flux.protocol.message import ROLE_OWNER, Message
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Protocol
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.exec.placement import Placement
@@ -51,21 +49,22 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.resource_set import ResourceSet
 
-    class ShellRexec(Protocol):
-        """Runs processes beside the tasks of a job. See ``services/shell_rexec.py``."""
 
-        @property
-        def pids(self) -> list[int]:
-            """The ids of the running processes."""
+class ShellRexec(Protocol):
+    """Runs processes beside the tasks of a job. See ``services/shell_rexec.py``."""
 
-        def receive(self, message: Message) -> None:
-            """Handle a request."""
+    @property
+    def pids(self) -> list[int]:
+        """The ids of the running processes."""
 
-        def shut_down(self, done: Callable[[], None]) -> None:
-            """Ask the processes to exit, and call ``done`` when they have, or after a timeout."""
+    def receive(self, message: Message) -> None:
+        """Handle a request."""
 
-        def destroy(self) -> None:
-            """Kill the remaining processes."""
+    def shut_down(self, done: Callable[[], None]) -> None:
+        """Ask the processes to exit, and call ``done`` when they have, or after a timeout."""
+
+    def destroy(self) -> None:
+        """Kill the remaining processes."""
 
 
 _WINDOW = 1 << 18

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import os
 import resource
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
+from typing import Any
 
 _PARAMETERS = {"btl": "self", "coll_hcoll_enable": "0", "osc": "pt2pt", "pml": "yalla"}
 _LIBRARIES = "/opt/ibm/spectrum_mpi/lib"

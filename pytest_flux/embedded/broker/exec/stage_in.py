@@ -11,6 +11,7 @@ import errno
 import os
 import signal
 from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
 
 from pytest_flux.embedded.broker.exec.options import (
     DEBUG,
@@ -27,12 +28,7 @@ from pytest_flux.embedded.reactor.program import STDERR, Program
 from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import unpack
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.wait_status import exit_code
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _PLUGIN = "stage-in"
 _KEYS: dict[str, type] = {"names": str, "tags": str, "pattern": str, "destination": str}

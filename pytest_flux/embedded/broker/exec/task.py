@@ -7,6 +7,7 @@ import errno
 import os
 import signal
 from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker.exec.mustache import TagsOfTask
@@ -22,7 +23,6 @@ from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.wait_status import exit_code
 from pytest_flux.system.current_process import signal_leaderless_group
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Protocol
 else:

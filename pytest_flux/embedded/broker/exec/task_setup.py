@@ -9,6 +9,7 @@ import os
 import resource
 from collections.abc import Callable
 from functools import cached_property
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.exec import libpmi, options, spectrum
 from pytest_flux.embedded.broker.exec.affinity import (
@@ -57,10 +58,7 @@ from pytest_flux.protocol.resource_set import ids_of, text_of
 from pytest_flux.sandbox.reports import report_lost_directory
 from pytest_flux.system.limits import KINDS
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
 
 _ALIASES = {"ofile": "nofile"}

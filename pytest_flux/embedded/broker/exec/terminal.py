@@ -16,6 +16,7 @@ import struct
 import termios
 from collections.abc import Callable
 from functools import cache
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded.broker.exec.options import ShellFailure
 from pytest_flux.embedded.reactor.pipe import PipeWriter
@@ -24,13 +25,9 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.ioencode import decode_data, encode_data
 from pytest_flux.protocol.limits import MAX_TASKS, limit_note
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system import optional_features
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.reactor.reactor import Reactor
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.exec.options import ERROR, NOTICE, TRACE, WARNING, plugin_failure, verbosity
 from pytest_flux.embedded.broker.resource import cgroup
@@ -18,10 +19,7 @@ from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import unpack
 from pytest_flux.protocol.size import format_size
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.reactor.clock import Clock, Timer
 
 _PERIOD = 2.0

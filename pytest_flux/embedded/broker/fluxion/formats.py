@@ -4,17 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from typing import Any, NamedTuple
 
 from pytest_flux.embedded.broker.jobs.request import Request, make_request
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.jobspec import all_resources, system_attributes
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import ResourceSet, is_property
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 UNSATISFIABLE = 'alloc denied due to type="unsatisfiable"'
 

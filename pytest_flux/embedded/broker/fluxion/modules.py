@@ -6,6 +6,7 @@ import errno
 import os
 from collections.abc import Mapping
 from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.fluxion.graph_options import check_graph_options, report_ignored
 from pytest_flux.embedded.broker.fluxion.options import QueuePolicy, match_policy, queue_policies, read_options
@@ -14,10 +15,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, OPTIONS_VARIABLES, QMANAGER, RESOURCE
 from pytest_flux.protocol.stdlog import LOG_ERR
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.jobs.alloc import Alloc
     from pytest_flux.embedded.broker.modules.table import Modules

@@ -7,16 +7,13 @@ set is its highest bit. Combining two sets of 11,000 nodes takes less time than 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from typing import Any
 
 from pytest_flux.embedded.broker.fluxion.options import MatchPolicy
 from pytest_flux.protocol.hostlist import HostSet, decode_host_ranges, expand
 from pytest_flux.protocol.idset import decode_ranges, in_ranges, merge_ranges
 from pytest_flux.protocol.resource_pool import bits_of
 from pytest_flux.protocol.resource_set import ResourceSet
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _NODE_FACTOR = 10_000
 _WINDOW = 256

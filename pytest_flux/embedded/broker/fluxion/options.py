@@ -8,15 +8,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
 
 from pytest_flux.embedded.broker.fluxion.graph_options import GRAPH_KEYS, NEEDS_FLUXION
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 DEFAULT_QUEUE = "default"
 """The name of the only queue of an instance without a ``[queues]`` table."""

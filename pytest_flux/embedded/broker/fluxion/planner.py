@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 import math
+from functools import lru_cache
 
 from pytest_flux.embedded.broker.fluxion.matcher import Matcher
 from pytest_flux.embedded.broker.fluxion.node_index import NodeIndex
 from pytest_flux.embedded.broker.fluxion.options import MatchPolicy
 from pytest_flux.embedded.broker.fluxion.timeline import Span, Timeline
 from pytest_flux.embedded.broker.jobs.request import Request
-from pytest_flux.protocol.containers import Cache
 from pytest_flux.protocol.resource_pool import ResourcePool
 from pytest_flux.protocol.resource_set import ResourceSet
 
@@ -61,7 +61,7 @@ class Planner:
         self._idle = Timeline(self._index, END_OF_TIME)
         # Caches by Request.key and Request.constraint_key.
         self._satisfiable: dict[str, bool] = {}
-        self._eligible: Cache[str, int] = Cache(lambda key: index.matching(json.loads(key or "{}")), _MAX_CACHED)
+        self._eligible = lru_cache(_MAX_CACHED)(lambda key: index.matching(json.loads(key or "{}")))
 
     def _read_down(self) -> None:
         self._down = self.pool.down_ranks
@@ -123,7 +123,7 @@ class Planner:
         return Span(begin, end, ResourceSet(nodes, self.resources.properties), room.is_whole)
 
     def _eligible_nodes(self, request: Request) -> int:
-        return self._eligible[request.constraint_key]
+        return self._eligible(request.constraint_key)
 
     # -- changes
 

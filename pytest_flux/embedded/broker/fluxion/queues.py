@@ -19,6 +19,7 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.fluxion.formats import UNSATISFIABLE, Allocation, read_request
 from pytest_flux.embedded.broker.fluxion.options import DEFAULT_QUEUE, QueuePolicy
@@ -26,10 +27,7 @@ from pytest_flux.embedded.broker.fluxion.planner import Planner
 from pytest_flux.embedded.broker.fluxion.timeline import Span
 from pytest_flux.protocol.errors import ProtocolError
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.broker.jobs.request import Request
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.fluxion.formats import UNSATISFIABLE, Allocation, read_request
 from pytest_flux.embedded.broker.fluxion.options import MatchPolicy, QueuePolicy
@@ -13,10 +14,7 @@ from pytest_flux.embedded.broker.fluxion.timeline import Span
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.resource_set import ResourceSet
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.reactor.clock import Clock
     from pytest_flux.protocol.resource_pool import ResourcePool

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Request, Service, method
 from pytest_flux.embedded.broker.fluxion.graph_options import graph_params
@@ -10,11 +11,7 @@ from pytest_flux.embedded.broker.fluxion.options import QUEUE_POLICIES
 from pytest_flux.protocol.fluid import f58plain
 from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.fluxion.modules import Fluxion

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
+from typing import NamedTuple
 
 from pytest_flux.embedded.broker.fluxion.node_index import NodeIndex, move_nodes
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import ResourceSet
 
 

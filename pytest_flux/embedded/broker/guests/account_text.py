@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Sequence
 from string import Formatter
+from typing import Any
 
 from pytest_flux.protocol.banks import UNLIMITED
 from pytest_flux.protocol.limits import MAX_FIELD_WIDTH, MAX_TEMPLATE, check_limit
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from typing import Any
-
-    Row = dict[str, Any]
+Row = dict[str, Any]
 
 
 def choose_columns(asked: Row, known: Sequence[str]) -> Sequence[str]:

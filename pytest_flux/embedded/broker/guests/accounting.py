@@ -5,6 +5,8 @@ from __future__ import annotations
 import errno
 import os
 import pwd
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Request, Service
 from pytest_flux.embedded.broker.guests.account_text import choose_columns, format_rows
@@ -21,11 +23,7 @@ from pytest_flux.protocol.banks import (
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import ROLE_OWNER
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Handler

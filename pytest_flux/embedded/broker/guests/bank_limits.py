@@ -9,19 +9,18 @@ because code that relies on these limits being exact would fail on the cluster.
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.protocol.job_state import RUN, SCHED
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
     from pytest_flux.protocol.banks import Bank, BankQueue
 
-    # What the jobs that one pass has released will use: running jobs by queue (None for the whole bank), and the
-    # amounts in SCHED by dependency and queue.
-    Released = Counter[str | tuple[str, str | None] | None]
+
+# What the jobs that one pass has released will use: running jobs by queue (None for the whole bank), and the
+# amounts in SCHED by dependency and queue.
+Released = Counter[str | tuple[str, str | None] | None]
 
 
 class Demand(NamedTuple):

@@ -8,17 +8,14 @@ from __future__ import annotations
 
 import errno
 import os
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded.broker.guests.bank_limits import DEPENDENCIES, Demand, Usage
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import DEPEND, INACTIVE, NEW, PRIORITY_MAX, RUN, SCHED, URGENCY_DEFAULT
 from pytest_flux.protocol.jobspec import jobspec_counts, system_attributes
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.jobs.events import Events
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
     from pytest_flux.protocol.banks import Accounts, Bank

@@ -9,8 +9,10 @@ The answer depends on the node of the asking process. Its environment tells the 
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.broker.modules.table import FLUXION, MODULES
@@ -22,11 +24,7 @@ from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.message import FLAG_UPSTREAM, NODEID_ANY
 from pytest_flux.system import process_table
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.protocol.message import Message

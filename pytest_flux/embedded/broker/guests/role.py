@@ -12,6 +12,8 @@ from __future__ import annotations
 
 import errno
 import os
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core.owner_rights import check_request
 from pytest_flux.embedded.broker.guests.login import LoginNode
@@ -19,11 +21,7 @@ from pytest_flux.environment import login_node
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import ROLE_LOCAL, ROLE_OWNER, ROLE_USER, ROLE_WATCHED
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.reactor.usock import Connection

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.jobs.events import Events, merge_annotations
@@ -18,10 +19,7 @@ from pytest_flux.protocol.resource_pool import ResourcePool
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.schedulers import QMANAGER
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.housekeeping import Housekeeping

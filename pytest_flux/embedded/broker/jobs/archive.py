@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import chain
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.jobs.spool import Spool, is_wanted, own_spool
 from pytest_flux.environment import scratch
@@ -15,10 +17,7 @@ from pytest_flux.protocol.fluid import kvs_key
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR
 from pytest_flux.system.sockets import is_served
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.jobs.manager import JobManager

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import math
 from collections import OrderedDict, deque
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY
 from pytest_flux.findings.pitfalls import explain
@@ -17,12 +18,8 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import COMPLETED, DEPEND, INACTIVE, NEW
 from pytest_flux.protocol.jobspec import system_attributes
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.jobs.events import Events
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
     from pytest_flux.embedded.reactor.clock import Timer

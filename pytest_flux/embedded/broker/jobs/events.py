@@ -34,6 +34,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING
 
 from pytest_flux.protocol import job_state
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -55,7 +56,6 @@ from pytest_flux.protocol.job_state import (
 )
 from pytest_flux.protocol.message import encode_json
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Protocol
 

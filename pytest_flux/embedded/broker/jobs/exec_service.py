@@ -11,13 +11,11 @@ import errno
 import os
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.broker.jobs.start import Callbacks, Start

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from collections import deque
 from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.core.flow import WIDE, Flow
@@ -19,10 +20,7 @@ from pytest_flux.protocol.job_state import INACTIVE
 from pytest_flux.protocol.jobspec import set_path
 from pytest_flux.protocol.message import encode_json
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.broker.kvs import Kvs
@@ -146,7 +144,7 @@ class Follower:
             races.active.output_sent(self.job.id)
         while self._lines and self.flow.is_open:
             line = self._lines.popleft().decode("utf-8", "surrogatepass")
-            self.flow.send(encode_json({"event": line}, long=True))
+            self.flow.send(encode_json({"event": line}))
             if '"clean"' in line and self._is_end(line):
                 self._mark()
                 self._finish()

@@ -14,19 +14,18 @@ import os
 import sys
 from collections import deque
 from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core.defaults import environ
 from pytest_flux.embedded.broker.lifecycle.runat import owner_uri, program_environ
 from pytest_flux.embedded.reactor.program import Process
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.reactor.reactor import Reactor
 
-    Answered = Callable[[dict[str, Any]], None]
+
+Answered = Callable[[dict[str, Any]], None]
 
 _PROGRAM = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(__file__))), "libexec", "job-worker")
 _GONE = {"errnum": errno.EPROTO, "errstr": "Unrecoverable error: worker unexpectedly exited"}

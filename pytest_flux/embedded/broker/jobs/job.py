@@ -8,6 +8,7 @@ import sys
 from collections import deque
 from collections.abc import Callable
 from functools import lru_cache
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded.broker.core import owner_rights
 from pytest_flux.embedded.broker.jobs.packing import Packer
@@ -22,12 +23,8 @@ from pytest_flux.protocol.jobspec import Counts, jobspec_counts, set_path, syste
 from pytest_flux.protocol.json_value import compact, value_at
 from pytest_flux.protocol.limits import MAX_NODES
 from pytest_flux.protocol.message import ROLE_ADMIN, ROLE_OWNER, ROLE_WATCHED
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.service import Request
 
 # The data from jobspec and R that job-list shows, read in the same way as in flux-core's job-list/job_data.c.

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from operator import ge, gt, le, lt
 from types import MappingProxyType
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.protocol import job_state
 from pytest_flux.protocol.duration import parse_timestamp
@@ -29,10 +30,7 @@ from pytest_flux.protocol.job_state import (
 from pytest_flux.protocol.limits import MAX_CONSTRAINT_DEPTH, MAX_CONSTRAINT_TERMS, Budget, check_limit, limit_note
 from pytest_flux.protocol.message import USERID_UNKNOWN
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
     from pytest_flux.embedded.broker.jobs.queues import Queues
 

@@ -10,6 +10,7 @@ import errno
 import json
 import os
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.jobs.alloc import Alloc
 from pytest_flux.embedded.broker.jobs.dependencies import Dependencies
@@ -30,7 +31,6 @@ from pytest_flux.protocol.jobspec import system_attributes
 from pytest_flux.protocol.jobtap import PERILOG, Jobtap
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Protocol
 

@@ -7,7 +7,9 @@ import json
 import os
 import signal
 from collections import deque
+from collections.abc import Callable, Mapping, Set
 from functools import lru_cache, partial
+from typing import TYPE_CHECKING
 
 from pytest_flux.clock.thresholds import SHORT_SCRIPT
 from pytest_flux.embedded import pedantic
@@ -19,10 +21,7 @@ from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.rexec import FLAGS_OUTPUT
 from pytest_flux.protocol.site_model import IDLE
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Set
-
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.reactor.clock import Clock

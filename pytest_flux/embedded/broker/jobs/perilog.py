@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import os
 import signal
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.jobs.node_command import IdleCommand, NodeCommand, command_type, nodes_of
 from pytest_flux.protocol.fluid import f58_for
@@ -20,11 +22,7 @@ from pytest_flux.protocol.perilog_config import PerilogConfig, Script
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 from pytest_flux.system.sockets import gethostname
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.events import Events

@@ -11,6 +11,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Collection, Mapping
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.cli_plugins import find_cli_plugins, has_bindings
@@ -22,12 +23,8 @@ from pytest_flux.protocol.fluid import MAX_GENERATOR
 from pytest_flux.protocol.job_state import FLAG_NOVALIDATE
 from pytest_flux.protocol.jobspec import all_resources, jobspec_counts, system_attributes, validate_jobspec
 from pytest_flux.protocol.json_value import value_at
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.protocol.jobspec import Counts
     from pytest_flux.protocol.jobtap import Jobtap
 

@@ -29,8 +29,8 @@ from bisect import bisect_left, insort
 from functools import lru_cache
 from itertools import groupby
 from operator import itemgetter
+from typing import NamedTuple
 
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_pool import Need, Parts, ResourcePool, parts_of, per_node, slots_in
 from pytest_flux.protocol.resource_set import ResourceSet, ids_of, lowest
 

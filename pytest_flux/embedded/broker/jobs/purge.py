@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import encode_json
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable

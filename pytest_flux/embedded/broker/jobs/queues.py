@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Iterable
+from typing import Any
 
 from pytest_flux.protocol.config_tables import overlaid, queue_table
 from pytest_flux.protocol.errors import FluxError
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 
 class Queue:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from pytest_flux.environment import scratch
 from pytest_flux.findings import rejection_log
@@ -15,7 +16,6 @@ from pytest_flux.protocol.jobspec import decode_jobspec, system_attributes
 from pytest_flux.protocol.signed_jobspec import unwrap_none
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.service import Request

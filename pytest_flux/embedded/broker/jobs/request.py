@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Any, NamedTuple
 
 from pytest_flux.embedded.pedantic import site_version
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.constraint import Matcher, Node, compile_constraint
-from pytest_flux.protocol.containers import Cache
 from pytest_flux.protocol.jobspec import all_resources, jobspec_counts, system_attributes
 from pytest_flux.protocol.limits import MAX_CONSTRAINT_VALUES
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_pool import Need, Wanted
 from pytest_flux.protocol.resource_set import ResourceSet
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
 
 
 class Request(NamedTuple):
@@ -65,5 +61,4 @@ def _is_property(host: str) -> bool:
 
 def _ask_once_per_host() -> Callable[[str], bool]:
     """Whether a host's name counts as a property. The answers are kept, because each pass matches the nodes again."""
-    answers: Cache[str, bool] = Cache(_is_property, MAX_CONSTRAINT_VALUES)
-    return answers.__getitem__
+    return lru_cache(MAX_CONSTRAINT_VALUES)(_is_property)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.jobs.events import apply_event
 from pytest_flux.embedded.broker.jobs.job import Job
@@ -13,11 +15,7 @@ from pytest_flux.protocol.job_state import NEW
 from pytest_flux.protocol.jobspec import system_attributes
 from pytest_flux.protocol.stdlog import LOG_ERR
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.jobs.store import Store
 

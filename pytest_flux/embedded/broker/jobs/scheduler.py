@@ -35,6 +35,7 @@ import sys
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
 from heapq import heappop, heappush
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded.broker.jobs.plan import ALL_RANKS, Plan
 from pytest_flux.embedded.broker.jobs.request import Request, make_request
@@ -42,14 +43,10 @@ from pytest_flux.embedded.broker.jobs.waiting_jobs import WaitingJobs
 from pytest_flux.protocol.config_tables import QUEUE_POLICIES
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58, f58_for
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_pool import Infeasible, ResourcePool, Wanted, bits_of
 from pytest_flux.protocol.resource_set import ResourceSet
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.reactor.clock import Clock
 

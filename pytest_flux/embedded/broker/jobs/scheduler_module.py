@@ -22,6 +22,7 @@ import errno
 import os
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58
@@ -38,10 +39,7 @@ from pytest_flux.protocol.message import (
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Callable
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from pytest_flux.environment import scratch
 from pytest_flux.protocol import job_archive, job_spool
 from pytest_flux.protocol.eventlog import encode_event
 from pytest_flux.protocol.jobspec import system_attributes
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.protocol.eventlog import Event

@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.protocol.job_state import FLAG_DEBUG
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.signed_jobspec import unwrap_none
 from pytest_flux.protocol.stdlog import LOG_ERR
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Protocol
 

@@ -15,12 +15,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.job_state import RUNNING
 from pytest_flux.system.process_table import group_of
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job

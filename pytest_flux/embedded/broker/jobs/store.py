@@ -5,12 +5,12 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Collection
 from functools import partial
+from typing import TYPE_CHECKING
 
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import kvs_key
 from pytest_flux.protocol.json_value import compact
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Protocol
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import math
 import os
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded import pedantic
 from pytest_flux.environment import scratch
@@ -15,10 +16,7 @@ from pytest_flux.protocol import job_spool
 from pytest_flux.protocol.message import ROLE_WATCHED
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.jobs.manager import JobManager

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import errno
 import os
+from collections.abc import Callable
 from math import inf
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.jobs.pipeline import check_lifetime, check_limits
@@ -19,11 +21,7 @@ from pytest_flux.protocol.jobspec import set_path, system_attributes
 from pytest_flux.protocol.message import ROLE_WATCHED
 from pytest_flux.protocol.stdlog import LOG_INFO
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import errno
 from collections import OrderedDict, deque
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY
@@ -12,10 +14,7 @@ from pytest_flux.protocol.job_state import FLAG_WAITABLE, RUNNING
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.wait_status import describe_failure, exit_code
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.jobs.alloc import Alloc
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable

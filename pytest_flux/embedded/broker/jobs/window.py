@@ -8,13 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import islice
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.jobs.scheduler import QUEUE_DEPTH
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.broker.jobs.scheduler import Scheduler
 

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.kvs.watch import Watchers
 from pytest_flux.protocol.blobref import decode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
     from pytest_flux.embedded.broker.kvs.transaction import Transaction
     from pytest_flux.embedded.broker.kvs.tree import Tree
 

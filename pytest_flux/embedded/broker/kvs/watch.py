@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.kvs import tree
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.treeobj import DIR, DIRREF, VAL, VALREF, TreeObject, normalize_key
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pytest_flux.embedded.broker.kvs.tree import Credentials, Lookup
 
 _MODIFIERS = tree.WATCH_FULL | tree.WATCH_UNIQ | tree.WATCH_APPEND | tree.WATCH_INITIAL_SENTINEL

@@ -9,6 +9,7 @@ import json
 import re
 from collections.abc import Callable
 from itertools import count
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.reactor.stream import Stream
 from pytest_flux.environment.site_environ import RUNDIR_PREFIX
@@ -28,10 +29,7 @@ from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.stdlog import LOG_ERR
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, gethostname, socket
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.reactor.reactor import Reactor

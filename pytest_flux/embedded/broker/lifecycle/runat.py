@@ -6,6 +6,7 @@ import errno
 import os
 import signal
 from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.initial_program import shell
 from pytest_flux.embedded.reactor.pipe import LineBuffer
@@ -15,10 +16,7 @@ from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 from pytest_flux.protocol.wait_status import exit_code, signal_text
 from pytest_flux.system.optional_features import restore_terminal
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.reactor.reactor import Reactor

@@ -10,12 +10,12 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.reactor.program import Process
 from pytest_flux.protocol.stdlog import LOG_ERR
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog

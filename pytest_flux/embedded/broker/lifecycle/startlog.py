@@ -6,10 +6,11 @@ itself.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog, encode_event, make_event
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.kvs import Kvs
 

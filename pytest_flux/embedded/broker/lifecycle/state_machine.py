@@ -27,6 +27,7 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.reactor.clock import Timer
@@ -37,7 +38,6 @@ from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.message import Message
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog

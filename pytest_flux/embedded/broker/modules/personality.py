@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from pytest_flux.embedded.broker.modules.table import FLUXION, MODULES
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.modules.table import Modules
 

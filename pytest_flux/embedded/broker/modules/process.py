@@ -21,8 +21,9 @@ import errno
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache, partial
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.core.defaults import LIBEXEC
@@ -37,11 +38,7 @@ from pytest_flux.protocol.release_features import PYTHON_MODULES
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR
 from pytest_flux.system.sockets import MSG_DONTWAIT, MSG_PEEK, socket, socketpair
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.local import Client
     from pytest_flux.embedded.broker.core.log import BrokerLog

@@ -26,9 +26,9 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
 
 

@@ -10,17 +10,15 @@ from __future__ import annotations
 
 import errno
 import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.modules.process import find_flux, find_module
 from pytest_flux.embedded.broker.modules.table import JOB_MODULES
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.schedulers import QMANAGER
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.modules.table import Modules
     from pytest_flux.protocol.message import Message

@@ -43,6 +43,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.overlay.parent_link import IPC, ParentLink, remove_secret, secret_path, write_secret
@@ -78,7 +79,6 @@ from pytest_flux.protocol.message import (
 )
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog

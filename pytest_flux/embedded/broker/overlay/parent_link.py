@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.core.flow import HIGH, LOW
 from pytest_flux.embedded.broker.overlay.peers import DISCONNECT, HEARTBEAT, STATUS_CHANGE, Peer
@@ -27,7 +28,6 @@ from pytest_flux.protocol.message import (
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, peer_credentials, socket
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Protocol
 

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
+from typing import Any
 
 from pytest_flux.embedded.reactor.usock import Connection
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import FLAG_NORESPONSE, FLAG_UPSTREAM, MATCHTAG_NONE, REQUEST, Message
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 STATUS = ("unknown", "full", "partial", "degraded", "lost", "offline")
 """The status of a subtree. The order is that of flux-core's numbers, which control messages contain."""

@@ -12,12 +12,12 @@ Components call :func:`delay` wherever flux-core takes a step later than we do.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
 from pytest_flux.embedded.broker.races import steps
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pytest_flux.embedded.broker.races.tracker import Races
     from pytest_flux.protocol.message import Message
 

@@ -7,12 +7,12 @@ job is released, and the request waits for as long as the job did. It then finds
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
 from pytest_flux.embedded.broker.races.steps import EVENTLOG, RELEASE, SCHEDULE, START
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.message import Message
 

@@ -8,12 +8,9 @@ the process that started it takes its place.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 
 from pytest_flux.system.process_table import children_finder, has_exited, has_proc, is_runnable, parent_of, read_file
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 PAUSE = 0.05
 """A client that has slept for this many seconds has paused. flux-core starts a job in about this time."""

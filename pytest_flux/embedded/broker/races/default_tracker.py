@@ -10,6 +10,9 @@ would delay every watcher, and a virtual clock.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
+
 from pytest_flux.embedded.broker.races.catch_up import overdue_steps
 from pytest_flux.embedded.broker.races.reports import report_lost
 from pytest_flux.embedded.broker.races.requester_windows import RequesterWindows
@@ -28,10 +31,7 @@ from pytest_flux.embedded.broker.races.requests import (
 from pytest_flux.embedded.broker.races.steps import EVENTLOG, GROUPS, OF_JOBS, OUTPUT, OUTPUT_BATCH, SCHEDULE, START
 from pytest_flux.embedded.broker.races.tracker import Races
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.races.windows import Window

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.races.catch_up import overdue_steps
 from pytest_flux.embedded.broker.races.clients import LatestClient, starts_quickly
@@ -36,10 +38,7 @@ from pytest_flux.embedded.broker.races.steps import (
 from pytest_flux.embedded.broker.races.tracker import Races
 from pytest_flux.embedded.broker.races.windows import LIMIT, PedanticWindows, slowdown
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.races.windows import Window

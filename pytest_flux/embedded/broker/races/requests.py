@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from pytest_flux.embedded.broker.races.steps import GROUPS, LOSS, OUTPUT, RELEASE, SCHEDULE, START
 from pytest_flux.protocol.errors import ProtocolError
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.protocol.message import Message
 
 JOB_SERVICES = frozenset(("job-info", "job-list", "job-manager", "resource", "sched"))

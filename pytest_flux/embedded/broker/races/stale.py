@@ -8,14 +8,13 @@ answers them from the previous root.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from pytest_flux.embedded.broker.races.reports import report_lost
 from pytest_flux.embedded.broker.races.steps import KVS
 from pytest_flux.protocol.message import CONTROL, ROLE_OWNER, encode_json
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.races.windows import PedanticWindows
     from pytest_flux.protocol.message import Message

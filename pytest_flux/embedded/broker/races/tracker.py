@@ -32,16 +32,15 @@ so it is never behind the eventlog: it shows CLEANUP after ``finish`` because th
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.races.catch_up import CatchUp
 from pytest_flux.embedded.broker.races.reports import report_lost
 from pytest_flux.embedded.broker.races.requests import job_of, payload_of, races_of
 from pytest_flux.embedded.broker.races.steps import EVENTLOG, RELEASE, SCHEDULE
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.races.windows import Window, Windows
     from pytest_flux.embedded.reactor.reactor import Reactor

@@ -25,14 +25,13 @@ The times are real, whatever the instance's clock: they are about the clients' p
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.races.steps import EVENTLOG, GROUPS, KVS, OUTPUT, RELEASE, SCHEDULE, START
 from pytest_flux.system.process_table import is_runnable
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pytest_flux.embedded.broker.races.clients import LatestClient
     from pytest_flux.embedded.reactor.reactor import Reactor
 

@@ -6,12 +6,11 @@ ranks that are up. Each further answer contains a change.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from pytest_flux.protocol.idset import encode_idset
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.resource.inventory import Inventory
 

@@ -7,6 +7,7 @@ import os
 import sys
 from functools import lru_cache
 from itertools import chain
+from typing import Any, NamedTuple
 
 from pytest_flux.embedded.broker.core.defaults import LIBEXEC
 from pytest_flux.embedded.broker.core.files import read_regular
@@ -25,14 +26,9 @@ from pytest_flux.protocol.limits import (
     Budget,
     check_limit,
 )
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import Node, ResourceSet, is_property, resources_from_config
 from pytest_flux.protocol.verification import Verification
 from pytest_flux.system.sockets import gethostname
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _KINDS: dict[str, type] = {
     "path": str,

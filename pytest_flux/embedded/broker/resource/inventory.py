@@ -6,6 +6,7 @@ import contextlib
 import errno
 import os
 from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.resource.config import JOURNAL_MAX, decode_config
@@ -16,16 +17,12 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.hostlist import decode_host_ranges, decode_hostlist, encode_hostlist, expand
 from pytest_flux.protocol.idset import decode_idset, decode_ranges, encode_idset
 from pytest_flux.protocol.limits import limit_note
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 from pytest_flux.protocol.verification import DEFAULT
 from pytest_flux.system.sockets import gethostname
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.ports import Groups

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.core.rejected_tables import check_tables
@@ -12,10 +13,7 @@ from pytest_flux.embedded.pedantic.ignored import check_config
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from pytest_flux.embedded.broker.core.service import Answer, Request, Service, method
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _REFUSE_ONE, _DEMOTE_ONE = 1, 4
 """Debug flags, as in flux-core's local.c."""

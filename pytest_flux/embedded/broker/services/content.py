@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import errno
 import os
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from pytest_flux.embedded.broker.core.files import open_regular
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
@@ -16,11 +18,7 @@ from pytest_flux.protocol.blobref import DIGEST_SIZES, decode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import Message
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any, NoReturn
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router

@@ -11,6 +11,7 @@ import math
 import os
 import signal
 from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core.service import Answer, Request, Service, method
 from pytest_flux.embedded.broker.services.heartbeat import TOPIC as HEARTBEAT
@@ -22,17 +23,15 @@ from pytest_flux.protocol.rexec import FLAGS_OUTPUT
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
 from pytest_flux.protocol.wait_status import exit_code
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.reactor.clock import Timer
     from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.message import Message
 
-    Fire = Callable[[], None]
+
+Fire = Callable[[], None]
 
 _NEVER = 1e19
 """The offset that flux-core reports if no time will ever match."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core.service import Answer, Request, Service, method
 from pytest_flux.protocol.config_tables import heartbeat_settings
@@ -10,10 +11,7 @@ from pytest_flux.protocol.duration import finite, format_duration, parse_duratio
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.stdlog import LOG_WARNING
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.reactor.clock import Timer

@@ -6,6 +6,7 @@ import errno
 import signal
 from collections.abc import Mapping
 from math import ceil
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.exec.ending import find_signal, kill_config
@@ -18,10 +19,7 @@ from pytest_flux.protocol.limits import MAX_SHELLS
 from pytest_flux.protocol.message import encode_json
 from pytest_flux.protocol.resource_set import ResourceSet
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, NoReturn
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.exec.job_exec import JobExec
@@ -49,7 +47,7 @@ class JobShellService(Service):
         def report(told: Report) -> None:
             if isinstance(told, OutputLines):
                 self._shells.count(job_id, len(told.text))
-            request.respond(encode_json(encode_report(told), long=True))
+            request.respond(encode_json(encode_report(told)))
             if isinstance(told, Exited):
                 self.release(request)
                 request.finish()

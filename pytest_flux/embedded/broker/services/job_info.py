@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import json
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
@@ -21,10 +22,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import kvs_key
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.manager import JobManager

@@ -5,7 +5,9 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker import races
@@ -30,11 +32,7 @@ from pytest_flux.protocol.job_state import (
 from pytest_flux.protocol.jobspec import decode_jobspec, system_attributes
 from pytest_flux.protocol.signed_jobspec import unwrap_none
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router

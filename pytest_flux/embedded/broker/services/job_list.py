@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Iterable, Iterator
 from itertools import islice, pairwise
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core import owner_rights
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
@@ -23,10 +24,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, NEW, PENDING, RUNNING
 from pytest_flux.protocol.message import FLAG_OWN
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job

@@ -5,8 +5,9 @@ from __future__ import annotations
 import errno
 import re
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
@@ -19,11 +20,7 @@ from pytest_flux.protocol.limits import MAX_NODES
 from pytest_flux.protocol.message import USERID_UNKNOWN, encode_json
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any, NoReturn
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import itertools
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core.flow import WIDE, Flow
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
@@ -20,10 +21,7 @@ from pytest_flux.protocol.limits import MAX_STEPS, Budget, check_limit
 from pytest_flux.protocol.message import FLAG_UPSTREAM, USERID_UNKNOWN, Message
 from pytest_flux.protocol.treeobj import DIR, DIRREF, VAL, TreeObject, decode_treeobj
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.kvs import Kvs

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.boot import tbon
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Later, Request, Service, method
@@ -12,10 +13,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import CONTROL, RESPONSE, Message
 from pytest_flux.protocol.stdlog import LOG_CRIT
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router

@@ -5,6 +5,8 @@ from __future__ import annotations
 import errno
 import os
 from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.embedded.broker.core.flow import Flow
 from pytest_flux.embedded.broker.exec.streams import make_stream
@@ -28,25 +30,22 @@ from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 from pytest_flux.system.directories import discard_tree
 from pytest_flux.system.optional_features import O_PATH
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any, Protocol
-
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.reactor.reactor import Reactor
 
-    class ProcessOwner(Protocol):
-        """What a process needs from the service that has started it."""
 
-        router: Router
+class ProcessOwner(Protocol):
+    """What a process needs from the service that has started it."""
 
-        def log(self, severity: int, text: str) -> None:
-            """Write to the log, with the service as the source."""
+    router: Router
 
-        def settle(self, process: RemoteProcess) -> None:
-            """Forget a process that has ended, unless a client may still wait for it."""
+    def log(self, severity: int, text: str) -> None:
+        """Write to the log, with the service as the source."""
+
+    def settle(self, process: RemoteProcess) -> None:
+        """Forget a process that has ended, unless a client may still wait for it."""
 
 
 _RETAINED_OUTPUT = 8192

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.resource.acquire import Acquisition
@@ -12,11 +14,7 @@ from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.limits import MAX_NODES
 from pytest_flux.protocol.resource_set import ResourceSet
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any, NoReturn
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Handler

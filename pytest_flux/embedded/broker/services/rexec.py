@@ -5,6 +5,8 @@ from __future__ import annotations
 import errno
 import os
 import signal
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core.service import LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.lifecycle.runat import owner_uri
@@ -14,11 +16,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import ROLE_LOCAL
 from pytest_flux.protocol.stdlog import LOG_ERR
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router

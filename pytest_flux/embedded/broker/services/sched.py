@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Request, Service, method
 from pytest_flux.embedded.broker.jobs.scheduler import KEEP_ENDS, WINDOW
@@ -11,10 +12,7 @@ from pytest_flux.protocol.config_tables import QUEUE_POLICIES
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.resource_pool import Infeasible
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.alloc import Alloc

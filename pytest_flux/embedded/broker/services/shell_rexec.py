@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import errno
 import signal
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.lifecycle.runat import Runat
 from pytest_flux.embedded.broker.services.rexec import RexecService
 from pytest_flux.environment import fake_node, login_node
 from pytest_flux.protocol.message import ROLE_LOCAL, ROLE_OWNER
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router

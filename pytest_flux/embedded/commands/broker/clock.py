@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import math
 import os
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
 from pytest_flux.embedded.commands.dates import parse_iso_or_date
@@ -13,10 +14,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.stdlog import format_timestamp
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.client import Flux
     from pytest_flux.protocol.options import Options
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import errno
 import os
 import re
+from collections.abc import Callable
 from math import isfinite
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.commands.argument_values import set_dotted
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining
@@ -14,11 +16,7 @@ from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.json_value import compact, value_at
 from pytest_flux.protocol.options import Option
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
     from pytest_flux.protocol.options import Options
 
 GET_OPTIONS = (

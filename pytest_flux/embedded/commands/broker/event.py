@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands.command import Command, Context, naming
 from pytest_flux.embedded.commands.stdio import write
 from pytest_flux.protocol.options import Option
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.protocol.message import Message

@@ -6,6 +6,7 @@ import errno
 import os
 import sys
 import time
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands.command import (
     COLOR,
@@ -29,7 +30,6 @@ from pytest_flux.protocol.stdlog import (
     split_text,
 )
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.protocol.options import Options

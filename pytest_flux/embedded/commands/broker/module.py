@@ -12,6 +12,8 @@ import errno
 import json
 import os
 import sys
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.commands.argument_values import positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand
@@ -21,11 +23,7 @@ from pytest_flux.environment import python_path
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from typing import Any
-
     from pytest_flux.client import Flux
     from pytest_flux.protocol.options import Options
 

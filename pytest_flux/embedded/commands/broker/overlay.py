@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Iterator
 from functools import cache
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client.hosts import HostMap
 from pytest_flux.embedded.commands.command import (
@@ -22,13 +24,8 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.options import Option, parse_integer
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from typing import Any
-
     from pytest_flux.client import Flux
     from pytest_flux.protocol.options import Options
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.client.core import NODEID_UPSTREAM
 from pytest_flux.client.hosts import HostMap
@@ -11,9 +12,7 @@ from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.protocol.options import Option
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.protocol.options import Options

@@ -11,6 +11,8 @@ import errno
 import os
 import stat
 import sys
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.kvs import PRIMARY, WAITCREATE, Kvs, value_of
 from pytest_flux.embedded import pedantic
@@ -22,16 +24,13 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.json_value import compact
 from pytest_flux.protocol.options import Option
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from typing import Any
-
     from pytest_flux.client import Flux
     from pytest_flux.protocol.options import Options
 
-    FileObject = dict[str, Any]
-    StoreChunk = Callable[[bytes], str]
+
+FileObject = dict[str, Any]
+StoreChunk = Callable[[bytes], str]
 
 _LIST_WIDTH, _CONTENTS_WIDTH = 120, 80
 """The maximum lengths of a line of `list` and of `extract -t`, from flux-core's buffers."""

@@ -6,6 +6,8 @@ import errno
 import os
 import sys
 import time
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.handle import instance_time
 from pytest_flux.client.kvs import PRIMARY, Kvs
@@ -19,11 +21,7 @@ from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.text import numbered_lines
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from typing import Any
-
     from pytest_flux.client import Flux
     from pytest_flux.protocol.options import Options
 

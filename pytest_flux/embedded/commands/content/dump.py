@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import AbstractContextManager
+from typing import IO, TYPE_CHECKING
 
 from pytest_flux.client.handle import instance_time
 from pytest_flux.client.kvs import Kvs
@@ -14,11 +16,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.kvs_tree import walk
 from pytest_flux.protocol.options import Option
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from contextlib import AbstractContextManager
-    from typing import IO
-
     from pytest_flux.client import Flux
     from pytest_flux.protocol.kvs_tree import TreeBuilder
     from pytest_flux.protocol.options import Options

@@ -7,6 +7,7 @@ import os
 import re
 import sys
 import time
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.content.content import BlobClient, choose_checkpoint
@@ -17,7 +18,6 @@ from pytest_flux.protocol.kvs_tree import walk
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.treeobj import VALREF
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.protocol.kvs_tree import Found
     from pytest_flux.protocol.options import Options

@@ -13,7 +13,9 @@ would find the job's blobs in neither namespace, and remove them.
 from __future__ import annotations
 
 import errno
+from collections.abc import Iterable, Iterator
 from itertools import islice
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining
 from pytest_flux.embedded.commands.content.content import BlobClient
@@ -21,10 +23,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.treeobj import DIR, DIRREF, VALREF, load_treeobj
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
     from pytest_flux.client import Flux
     from pytest_flux.protocol.options import Options
 

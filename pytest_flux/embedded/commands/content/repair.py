@@ -6,6 +6,9 @@ running KVS would not notice that checkpoint, so it gets the same changes as a t
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
 from pytest_flux.client.handle import instance_time
 from pytest_flux.client.kvs import NO_MERGE, PRIMARY, SYNC, Kvs
 from pytest_flux.embedded.commands.command import CommandError, explaining
@@ -14,10 +17,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.kvs_tree import walk
 from pytest_flux.protocol.treeobj import DIR, DIRREF
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from pytest_flux.client import Flux
     from pytest_flux.embedded.commands.content.content import BlobClient
     from pytest_flux.protocol.kvs_tree import Found

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.protocol.banks import FOR_ADMINISTRATORS, NOT_MODELLED, USER_FILTERS
 from pytest_flux.protocol.options import Option
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.commands.command import CommandError, Context, reason
 from pytest_flux.protocol.errors import FluxError
@@ -11,11 +13,7 @@ from pytest_flux.protocol.job_state import (
     parse_state,
 )
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from typing import Any
-
     from pytest_flux.client import Rpc
     from pytest_flux.protocol.options import Options
 

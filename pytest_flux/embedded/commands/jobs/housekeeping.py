@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING, Any
+
 from pytest_flux.client.handle import instance_time
 from pytest_flux.client.hosts import HostMap
 from pytest_flux.client.releases import running_housekeeping
@@ -13,10 +15,7 @@ from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.options import Option
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options
 

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterable, Iterator, Sequence
+from string import Formatter
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client import Flux
 from pytest_flux.client.job_record import JobRecord
@@ -14,17 +17,12 @@ from pytest_flux.embedded.commands.format import Format, find_format
 from pytest_flux.embedded.commands.jobs.query import FILTERS, Query, count_pending, count_running, fetch, query_of
 from pytest_flux.embedded.commands.lost_broker import overlook_lost_broker
 from pytest_flux.embedded.pedantic.site_version import check_features
-from pytest_flux.protocol.accelerators import parse_format
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.json_value import dumps
 from pytest_flux.protocol.options import Option
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-    from typing import Any
-
     from pytest_flux.client.resources import ResourceList
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options
@@ -99,7 +97,7 @@ HEADINGS |= {f"instance.resources.all.n{kind}": kind.upper() for kind in ("cores
 def headings_for(form: str) -> dict[str, str]:
     """Return all headings, and one for each annotation in a format, because annotations can have any name."""
     headings = dict(HEADINGS)
-    for _, name, _, _ in parse_format(form):
+    for _, name, _, _ in Formatter().parse(form):
         if not name or name in headings:
             continue
         first, _, rest = name.partition(".")

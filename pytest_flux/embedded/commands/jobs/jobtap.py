@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.commands.argument_values import json_or_text, positional, set_dotted
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
@@ -11,10 +12,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.options import Option
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options
 

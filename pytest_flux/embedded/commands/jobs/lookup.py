@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.handle import instance_time
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, print_error, reason
@@ -16,10 +17,7 @@ from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, PENDING, RUN, RUNNI
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.text import numbered_lines
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.client import Flux
     from pytest_flux.protocol.options import Options
 

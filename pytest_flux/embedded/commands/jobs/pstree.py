@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client import Flux
 from pytest_flux.client.job_record import JobRecord
@@ -18,12 +19,8 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import RUN
 from pytest_flux.protocol.options import Option
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import errno
 import os
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.handle import instance_time, present_time
 from pytest_flux.client.job_listing import list_jobs
@@ -21,11 +23,7 @@ from pytest_flux.protocol.job_state import (
 from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-    from typing import Any
-
     from pytest_flux.client import Flux
     from pytest_flux.protocol.options import Options
 

@@ -6,6 +6,7 @@ import contextlib
 import errno
 import os
 import sys
+from typing import IO, TYPE_CHECKING, Any
 
 from pytest_flux.client.report.page import NOT_A_REPORT, is_other_file
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
@@ -19,10 +20,7 @@ from pytest_flux.embedded.traces.sacct.local_time import find_timezone
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.options import Option
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import IO, Any
-
     from pytest_flux.embedded.traces.result import Replay
     from pytest_flux.protocol.options import Options
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.job_follow import EXEC
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
@@ -19,10 +20,7 @@ from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.proctable import decode_hostpids
 from pytest_flux.protocol.taskmap import Taskmap, decode_taskmap
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.client import Flux
     from pytest_flux.protocol.options import Options
 

@@ -6,17 +6,15 @@ import contextlib
 import errno
 import os
 import signal
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.commands.command import reason
 from pytest_flux.embedded.commands.stdio import write
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.ioencode import decode_data, encode_data
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.embedded.reactor.clock import Timer
     from pytest_flux.embedded.reactor.reactor import Reactor

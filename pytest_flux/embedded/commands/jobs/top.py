@@ -10,6 +10,7 @@ import math
 import os
 import select
 import sys
+from typing import TYPE_CHECKING, Any, NamedTuple, TextIO
 
 from pytest_flux.client import Flux
 from pytest_flux.client.handle import instance_time
@@ -25,12 +26,9 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import RUNNING
 from pytest_flux.protocol.options import Option
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     import curses
-    from typing import Any, TextIO
 
     from pytest_flux.protocol.options import Options
 

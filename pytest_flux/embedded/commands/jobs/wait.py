@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from typing import TYPE_CHECKING
 
 from pytest_flux.client.job_follow import (
     CANCEL_TOPIC,
@@ -32,7 +33,6 @@ from pytest_flux.protocol.json_value import compact
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.wait_status import exit_code
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.protocol.eventlog import Event

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from pytest_flux.embedded.commands.arguments import ArgumentCommand
 from pytest_flux.embedded.commands.command import COLOR, Context
 from pytest_flux.embedded.commands.lifecycle.system_scripts import system_scripts
@@ -9,7 +11,6 @@ from pytest_flux.embedded.text_file import read_stdin
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.text import numbered_lines
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 

@@ -6,6 +6,7 @@ import errno
 import os
 import sys
 import time
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.handle import instance_time
 from pytest_flux.client.job_record import user_name
@@ -20,10 +21,7 @@ from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_INFO, LOG_WARNING
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.client import Flux
     from pytest_flux.protocol.eventlog import Event
     from pytest_flux.protocol.options import Options

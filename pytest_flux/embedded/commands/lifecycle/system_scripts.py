@@ -5,16 +5,14 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.commands.argument_values import color_is_on
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.jobtap import PERILOG
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from typing import Any
-
     from pytest_flux.client import Flux
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options

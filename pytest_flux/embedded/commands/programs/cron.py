@@ -5,6 +5,8 @@ from __future__ import annotations
 import errno
 import os
 import time
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client.handle import own_time, present_time
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
@@ -12,17 +14,13 @@ from pytest_flux.embedded.text_file import read_stdin
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
-from pytest_flux.protocol.record import NamedTuple
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from typing import Any
-
     from pytest_flux.embedded.commands.command import Run
     from pytest_flux.protocol.options import Options
 
-    Entry = dict[str, Any]
+
+Entry = dict[str, Any]
 
 _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _SETTINGS = ("timeout", "rank", "repeat", "task-history-count", "stop-on-failure")

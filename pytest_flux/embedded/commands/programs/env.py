@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 import sys
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands.broker.attr import find_attribute
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.environment import child_environment, fake_node, python_path
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 

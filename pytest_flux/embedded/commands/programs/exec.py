@@ -7,6 +7,8 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.process import (
     EXITED,
@@ -35,11 +37,7 @@ from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.rexec import FLAG_WAITABLE
 from pytest_flux.protocol.wait_status import exit_code, signal_text
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-    from typing import Any
-
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.protocol.options import Options
 

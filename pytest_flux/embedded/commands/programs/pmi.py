@@ -5,21 +5,20 @@ from __future__ import annotations
 import os
 import sys
 import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import TypeVar
-
     from pytest_flux.embedded.broker.boot.methods import Store
     from pytest_flux.protocol.options import Options
 
-    Result = TypeVar("Result")
+
+Result = TypeVar("Result")
 
 
 OPTIONS = (

@@ -8,6 +8,7 @@ import signal
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING
 
 from pytest_flux.client import Flux
 from pytest_flux.client.connection import connect, relay
@@ -20,7 +21,6 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
 from pytest_flux.system.directories import discard_tree, socket_parent
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     import subprocess
 

@@ -6,6 +6,7 @@ import errno
 import os
 import sys
 from itertools import groupby
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands.argument_values import integer
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
@@ -18,7 +19,6 @@ from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.embedded.commands.command import Context

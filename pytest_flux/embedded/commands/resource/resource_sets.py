@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import socket
+from collections.abc import Callable
 from functools import reduce
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.text_file import read_input, read_stdin
@@ -18,10 +20,7 @@ from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.resource_set import Node, ResourceSet, is_property, mask_of, resources_from_config
 from pytest_flux.protocol.verification import STRICT
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pytest_flux.protocol.options import Options
 
 ENCODE_OPTIONS = (

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Callable, Iterable, Mapping
 
 from pytest_flux.embedded.text_file import read_text
 from pytest_flux.protocol.text import find_look_alike, numbered_lines
 
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-
-    Environment = dict[str, str]
+Environment = dict[str, str]
 
 
 _NOT_INHERITED = ("-memlock", "-ofile", "-msgqueue", "-nice", "-rtprio", "-rttime", "-sigpending")

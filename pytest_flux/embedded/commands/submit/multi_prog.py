@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import re
 import sys
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.embedded.commands.argument_values import positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand
@@ -14,13 +16,9 @@ from pytest_flux.embedded.text_file import read_text
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.text import numbered_lines, split_words
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options
 

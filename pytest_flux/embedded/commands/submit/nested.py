@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import sys
 import time
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client import jobspec as make
 from pytest_flux.embedded.commands.argument_values import integer, json_or_text, set_dotted
@@ -26,19 +28,15 @@ from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.json_value import merge_tables
 from pytest_flux.protocol.options import Option, OptionExit
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.text import split_words, with_newlines
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from typing import Any
-
     from pytest_flux.client import Flux
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options
 
-    Jobspec = dict[str, Any]
+
+Jobspec = dict[str, Any]
 
 _DUMP = "flux-{{jobid}}-dump.tgz"
 

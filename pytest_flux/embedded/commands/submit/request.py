@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from pytest_flux.client import jobspec as make
 from pytest_flux.embedded import pedantic
@@ -15,15 +17,12 @@ from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.options import Option, OptionExit
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-    from typing import Any, TypeVar
-
     from pytest_flux.protocol.options import Options
 
-    Jobspec = dict[str, Any]
-    _Read = TypeVar("_Read")
+
+Jobspec = dict[str, Any]
+_Read = TypeVar("_Read")
 
 COMMON = (
     Option("bank", "B", "BANK", usage="Submit to this bank"),

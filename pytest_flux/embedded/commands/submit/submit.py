@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from typing import TYPE_CHECKING, Any, TextIO
 
 from pytest_flux.client.jobs import signed_request, submit_again
 from pytest_flux.embedded import pedantic
@@ -31,10 +32,7 @@ from pytest_flux.protocol.job_state import SUBMISSION_FLAGS, URGENCIES
 from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option, OptionExit
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, TextIO
-
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import csv
 import re
+from typing import NamedTuple
 
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.record import NamedTuple
 
 PROCESSORS = ("ReqCPUS", "NCPUS", "AllocCPUS")
 NODES = ("NNodes", "AllocNodes", "ReqNodes")

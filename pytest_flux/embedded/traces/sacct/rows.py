@@ -16,10 +16,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from typing import NamedTuple
 
 from pytest_flux.embedded.traces.sacct.columns import TIMESTAMP, USED, Header
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.record import NamedTuple
 
 _MOST_READINGS = 2000
 _is_timestamp = re.compile(rf"{TIMESTAMP}|[12]\d{{9}}").fullmatch

@@ -11,14 +11,13 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.client.job_archive import nested_uri
 from pytest_flux.client.uri import local_uri
 from pytest_flux.instance.history.stderr import lineage
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import f58, f58plain
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-
-from pytest_flux.protocol.record import NamedTuple
+from typing import NamedTuple
 
 _BLANKS = re.compile(r"(?:[ \t]|\\\n)*(?:#.*)?")
 _OPERATOR = re.compile(r"&&|\|[|&]?|;;&?|;&?|&(?!>)|\([ \t]*\)|\((?!\()|[)\n]")

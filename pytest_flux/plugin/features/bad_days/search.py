@@ -22,6 +22,7 @@ from __future__ import annotations
 import random
 import threading
 from collections.abc import Callable, Generator, Sequence
+from contextlib import AbstractContextManager
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -40,8 +41,6 @@ from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
-    from contextlib import AbstractContextManager
-
     from pytest_flux.faults import BadDay
     from pytest_flux.instance.fault_injection.base import Fault
     from pytest_flux.instance.flux_instance import FluxInstance

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
 import pytest
@@ -22,8 +23,6 @@ from pytest_flux.plugin.verdict import filters
 from pytest_flux.plugin.verdict.collection import shows_passed_tests
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
-
     from pytest_flux.findings import Finding
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.verdict.phase import Phase

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -15,8 +16,6 @@ from pytest_flux.plugin.settings import marker_order, markers, resolve_settings
 from pytest_flux.plugin.settings.resolve_settings import FRESH
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.instances.sharing.held import Held
     from pytest_flux.plugin.verdict.phase import Phase

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -11,8 +12,6 @@ from pytest_flux.plugin.settings import options
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from pytest_flux.plugin.features.xdist.worker_job import FluxWorkers
 
 ADDRESS = "flux_workers"

@@ -9,6 +9,7 @@ They share an instance with the other workers on their node, and the last of the
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -21,8 +22,6 @@ from pytest_flux.system.directories import discard_tree
 from pytest_flux.system.unpatched import fcntl, os, tempfile
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import Settings
     from pytest_flux.plugin.instances.sharing.registry import Lease

@@ -20,6 +20,7 @@ import shlex
 import socket
 import sys
 import threading
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -50,8 +51,6 @@ from pytest_flux.system import pipes
 from pytest_flux.system.unpatched import shutil, subprocess, time
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from pytest_flux.plugin.features.xdist.transport import Guest
     from pytest_flux.protocol.eventlog import Event
 

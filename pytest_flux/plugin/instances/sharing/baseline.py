@@ -29,6 +29,7 @@ What must stay true:
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -51,8 +52,6 @@ from pytest_flux.protocol.treeobj import decode_treeobj
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     import pytest
 
     from pytest_flux.instance.flux_instance import FluxInstance

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.kvs import PRIMARY, Kvs
@@ -17,8 +18,6 @@ from pytest_flux.protocol.job_state import INACTIVE
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
-
     from pytest_flux.client import Flux
     from pytest_flux.client.connection import Rpc
     from pytest_flux.instance.flux_instance import FluxInstance

@@ -13,6 +13,7 @@ An instance with ``restore=False`` has no baseline, and is never spent or broken
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -21,8 +22,6 @@ from pytest_flux.plugin.instances.sharing.baseline import Baseline
 from pytest_flux.plugin.session import pytest_private
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     import pytest
 
     from pytest_flux.instance.flux_instance import FluxInstance

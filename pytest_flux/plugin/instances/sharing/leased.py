@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from pytest_flux.instance.attached import AttachedLifecycle
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pytest_flux.instance.settings import Settings
     from pytest_flux.plugin.instances.sharing.registry import Lease
 

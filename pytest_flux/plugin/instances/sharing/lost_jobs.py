@@ -5,6 +5,7 @@ Jobs start and finish by themselves, so a new state proves nothing, unless the b
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -13,8 +14,6 @@ from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.job_state import PENDING, URGENCY_HOLD
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from pytest_flux.client import Flux
     from pytest_flux.plugin.instances.sharing.state import Facts
 

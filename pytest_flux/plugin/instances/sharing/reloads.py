@@ -6,14 +6,13 @@ are unknown too, so the only way to restore them is a new instance.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.protocol.errors import FluxError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from pytest_flux.client import Flux
     from pytest_flux.client.connection import Rpc
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.releases import ask
@@ -16,8 +17,6 @@ from pytest_flux.protocol.site_model import is_idle
 from pytest_flux.system.unpatched import os, signal, time
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from pytest_flux.instance.flux_instance import FluxInstance
 
 _TIMEOUT = 10.0
