@@ -6,7 +6,7 @@ does not (``tests/findings/support.py``).
 
 from __future__ import annotations
 
-from pytest_flux.protocol.record import NamedTuple
+from typing import NamedTuple
 
 NOTICE = "notice"
 """Listed in the terminal summary, whatever the result of the test."""

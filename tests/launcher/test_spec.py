@@ -1,45 +1,10 @@
 from __future__ import annotations
 
 import math
-import pickle
 
 import pytest
 
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, hostnames, validate
-from pytest_flux.protocol.record import NamedTuple
-
-
-class Point(NamedTuple):
-    """Two fields, one with a default, and behaviour."""
-
-    x: int
-    y: int = 2
-
-    @property
-    def total(self) -> int:
-        return self.x + self.y
-
-    @classmethod
-    def origin(cls) -> Point:
-        return cls(0, 0)
-
-
-def test_records_are_named_tuples() -> None:
-    point = Point(1)
-    assert point == (1, 2)
-    assert point.total == 3
-    assert point._replace(y=5) == Point(x=1, y=5)
-    assert repr(point) == "Point(x=1, y=2)"
-    assert Point.origin() == (0, 0)
-    assert isinstance(Point.origin(), Point)
-    assert pickle.loads(pickle.dumps(point)) == point
-    assert Point.__doc__ == "Two fields, one with a default, and behaviour."
-    with pytest.raises(AttributeError):
-        point.x = 3  # type: ignore[misc]
-    with pytest.raises(AttributeError):
-        point.z = 3  # type: ignore[attr-defined]
-    with pytest.raises(TypeError):
-        Point()  # type: ignore[call-arg]
 
 
 def test_the_default_is_normal_mode() -> None:

@@ -7,16 +7,14 @@ Services reject most of them by the roles of a method. The rules here repeat the
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux import findings
 from pytest_flux.environment.login_node import NEEDS_OWNER
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.job_state import FLAG_NOVALIDATE, FLAG_WAITABLE, URGENCY_DEFAULT
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
-
     from pytest_flux.protocol.message import Message
 
 _NAMES = {
