@@ -18,6 +18,9 @@ import tempfile
 import time
 from collections.abc import Callable
 
+import psutil
+
+import pytest_flux
 from pytest_flux.client import Flux
 from pytest_flux.client.kvs import Kvs
 from pytest_flux.embedded.broker import kvs as broker
@@ -84,6 +87,20 @@ def append_seconds(size: int) -> float:
     return seconds
 
 
+def client_append_seconds(count: int) -> float:
+    """CPU seconds, of client and broker together, for ``count`` calls of ``kvs.append()`` on one key."""
+    with pytest_flux.start(broker="embedded") as flux:
+        processes = psutil.Process(), psutil.Process(int(flux.getattr("broker.pid")))
+
+        def used() -> float:
+            return sum(sum(process.cpu_times()[:2]) for process in processes)
+
+        began = used()
+        for number in range(count):
+            flux.kvs.append("log", f"line {number}\n")
+        return used() - began
+
+
 def put_milliseconds(size: int) -> tuple[float, float]:
     """Milliseconds of one put into a directory of ``size`` keys: of a last name, and of any name."""
     reactor = Reactor()
@@ -143,12 +160,14 @@ def main() -> int:
     print(f"{'':<32}{'commits/s':>10} {'lookups/s':>10}")
     print(f"{'our client, embedded':<32}{commits:>10.0f} {lookups:>10.0f}")
     print(f"appended 10 MB in {shorter:.2f} s, 20 MB in {longer:.2f} s: ratio {longer / shorter:.2f}, budget 2.2")
+    few, many = (client_append_seconds(count) for count in (1_000, 10_000))
+    print(f"1,000 calls of append() in {few:.2f} s, 10,000 in {many:.2f} s (CPU): ratio {many / few:.1f}, budget 15")
     for size in (1_000, 10_000, 100_000):
         last, anywhere = put_milliseconds(size)
         print(f"one put into {size} keys: at the end {last:.1f} ms, anywhere {anywhere:.1f} ms (CPU)")
     for megabytes, put, get in zip((16, 64), values[::2], values[1::2], strict=True):
         print(f"value of {megabytes} MB: put {put:.2f} s, got {get:.2f} s")
-    status = int(longer / shorter > 2.2)
+    status = int(longer / shorter > 2.2 or many / few > 15)
     if arguments.system is None:
         return status
     binding = [arguments.system, "python", "-c", _BINDING, count]

@@ -112,6 +112,7 @@ class ContentStore:
         self.dirty_bytes = 0
         self._held: dict[bytes, tuple[Source, int]] = {}
         self._superseded: OrderedDict[bytes, Source] = OrderedDict()
+        self._staying: dict[bytes, Source] = {}
         self.failure: FluxError | None = None
         self._has_been_full = False
         self._hash: Callable[[bytes], bytes] | None = None
@@ -279,14 +280,17 @@ class ContentStore:
             if self._timer is None:
                 self._arm(_FLUSH_DELAY)
 
-    def supersede(self, digest: bytes) -> None:
-        """End one use of a held blob. After the last use, it is dropped without being written."""
+    def supersede(self, digest: bytes, *, stays: bool = False) -> None:
+        """End one use of a held blob. After the last use it is not written, and soon dropped unless it ``stays``."""
         held = self._held.pop(digest, None)
         if held is None:
             return
         source, uses = held
         if uses > 1:
             self._held[digest] = source, uses - 1
+            return
+        if stays:
+            self._staying[digest] = source
             return
         self._superseded[digest] = source
         if len(self._superseded) > _SUPERSEDED:
@@ -295,11 +299,15 @@ class ContentStore:
     @property
     def has_held(self) -> bool:
         """Whether there are blobs that have not been encoded yet."""
-        return bool(self._held or self._superseded)
+        return bool(self._held or self._superseded or self._staying)
 
     def keep(self, digest: bytes) -> None:
         """Let the next flush write a held blob."""
-        source = self._held.pop(digest, (None,))[0] or self._superseded.pop(digest, None)
+        source = (
+            self._held.pop(digest, (None,))[0]
+            or self._superseded.pop(digest, None)
+            or self._staying.pop(digest, None)
+        )
         if source is not None:
             self._add(digest, source.encode())
 
@@ -318,7 +326,7 @@ class ContentStore:
         if blob is None:
             blob = self.clean.get(digest)
         if blob is None:
-            source = self._held.get(digest, (None,))[0] or self._superseded.get(digest)
+            source = self._held.get(digest, (None,))[0] or self._superseded.get(digest) or self._staying.get(digest)
             if source is not None:
                 return source.encode()
             if not self.has_file:

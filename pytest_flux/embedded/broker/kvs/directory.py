@@ -15,6 +15,8 @@ of a directory can share most of the work:
 * The complete text is only built when it is needed: when it is written to disk, or loaded as a blob (see
   ContentStore.hold). If a version is replaced before that, its text is never built.
 
+A directory with few entries also has a long text if one of them is a value with many parts (see long_value.py).
+
 What must stay true: the text and its hash are exactly those that TreeObject.encode produces for the same entries.
 """
 
@@ -24,11 +26,13 @@ import hashlib
 from bisect import bisect_right
 from collections.abc import Mapping
 
+from pytest_flux.embedded.broker.kvs.long_value import LONG, LongValue
 from pytest_flux.protocol.treeobj import DIR, VALREF, TreeObject, encode_name
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from hashlib import _Hash
     from typing import Any
 
 _SMALL = 256
@@ -49,20 +53,37 @@ _HEAD, _TAIL = b'{"data":{', b'},"type":"dir","ver":1}'
 class _Chunk:
     """A group of entries whose names are consecutive."""
 
-    __slots__ = ("_encoded", "_weight", "entries", "first")
+    __slots__ = ("_encoded", "_weight", "entries", "first", "has_long_value")
 
     def __init__(self, entries: dict[str, TreeObject]) -> None:
         self.entries = entries
         self.first = next(iter(entries))
+        self.has_long_value = _has_long_value(entries)
         self._encoded: bytes | None = None
         self._weight = 0
 
     @property
     def encoded(self) -> bytes:
         """The entries as JSON, with commas between them."""
-        if self._encoded is None:
-            self._encoded = b",".join([encode_name(name) + entry.encode() for name, entry in self.entries.items()])
-        return self._encoded
+        if self._encoded is not None:
+            return self._encoded
+        encoded = b",".join([encode_name(name) + entry.encode() for name, entry in self.entries.items()])
+        if not self.has_long_value:
+            self._encoded = encoded
+        return encoded
+
+    def hashed_after(self, state: _Hash) -> _Hash:
+        """The state of the hash function after ``encoded``, given the ``state`` before it, which may be changed."""
+        if not self.has_long_value:
+            state.update(self.encoded)
+            return state
+        for index, (name, entry) in enumerate(self.entries.items()):
+            state.update(b"," + encode_name(name) if index else encode_name(name))
+            if isinstance(entry, LongValue):
+                state = entry.hashed_after(state)
+            else:
+                state.update(entry.encode())
+        return state
 
     @property
     def weight(self) -> int:
@@ -70,6 +91,10 @@ class _Chunk:
         if not self._weight:
             self._weight = _weight_of(self.entries)
         return self._weight
+
+
+def _has_long_value(entries: Mapping[str, TreeObject | None]) -> bool:
+    return LongValue in map(type, entries.values())
 
 
 def _chunks(entries: dict[str, TreeObject]) -> list[_Chunk]:
@@ -130,7 +155,7 @@ def changed(directory: TreeObject, changes: dict[str, TreeObject | None]) -> Tre
             entries.pop(name, None)
         else:
             entries[name] = entry
-    return directory_of(entries)
+    return Directory.of(entries) if _has_long_value(changes) else directory_of(entries)
 
 
 _EMPTY_WEIGHT = 16
@@ -148,12 +173,13 @@ def _weight_of(entries: dict[str, TreeObject]) -> int:
     size = len(entries)
     for entry in entries.values():
         if entry.type == VALREF:
-            size += len(entry.data)
+            # The versions of a long value share their blobrefs.
+            size += LONG if isinstance(entry, LongValue) else len(entry.data)
     return size
 
 
 class Directory(TreeObject):
-    """A directory with many entries. ``data`` are its :class:`Entries`."""
+    """A directory with many entries, or with a long value. ``data`` are its :class:`Entries`."""
 
     __slots__ = ("_states",)
 
@@ -170,8 +196,13 @@ class Directory(TreeObject):
 
     @property
     def is_large(self) -> bool:
-        """Whether to delay writing the directory: it is large, and a newer version may soon replace it."""
+        """Whether the directory has thousands of entries."""
         return len(self.data.chunks) > _LARGE
+
+    @property
+    def is_written_late(self) -> bool:
+        """Whether to delay writing the directory: its text is long, and a newer version may soon replace it."""
+        return self.is_large or any(chunk.has_long_value for chunk in self.data.chunks)
 
     def changed(self, changes: dict[str, TreeObject | None]) -> Directory:
         """Return a changed copy of this directory. ``changes`` maps names to new entries, or to None for removal."""
@@ -204,14 +235,12 @@ class Directory(TreeObject):
             state = state.copy()
         else:
             index, state = 0, hashlib.new(hash_name, _HEAD, usedforsecurity=False)
-        while index < len(chunks):
-            end = min(index + _STRIDE, len(chunks))
-            if index:
+        for position in range(index, len(chunks)):
+            if position > index and position % _STRIDE == 0:
+                self._states.append((position, state.copy()))
+            if position:
                 state.update(b",")
-            state.update(b",".join([chunk.encoded for chunk in chunks[index:end]]))
-            index = end
-            if end < len(chunks):
-                self._states.append((end, state.copy()))
+            state = chunks[position].hashed_after(state)
         state.update(_TAIL)
         return bytes(state.digest())
 

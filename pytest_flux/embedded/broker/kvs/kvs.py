@@ -72,15 +72,15 @@ if TYPE_CHECKING:
     Publish = Callable[[str, bytes], None]
     Json = Any
 
-# Limits for appending. The broker's services often append small pieces to event logs and output. Each time, the list
-# of all parts of the value is written again, so many small pieces are expensive.
+# Limits for appending. The broker's services often append small pieces to event logs and output. Each piece costs a
+# commit and a blob, so many small pieces are expensive.
 #
 # The share of time that may be spent on appending. Below this share, each piece is appended immediately, for example
 # to event logs. Above it, pieces are collected into fewer, larger parts, for example when programs write much output.
 _SHARE = 0.4
 _LONGEST_WAIT = 0.05
-# Each append stores a new list of all parts of the value, so appending to a long list takes much space. Therefore
-# wait this many seconds for each existing part, to combine appends. Wait at most as long as flux-core's shells do.
+# Each reader loads all parts of the value. Therefore wait this many seconds for each existing part, to combine
+# appends. Wait at most as long as flux-core's shells do.
 _WAIT_PER_PART = 0.0005
 _LONGEST_WAIT_OF_LONG = 1.0
 # Append immediately when this many bytes have been collected.

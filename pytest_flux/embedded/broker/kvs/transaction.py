@@ -10,6 +10,7 @@ import errno
 import math
 
 from pytest_flux.embedded.broker.kvs.directory import changed
+from pytest_flux.embedded.broker.kvs.long_value import extended
 from pytest_flux.embedded.broker.kvs.tree import only_ref
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import MAX_STRING_SIZE
@@ -261,7 +262,7 @@ class Change:
         if isinstance(entry, _Draft):
             return treeobj.dirref(self._store(entry, depth + 1))
         if isinstance(entry, _Growing):
-            return entry.before.extended(entry.refs)
+            return extended(entry.before, entry.refs)
         if entry.type == DIR:
             return treeobj.dirref(self._store(_inline(entry), depth + 1))
         if entry.type == VAL and entry.size > MAX_STRING_SIZE:

@@ -72,7 +72,7 @@ class Tree:
 
     def store_directory(self, directory: TreeObject) -> str:
         """Store a directory and return its blobref. ProtocolError if a name is not Unicode."""
-        if isinstance(directory, Directory) and directory.is_large:
+        if isinstance(directory, Directory) and directory.is_written_late:
             digest = directory.digest(self._content.hash_name)
             self._content.hold(digest, directory)
             ref = encode_blobref(self._content.hash_name, digest)
@@ -89,7 +89,8 @@ class Tree:
         """
         directory, size = self._directories.get(ref, (None, 0))
         if directory is None or isinstance(directory, Directory):
-            self._content.supersede(decode_blobref(ref))
+            # A version with few entries takes little memory, and a reader may still ask for it by its blobref.
+            self._content.supersede(decode_blobref(ref), stays=directory is not None and not directory.is_large)
         else:
             del self._directories[ref]
             self._size -= size
