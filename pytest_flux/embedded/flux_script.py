@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 
-from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.environment.shebang import shebang
 from pytest_flux.environment.user_coverage import IMPORT_SITE
 from pytest_flux.protocol.errors import FluxError
@@ -33,12 +32,8 @@ if not found:
     sys.path.insert(0, parent)
     import pytest_flux
     sys.path.append(sys.path.pop(0))
-from pytest_flux.system.direct_import import DirectFinder
-sys.meta_path.insert(0, DirectFinder)
-from pytest_flux.environment.python_path import prefer_installed
-prefer_installed()
-{preamble}from pytest_flux.embedded.commands.flux import main
-sys.exit(main())
+from pytest_flux.embedded.entry_points import {function}
+sys.exit({function}({argument}))
 """
 
 START_FILE = ".flux.start"
@@ -46,8 +41,14 @@ START_FILE = ".flux.start"
 
 _PYTHON_COMMAND = "libexec/remote/flux-python"
 
-# A script that contains one of these lines was written by this package. Release 0.1.0 wrote the second one.
-_MARKS = (b"from pytest_flux.embedded.commands.flux import main\n", b"from pytest_flux.cli.flux import main\n")
+# Every script of ours contains this line, and one of the imports. A user's wrapper may contain an import alone.
+_PATH_LINE = b"sys.path.insert(0, parent)\n"
+_IMPORTS = (
+    b"from pytest_flux.embedded.entry_points import ",
+    # The scripts with these no longer run, so --link must replace them.
+    b"from pytest_flux.embedded.commands.flux import main\n",
+    b"from pytest_flux.cli.flux import main\n",
+)
 
 
 def write_flux_script(rundir: str, python: str, system_uri: str | None = None) -> None:
@@ -60,8 +61,8 @@ def write_flux_script(rundir: str, python: str, system_uri: str | None = None) -
     """
     directory = f"{rundir}/bin"
     path = f"{directory}/flux"
-    preamble = f"import os\nos.environ[{SYSTEM_URI!a}] = {system_uri!a}\n" if system_uri else ""
-    if _holds(path, flux_script(python, preamble)):
+    program = program_for("run_in_instance", system_uri)
+    if _holds(path, flux_script(python, program)):
         return
     try:
         try:
@@ -72,20 +73,20 @@ def write_flux_script(rundir: str, python: str, system_uri: str | None = None) -
         # The user may have chosen the rundir. A real broker leaves a link here, but never a file.
         if os.path.isfile(path) and not os.path.islink(path) and not is_flux_script(path):
             raise OSError(errno.EEXIST, os.strerror(errno.EEXIST))
-        install_script(path, python, preamble)
+        install_script(path, python, program)
     except OSError as error:
         number = error.errno or errno.EIO
         raise FluxError(number, f"rundir cannot write {path}: {os.strerror(number)}") from None
 
 
-def install_script(path: str, python: str, preamble: str) -> None:
+def install_script(path: str, python: str, program: str) -> None:
     """Write a `flux_script`, so that it also works on a file system that runs no programs. Raises OSError."""
     link_python_command(os.path.dirname(path))
     if forbids_programs(os.path.dirname(path)):
-        write_script(f"{os.path.dirname(path)}/{START_FILE}", _shell_script(python, _program(preamble)))
+        write_script(f"{os.path.dirname(path)}/{START_FILE}", _shell_script(python, program))
         _link(path, "libexec/flux")
     else:
-        write_script(path, flux_script(python, preamble))
+        write_script(path, flux_script(python, program))
 
 
 def _holds(path: str, content: bytes) -> bool:
@@ -138,22 +139,23 @@ def is_flux_script(path: str) -> bool:
     """Whether `write_script` has written this file. Raises OSError if it cannot be read."""
     with open(path, "rb") as file:
         text = file.read(1 << 16)
-    return any(mark in text for mark in _MARKS)
+    return _PATH_LINE in text and any(line in text for line in _IMPORTS)
 
 
-def flux_script(python: str, preamble: str = "") -> bytes:
-    """The text of the script. The Python lines in ``preamble`` run before the command. Raises FluxError."""
+def flux_script(python: str, program: str) -> bytes:
+    """The text of a script that runs the result of `program_for`. Raises FluxError."""
     if not os.path.isabs(python):
         raise FluxError(errno.EINVAL, f"rundir cannot write bin/flux: no path to Python in {python!r}")
-    program = _program(preamble)
     if first_line := shebang(python, "-S"):
         return os.fsencode(first_line + program)
     return _shell_script(python, program)
 
 
-def _program(preamble: str) -> str:
+def program_for(function: str, argument: str | None) -> str:
+    """Python code that calls a function of ``entry_points.py``."""
     package = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-    return _PROGRAM.format(parent=ascii(os.path.dirname(package)), preamble=preamble, import_site=IMPORT_SITE)
+    parent = ascii(os.path.dirname(package))
+    return _PROGRAM.format(parent=parent, function=function, argument=ascii(argument), import_site=IMPORT_SITE)
 
 
 def _shell_script(python: str, program: str) -> bytes:

@@ -16,7 +16,7 @@ import re
 import sys
 from contextlib import suppress
 
-from pytest_flux.embedded.flux_script import install_script
+from pytest_flux.embedded.flux_script import install_script, program_for
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
 from pytest_flux.instance.ownership import mark
@@ -29,7 +29,6 @@ PREFIX = "pytest-flux-bin-"
 """The start of the name of the directory that contains ``bin/flux``."""
 
 _STAND_INS = "programs"
-_PREAMBLE = "from pytest_flux.embedded.commands.of_run import find_instance\nfind_instance({link!a})\n"
 
 
 def is_of_stand_in(path: str) -> bool:
@@ -64,7 +63,8 @@ class RunCommand:
             self.directory = f"{path}/bin"
             os.mkdir(self.directory)
             self._link = f"{self.directory}/.system-uri"
-            install_script(f"{self.directory}/flux", python or sys.executable, _PREAMBLE.format(link=self._link))
+            program = program_for("run_in_session", self._link)
+            install_script(f"{self.directory}/flux", python or sys.executable, program)
             self.update_link()
         except BaseException:
             self.close()

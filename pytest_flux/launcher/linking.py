@@ -11,7 +11,7 @@ from contextlib import contextmanager, nullcontext
 from importlib.util import find_spec
 
 from pytest_flux.environment import python_path
-from pytest_flux.launcher.engine import EMBEDDED_BROKER, installed_flux
+from pytest_flux.launcher.engine import installed_flux
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system.directories import discard_tree
 from pytest_flux.system.file_locks import has_locks
@@ -24,18 +24,6 @@ _OLDEST, _NEWEST = 10, 14
 # The modules that the Python files import, with their distributions.
 _NEEDED = {"yaml": "pyyaml", "ply": "ply"}
 
-# Set FLUX_EXEC_PATH, which tells the launcher where the broker is. Otherwise it would run each `flux` on PATH to find
-# one, beginning with this script.
-_START = """\
-import os
-if sys.argv[1:2] == ["start"]:
-    os.environ.setdefault("FLUX_EXEC_PATH", {libexec})
-"""
-_OTHERS = """\
-else:
-    os.environ.setdefault("FLUX_URI", {uri})
-"""
-
 
 def link(directory: str, target: str | None) -> None:
     """Write a `flux` command into ``directory``. It can start an instance, or use a running one.
@@ -43,20 +31,26 @@ def link(directory: str, target: str | None) -> None:
     If FLUX_URI is not set, the `flux` command uses the instance that ``target`` names, as for ``--attach``. Raises
     LaunchError if the new file would hide an installed Flux, or replace a file that is not ours.
     """
-    from pytest_flux.embedded.flux_script import flux_script, is_flux_script, link_python_command, write_script
+    from pytest_flux.embedded.flux_script import (
+        flux_script,
+        is_flux_script,
+        link_python_command,
+        program_for,
+        write_script,
+    )
 
     path = os.path.join(directory, "flux")
     real = installed_flux(os.environ)
     if real is not None:
         raise LaunchError(f"--link={directory}: {path} would hide the installed Flux at {real}")
-    preamble = _START.format(libexec=ascii(os.path.dirname(EMBEDDED_BROKER)))
+    uri = None
     if target is not None:
-        preamble += _OTHERS.format(uri=ascii(_uri_of(target)))
+        uri = _uri_of(target)
     try:
         if os.path.lexists(path) and not is_flux_script(path):
             raise LaunchError(f"--link={directory}: {path} exists and was not created by --link; remove it first")
         os.makedirs(directory, exist_ok=True)
-        write_script(path, flux_script(sys.executable, preamble))
+        write_script(path, flux_script(sys.executable, program_for("run_linked", uri)))
         link_python_command(directory)
     except OSError as error:
         raise LaunchError(f"--link={directory}: {error.filename or path}: {error.strerror}") from None

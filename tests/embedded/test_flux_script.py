@@ -35,7 +35,8 @@ class Tree:
         (package / "embedded" / "commands").mkdir(parents=True)
         for name in ("environment", "protocol", "system"):
             shutil.copytree(PACKAGE / name, package / name, ignore=shutil.ignore_patterns("__pycache__"))
-        shutil.copy(PACKAGE / "embedded" / "flux_script.py", package / "embedded")
+        for name in ("entry_points.py", "flux_script.py"):
+            shutil.copy(PACKAGE / "embedded" / name, package / "embedded")
         for name in ("", "embedded", "embedded/commands"):
             (package / name / "__init__.py").touch()
         (package / "embedded" / "commands" / "flux.py").write_text(MAIN)

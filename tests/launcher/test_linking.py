@@ -20,6 +20,7 @@ from pytest_flux.environment import python_path
 from pytest_flux.launcher import linking
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.release import FOLLOWED
+from tests.shell import PYTHON_SHEBANG
 
 ROOT = Path(pytest_flux.__file__).parent.parent
 
@@ -105,6 +106,40 @@ def test_a_link_can_be_written_anew(machine: Machine) -> None:
     assert sorted(os.listdir(machine.bin)) == ["flux", "flux-python"]
 
 
+def test_a_link_imports_only_its_entry_point(machine: Machine) -> None:
+    """The script outlives upgrades, so a change to this import breaks the links of users."""
+    machine.flux_start(f"--link={machine.bin}")
+    lines = (machine.bin / "flux").read_text().splitlines()
+    imports = [line for line in lines if "from pytest_flux" in line or "import pytest_flux." in line]
+    assert imports == ["from pytest_flux.embedded.entry_points import run_linked"]
+    assert lines[-1].startswith("sys.exit(run_linked(None))")
+
+
+OUTDATED_SCRIPT = """\
+{shebang}
+import sys
+parent = {parent!r}
+sys.path.insert(0, parent)
+import pytest_flux
+from pytest_flux.system.python_path import prefer_installed
+prefer_installed()
+from pytest_flux.{module} import main
+sys.exit(main())
+"""
+
+
+@pytest.mark.parametrize("module", ["cli.flux", "embedded.commands.flux"])
+def test_the_script_of_an_earlier_release_is_replaced(machine: Machine, module: str) -> None:
+    machine.bin.mkdir()
+    script = machine.bin / "flux"
+    script.write_text(OUTDATED_SCRIPT.format(shebang=PYTHON_SHEBANG, parent=str(ROOT), module=module))
+    script.chmod(0o755)
+    assert "ModuleNotFoundError" in machine.run("flux", "version").stderr
+    done = machine.flux_start(f"--link={machine.bin}")
+    assert (done.returncode, done.stderr) == (0, "")
+    assert FOLLOWED in machine.run("flux", "version").stdout
+
+
 def test_a_link_keeps_the_flux_python_of_the_user(machine: Machine) -> None:
     machine.bin.mkdir(parents=True, exist_ok=True)
     (machine.bin / "flux-python").write_text("mine")
@@ -112,12 +147,14 @@ def test_a_link_keeps_the_flux_python_of_the_user(machine: Machine) -> None:
     assert (machine.bin / "flux-python").read_text() == "mine"
 
 
-@pytest.mark.parametrize("kind", ["file", "directory", "dangling"])
+@pytest.mark.parametrize("kind", ["file", "wrapper", "directory", "dangling"])
 def test_what_is_not_ours_stays(machine: Machine, kind: str) -> None:
     machine.bin.mkdir()
     place = machine.bin / "flux"
     if kind == "file":
         place.write_text("#!/bin/sh\n")
+    elif kind == "wrapper":
+        place.write_text(f"{PYTHON_SHEBANG}\nfrom pytest_flux.embedded.commands.flux import main\nmain()\n")
     elif kind == "directory":
         place.mkdir()
     else:
@@ -248,7 +285,7 @@ def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
 
 
 @pytest.mark.slow
-def test_bindings_of_an_earlier_release_survive_a_change_of_home(machine: Machine, flux_python: str) -> None:
+def test_bindings_in_the_data_directory_survive_a_change_of_home(machine: Machine, flux_python: str) -> None:
     """Bindings that are installed only in the user's data directory still work after a test changes ``HOME``."""
     python = python_without_the_wheel(machine.home / "venv")
     files = Path(python_path.installed_files(machine.environ))
