@@ -122,6 +122,7 @@ def test_every_earlier_root_can_still_be_read(open_kvs):
 def test_a_restart_finds_the_value_and_a_copy_of_an_earlier_root(open_kvs):
     kvs = open_kvs()
     roots = append_lines(kvs, "a.log", 3 * LONG)
+    kvs.content.flush()
     commit(kvs, Op("copy", treeobj.dirref(roots[2 * LONG - 1])))
     kvs = open_kvs()
     root = commit(kvs, append_op("a.log", "end"))
