@@ -14,7 +14,7 @@ def takes(request):
 
 @pytest.fixture
 def site(flux_instance, tmp_path, monkeypatch):
-    """The tool runs in an empty directory, finds the instance, and waits in virtual time."""
+    """The tool runs in an empty directory, and waits in virtual time."""
     monkeypatch.chdir(tmp_path)
-    with flux_instance.environ(), flux_instance.clock.follow(processes=True):
+    with flux_instance.clock.follow(processes=True):
         yield flux_instance

@@ -19,7 +19,7 @@ def test_hpc_launcher(flux_instance, tmp_path):
 
 @pytest.mark.flux(cluster="tuolumne.toml", role="guest")
 def test_site_profile(flux_instance, tmp_path):
-    """It chooses its profile by the host's name, which is that of the site in pedantic mode."""
+    """It chooses its profile by the host's name, which is that of the site's login node."""
     flux_instance.program("train")
     flux_instance.run("launch -N2 -n4 train", cwd=tmp_path, check=True)
     [job] = flux_instance.wait_all()

@@ -8,25 +8,25 @@ import tool
 
 from pytest_flux.faults import kill, lose, stop_queue
 
-pytestmark = pytest.mark.flux(cluster="site.toml", role="guest", clock="manual", pedantic=True)
+pytestmark = pytest.mark.flux(cluster="site.toml", role="guest", clock="manual")
 
 MESH = tool.Step("mesh", "mesher")
 
 
 @pytest.fixture
 def site(flux_instance):
-    """The instance, with stand-ins that succeed. The tool finds it, and sleeps in its time."""
+    """The instance, with stand-ins that succeed. The tool sleeps in its time."""
     flux_instance.program("mesher", takes="10m", writes={"mesh.dat": "1 2 3"})
     flux_instance.program("solver", takes="1h", writes={"energy.txt": "-3.5"})
     flux_instance.program("lint-mesh")
     flux_instance.program("plot")
-    with flux_instance.environ(), flux_instance.clock.follow():
+    with flux_instance.clock.follow():
         yield flux_instance
 
 
 def test_retries_once(flux_instance, tmp_path):
     solver = flux_instance.program("solver", takes="2h", status=[1, 0], writes={"energy.txt": "-3.5"})
-    with flux_instance.environ(), flux_instance.clock.follow():
+    with flux_instance.clock.follow():
         assert tool.relax(tmp_path) == -3.5
     first, retry = flux_instance.jobs
     assert (retry.nodes, retry.queue, retry.time_limit) == (4, "gpu", timedelta(hours=3))

@@ -28,9 +28,10 @@ def write_snippets(page: Path, directory: Path) -> dict[str, str]:
 
 
 def write_starter(directory: Path) -> None:
-    """Save the starter's files, and the recommended settings to which it refers."""
-    for page in ("proof.rst", "starter.rst"):
-        write_snippets(ROOT / "docs" / page, directory)
+    """Save the starter's files, without the other snippets of its page."""
+    files = write_snippets(ROOT / "docs" / "starter.rst", directory)
+    for name in files.keys() - {"tool.py", "test_tool.py", "test_real.py"}:
+        (directory / name).unlink()
 
 
 EXAMPLE = ROOT / "examples" / "script"

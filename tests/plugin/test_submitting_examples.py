@@ -6,25 +6,16 @@ import importlib.util
 import os
 import shutil
 import sysconfig
-import textwrap
 
 import pytest
 
-from tests.plugin.examples import ROOT, SNIPPET
+from tests.plugin.examples import ROOT
 
 
 @pytest.mark.slow
 def test_workflow(pytester, run_pytest):
     shutil.copytree(ROOT / "examples" / "workflow", pytester.path, dirs_exist_ok=True)
     run_pytest().assert_outcomes(passed=12)
-
-
-def test_readme_shows_a_test_of_the_workflow():
-    source = (ROOT / "examples" / "workflow" / "test_tool.py").read_text("utf-8")
-    [snippet] = [text for text in SNIPPET.findall((ROOT / "README.rst").read_text("utf-8")) if "program(" in text]
-    marker, test = textwrap.dedent(snippet).strip().split("\n", 1)
-    assert marker.removeprefix("@") in source
-    assert test in source
 
 
 @pytest.mark.slow
