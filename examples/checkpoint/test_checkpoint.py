@@ -14,10 +14,10 @@ SAVE: ReactionKeywords = {"takes": "3m", "writes": {"state": "saved"}, "status":
 @pytest.fixture
 def run_chain(flux_instance, tmp_path):
     """Submit the script, and wait until it has stopped resubmitting itself."""
-    shutil.copy(Path(__file__).with_name("job.sh"), tmp_path)
+    shutil.copy(Path(__file__).with_name("chain.sh"), tmp_path)
 
     def run():
-        flux_instance.run("flux batch job.sh", cwd=tmp_path, check=True)
+        flux_instance.run("flux batch chain.sh", cwd=tmp_path, check=True)
         return flux_instance.wait_all()
 
     return run

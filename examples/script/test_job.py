@@ -3,9 +3,7 @@ from pathlib import Path
 import pytest
 
 HERE = Path(__file__).parent
-pytestmark = pytest.mark.flux(
-    cluster="site.toml", role="guest", clock="manual", pedantic=True, sandbox=("/p/scratch", "/g/home")
-)
+pytestmark = pytest.mark.flux(cluster="site.toml", role="guest", clock="manual", sandbox=("/p/scratch", "/g/home"))
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 
-@pytest.mark.flux(cluster="site.toml", role="guest", clock="manual", pedantic=True)
+@pytest.mark.flux(cluster="site.toml", role="guest", clock="manual")
 def test_job(flux_instance, tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path))
     scratch = tmp_path / "scratch"

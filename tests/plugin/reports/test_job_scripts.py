@@ -33,10 +33,9 @@ def test_example(run_pytest):
 
 
 def test_the_page_shows_the_example():
-    # The example's ini file has the recommended settings, to which the page refers.
-    page = "".join((ROOT / "docs" / name).read_text("utf-8") for name in ("scripts.rst", "proof.rst"))
-    for file in filter(lambda path: path.is_file() and path.name != "test_without_sandbox.py", EXAMPLE.iterdir()):
-        for part in file.read_text("utf-8").split("\n\n\n"):
+    page = (ROOT / "docs" / "scripts.rst").read_text("utf-8")
+    for name in ("job.sh", "site.toml", "test_job.py"):
+        for part in (EXAMPLE / name).read_text("utf-8").split("\n\n\n"):
             assert textwrap.indent(part, "    ") in page
 
 

@@ -9,7 +9,7 @@ flux run -N4 -n8 --signal=USR1@5m solver "${restart[@]}"
 status=$?
 
 if [ "$status" -eq 75 ]; then
-    flux --parent batch --dependency="afterok:$(flux getattr jobid)" job.sh
+    flux --parent batch --dependency="afterok:$(flux getattr jobid)" chain.sh
 else
     exit "$status"
 fi
