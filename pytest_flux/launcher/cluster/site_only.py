@@ -1,4 +1,4 @@
-"""The settings that only work on the site itself. docs/site-details.rst lists them for users."""
+"""The settings that only work on the site itself. docs/site-files.rst lists them for users."""
 
 from __future__ import annotations
 
