@@ -89,10 +89,6 @@ class FailedCall(NamedTuple):
         has_other_ids = differs or self.has_other_ids or other.has_other_ids
         return self._replace(repeats=self.repeats + other.repeats, has_other_ids=has_other_ids)
 
-    def _row(self) -> tuple[object, ...]:
-        """The entry of the table. A tool's Python may have release 1.1, which cannot read the last two fields."""
-        return self if self.is_disconnected or self.has_other_ids else self[:-2]
-
 
 def is_disconnection(error: BaseException | None) -> bool:
     """Whether an error is due to a connection that was refused or lost."""
@@ -116,7 +112,7 @@ def record(call: FailedCall, uri: str) -> None:
             name, message = _shorten(call.name), _shorten(call.message)
             call = call._replace(name=name, message=message, job=job_of(os.environ), when=time.time_ns() / 1e9)
             with _locked(path) as fd:
-                rows = [each._row() for each in _merge(_load(fd), call)]
+                rows = _merge(_load(fd), call)
                 posix.pwrite(fd, compact_ascii(rows).encode() + b"\n", 0)
     except (OSError, ValueError) as error:
         if is_from_signal_handler(error):

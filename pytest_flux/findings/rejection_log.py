@@ -75,12 +75,7 @@ def read(directory: str) -> list[Rejection]:
 
 def read_times(directory: str) -> dict[str, tuple[float, int]]:
     """Return the time at which each command was last rejected, and the highest job id at that time."""
-    times = {}
-    for command, _, _, *rest in _read_lines(directory):
-        # The brokers of an instance that an earlier release has kept alive record fewer fields.
-        when, highest = [*rest, 0, 0][:2]
-        times[command] = when, highest
-    return times
+    return {command: (when, highest) for command, _, _, when, highest in _read_lines(directory)}
 
 
 def _read_lines(directory: str) -> list[Any]:

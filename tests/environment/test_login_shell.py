@@ -84,12 +84,6 @@ def test_a_submitted_login_shell_finds_flux(tmp_path, no_flux_on_path):
         assert job.output(text=True).stdout == "0\n"
 
 
-def test_bash_env_script_does_not_source_itself(bash):
-    """A broker of an earlier release mistakes the script of another installation for the user's ``BASH_ENV``."""
-    variables = {"BASH_ENV": login_shell.SCRIPT, "PYTEST_FLUX_BASH_ENV": login_shell.SCRIPT}
-    assert bash("-c", "echo ran", is_ours=False, **variables) == (0, "ran\n", "")
-
-
 def test_the_script_of_another_installation_is_not_the_users():
     environ = {"BASH_ENV": "/other/pytest_flux/embedded/libexec/login.bash", "PYTEST_FLUX_BASH_ENV": "/my/login.bash"}
     login_shell.keep_directories(environ, ["/ours"])

@@ -5,7 +5,6 @@ import shutil
 import pytest
 
 import pytest_flux
-from pytest_flux.findings import Finding
 from tests.findings.support import recorded
 
 pytestmark = pytest.mark.slow
@@ -62,11 +61,6 @@ def test_pedantic_option_with_start(pytester, run_pytest):
     """)
     titles = [line for line in run_pytest().outlines if "may not pass on a real Flux" in line]
     assert ["--flux-pedantic" in title for title in titles] == [False, True, True]
-
-
-def test_advice_adds_no_field_to_a_finding():
-    """``Finding`` gains no field: programs unpack it, and earlier releases read it from the log by position."""
-    assert Finding._fields[9:] == ("is_blamed",)
 
 
 @pytest.mark.parametrize("pedantic", [False, True])

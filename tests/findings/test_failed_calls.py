@@ -2,7 +2,6 @@
 
 import errno
 import fcntl
-import json
 import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
@@ -185,10 +184,3 @@ def test_mocks_of_re_see_no_call(table, record):
         record("ƒayJyxh")
     assert [each.call_count for each in mocks.values()] == [0, 0]
     assert counts(table) == [("ƒ2UzHM", 2)]
-
-
-def test_ordinary_entries_have_the_fields_of_release_1_1(table, record, tmp_path):
-    """An entry in the table of failed calls has 8 fields, so that a tool that uses release 1.1 can still read it."""
-    record("flux tree")
-    [row] = json.loads((tmp_path / "pytest-flux-failed-calls").read_text().partition("\n")[0])
-    assert len(row) == 8

@@ -30,8 +30,6 @@ HOSTNAME=${PYTEST_FLUX_FAKE_HOST:-${HOSTNAME-}}
 # Bash expands BASH_ENV as if it were in double quotes, then expands a tilde, and does not search PATH.
 eval "_flux_file=\"${PYTEST_FLUX_BASH_ENV-}\""
 case $_flux_file in
-    # Releases before 1.2 take this file of another installation for the user's. It would read itself without end.
-    */pytest_flux/embedded/libexec/login.bash) _flux_file= ;;
     '' | /*) ;;
     \~*/*) eval "_flux_file=${_flux_file%%/*}/\${_flux_file#*/}" ;;
     *) _flux_file=./$_flux_file ;;

@@ -12,6 +12,7 @@ from pytest_flux.client.control_connection import SPARE
 from pytest_flux.client.hints import EMBEDDED_MARKER
 from pytest_flux.clock.clock import Delay, seconds_of
 from pytest_flux.instance.fault_injection.target import Condition, Instance, Settings
+from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import RUN
 
@@ -41,22 +42,10 @@ class TooLate(Exception):
     """The job has left the states in which the fault can happen."""
 
 
-class ImpossibleFault(FluxError, IndexError, ValueError):
-    """A fault names a rank, host, queue or signal that does not exist.
-
-    This is a ValueError. Earlier releases raised the other two errors when such a fault began.
-    """
+class ImpossibleFault(ValueError, PytestFluxError):
+    """A fault names a rank, host, queue or signal that does not exist."""
 
     __module__ = "pytest_flux.faults"
-
-    def __init__(self, text: str) -> None:
-        super().__init__(errno.EINVAL, text)
-
-    def __str__(self) -> str:
-        return str(self.text)
-
-    def __reduce__(self) -> tuple[type[ImpossibleFault], tuple[str]]:
-        return type(self), (str(self),)
 
 
 def as_text(delay: Delay) -> str:

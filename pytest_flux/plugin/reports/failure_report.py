@@ -104,9 +104,7 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
         last_jobs = item.stash.get(_LAST_JOBS, {}).pop(held, None)
         if phase.is_test_call:
             # JUnit files use the properties of the test's last report, which pytest copies from the test.
-            # Programs read them by name, so an instance from a call keeps the name of the factory.
-            name = held.name if held.keywords is None else "flux_instance_factory"
-            item.user_properties.append((f"flux: {name}", facts(held.instance, failed=phase.failed)))
+            item.user_properties.append((f"flux: {held.name}", facts(held.instance, failed=phase.failed)))
         if phase.failed:
             jobs = _jobs_if_any(item, held, phase, failed=True) if last_jobs is None else last_jobs
             for title, text in (*_faults(held), *jobs):

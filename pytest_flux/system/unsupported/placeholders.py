@@ -25,7 +25,7 @@ _ERRORS: dict[str, tuple[type, ...]] = {
     "BindingsError": (ImportError,),
     "Broken": (AssertionError,),
     "ClockError": (),
-    "ImpossibleFault": (errors.FluxError, IndexError, ValueError),
+    "ImpossibleFault": (ValueError,),
     "InstanceError": (),
     "JobFailed": (RuntimeError,),
     "JobLookupError": (LookupError,),

@@ -23,6 +23,15 @@ def test_a_fault_waits_for_a_tool_that_starts_slowly(flux):
     assert flux.submit_mock("2h", nodes=2).wait().status == "FAILED"
 
 
+@pytest.mark.slow
+def test_an_idle_clock_reaches_a_fault_in_the_end(flux):
+    start = flux.clock.now()
+    flux.faults.add(drain(rank=0, at="30m"))
+    assert (flux.resources["drain"], flux.clock.now()) == ({}, start)
+    flux.run("until flux resource drain | grep -q bad; do /bin/sleep 0.3; done", timeout=60, check=True)
+    assert (flux.faults.missed, (flux.clock.now() - start).total_seconds()) == ([], 1800)
+
+
 def test_a_pending_job_lets_a_fault_end(flux):
     start = flux.clock.now().timestamp()
     flux.faults.add(drain(rank="0-1"))

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import pickle
 import re
 from pathlib import Path
 
 import pytest
 
+import pytest_flux
 from pytest_flux import faults
 from pytest_flux.faults import bad_day, bad_days, kill
 from pytest_flux.instance.fault_injection.base import Fault
@@ -55,6 +57,16 @@ def test_signals_by_name():
         kill(job=1, signal=65)
     with pytest.raises(faults.ImpossibleFault, match="did you mean 'SIGTERM'"):
         kill(job=1, signal="TREM")
+
+
+def test_an_impossible_fault_raises_a_value_error_that_can_be_pickled():
+    cases = (faults.drain, {"rank": 9}), (faults.lose, {"rank": 9}), (kill, {"job": 1, "signal": 999})
+    with pytest_flux.start(broker="embedded") as flux:
+        for kind, arguments in cases:
+            with pytest.raises(ValueError, match=f"^{kind.__name__}") as caught:
+                flux.faults.add(kind(**arguments))
+            assert isinstance(caught.value, pytest_flux.PytestFluxError)
+            assert repr(pickle.loads(pickle.dumps(caught.value))) == repr(caught.value)
 
 
 @pytest.mark.parametrize("make", [bad_day, bad_days])

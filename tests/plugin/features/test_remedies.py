@@ -112,8 +112,7 @@ def test_durations_of_other_schedulers(text, forms):
 @pytest.mark.slow
 def test_the_report_names_an_instance_as_the_test_has_started_it(run, pytester):
     result = run("def test(flux_instance): flux_instance(cores=1).submit('exit 3').check()", "--junitxml=out.xml")
-    # Programs look for the property of earlier releases.
-    assert 'name="flux: flux_instance_factory"' in (pytester.path / "out.xml").read_text()
+    assert 'name="flux: flux_instance()"' in (pytester.path / "out.xml").read_text()
     result.stdout.fnmatch_lines(["*- flux: submitted (flux_instance()) -*"])
     result.stdout.no_fnmatch_line("*flux_instance_factory*")
 

@@ -195,6 +195,20 @@ def test_what_is_kept_alive_is_not_for_the_next_version(run: Run, pytester: pyte
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("own_tmpdir")
+def test_an_instance_of_another_release_is_not_reused_but_is_swept(run: Run, pytester: pytest.Pytester) -> None:
+    as_other_release = "from pytest_flux.plugin.instances.sharing import registry\nregistry.__version__ = '0'\n"
+    try:
+        run(as_other_release + TEST, "--flux-keep-alive").assert_outcomes(passed=1)
+        run(TEST, "--flux-keep-alive").assert_outcomes(passed=1)
+    finally:
+        result = run("", "--flux-sweep")
+    first, second = (pytester.path / "uris").read_text().split()
+    assert first != second
+    result.stdout.fnmatch_lines_random([f"instance at {uri}: stopped" for uri in (first, second)])
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("own_tmpdir")
 def test_a_kept_alive_instance_is_restored_before_reuse(run: Run, pytester: pytest.Pytester) -> None:
     source = """
         import pytest

@@ -213,7 +213,7 @@ class JobScripts:
                     yield f"{place} is in a function or subshell, which this script shows only under `set -E`"
 
     def with_own_traps(self) -> list[str]:
-        """Name each script that may have replaced our trap. Earlier releases accepted these, so they are no gaps."""
+        """Name each script that may have replaced our trap. Correct scripts set traps too, so these are no gaps."""
         return [_short(run.path) for run in self._runs if run.has_own_trap]
 
     def inline_shells(self) -> Iterator[str]:

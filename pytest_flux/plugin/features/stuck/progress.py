@@ -69,8 +69,8 @@ def measure(instance: FluxInstance) -> Progress | None:
     """Look at an instance. Return None if it does not respond, or runs no jobs."""
     # The test may break or stop the instance at any moment.
     with suppress(Exception), open_connection(instance) as flux:
-        # An instance that an earlier release has kept alive does not report the times of jobs.
-        with suppress(FluxError, KeyError):
+        # Only embedded brokers have the clock service.
+        with suppress(FluxError):
             # Do not ask job-list here: clock/driving/stalls.py would take that for the polls of a stuck program.
             clock = clock_state(flux)
             times = clock["job_times"]

@@ -260,9 +260,6 @@ def _load(path: str) -> State:
     """Read a file that Baseline.save has written. Raises OSError, ValueError."""
     with open(path, encoding="utf-8") as file:
         values = json.load(file)
-    if "plugins" not in values["facts"]:
-        # Restoring this state would remove the built-in plugins.
-        raise ValueError(f"{path}: an earlier release has written this file")
     facts = Facts()
     vars(facts).update(values["facts"])
     facts.modules, facts.namespaces = frozenset(facts.modules), frozenset(facts.namespaces)

@@ -24,6 +24,7 @@ import sys
 from collections.abc import Iterator
 from typing import Any
 
+from pytest_flux._version import __version__
 from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.lifecycle import Lifecycle
@@ -253,7 +254,8 @@ def key_of(settings: Settings) -> str:
     if settings.cluster is not None:
         # The files may have been edited since the instance was started.
         shape["cluster"] = settings.spec().conf
-    program = [sys.executable, outside_blocks().get("PATH", ""), *_broker_of(settings)]
+    # Another release of this package may not understand the instance's files and responses.
+    program = [__version__, sys.executable, outside_blocks().get("PATH", ""), *_broker_of(settings)]
     # Hosts and containers that share a TMPDIR must not replace each other's records.
     here = identify(os.getpid())
     text = json.dumps([shape, program, here.host, here.namespaces], sort_keys=True, default=str)

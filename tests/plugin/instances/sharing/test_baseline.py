@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from unittest import mock
 
 import pytest
@@ -119,16 +118,6 @@ def test_jobtap_plugins_are_restored(flux):
     flux.rpc("job-manager.jobtap", {"remove": "perilog.so"})
     verdict = baseline.check()
     assert (verdict.broken.startswith("plugins could not be restored"), verdict.leaks) == (True, [])
-
-
-def test_a_saved_baseline_without_plugins_is_not_restored(flux, tmp_path):
-    path = tmp_path / "baseline"
-    Baseline(flux).save(str(path))
-    saved = json.loads(path.read_text())
-    del saved["facts"]["plugins"]
-    path.write_text(json.dumps(saved))
-    with pytest.raises(ValueError, match="an earlier release"):
-        Baseline(flux, str(path))
 
 
 def submit_waitable(flux, *options):

@@ -1,8 +1,7 @@
 """Replaces the C modules of `flux-python`: see `pytest_flux.bindings`.
 
 This directory can be on PYTHONPATH of a Python that has no pytest-flux installed. Then `pytest_flux` is loaded from
-the directory that contains this file, and sys.path is not changed. A Python that has pytest-flux uses its own copy,
-which may be an earlier release, so the files here must not depend on new names.
+the directory that contains this file, and sys.path is not changed. A Python that has pytest-flux uses its own copy.
 
 If the C modules beside the Python files of `flux` can be loaded, ``environment/bindings_choice.py`` decides
 whether they are used instead of this package. A Python that is too old for pytest-flux always uses them.
@@ -62,12 +61,9 @@ def _try_c_module() -> bool:
 
 
 def _record_c_module() -> None:
-    try:
-        from pytest_flux.environment.login_node import instance_uri
-        from pytest_flux.findings.failed_calls import C_BINDINGS, FailedCall, record
-    except ImportError:
-        # This Python has a release before 1.2.
-        return
+    from pytest_flux.environment.login_node import instance_uri
+    from pytest_flux.findings.failed_calls import C_BINDINGS, FailedCall, record
+
     record(FailedCall(C_BINDINGS), instance_uri(os.environ))
 
 
