@@ -22,10 +22,10 @@ from typing import TYPE_CHECKING
 
 from pytest_flux import _host, findings
 from pytest_flux.client.timeouts import to_seconds
-from pytest_flux.environment import stand_in_list
 from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.environment.ownership.rule import STARTED_BY
+from pytest_flux.environment.stand_ins import shell_list
 from pytest_flux.findings.log import FindingLog
 from pytest_flux.instance import restart, started_by
 from pytest_flux.instance.broker_run import BrokerRun
@@ -38,7 +38,7 @@ from pytest_flux.instance.old_releases import report_unsupported
 from pytest_flux.instance.preparation import Preparation, prepare
 from pytest_flux.instance.recovery import recovery_advice
 from pytest_flux.instance.settings import Settings
-from pytest_flux.instance.use import Use
+from pytest_flux.instance.stand_ins_and_faults import Use
 from pytest_flux.launcher.saved_state import is_restart
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.fluid import write_ascii
@@ -149,7 +149,7 @@ class Lifecycle:
         environ = {name: value for name, value in inherited.items() if name not in ("FLUX_URI", SYSTEM_URI)}
         log_out(environ)
         environ.pop(STARTED_BY, None)
-        environ.pop(stand_in_list.VARIABLE, None)
+        environ.pop(shell_list.VARIABLE, None)
         keep = self.keep or self._durable
         commands = self._command.directory if self._command is not None and self._command.exists() else None
         return prepare(self.settings, environ, keep=keep, trace=self._trace, parent=self._parent, commands=commands)
@@ -487,7 +487,7 @@ class Lifecycle:
         self.history.add_to(result)
         self.use.listing.add_to(result, self.run)
         if owners := self.present_owners():
-            result[stand_in_list.OWNER] = owners[0]
+            result[shell_list.OWNER] = owners[0]
         for program in self.use.programs:
             program.add_to(result)
         return result

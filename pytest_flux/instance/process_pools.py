@@ -24,7 +24,7 @@ from pytest_flux.environment import dead_uri
 from pytest_flux.environment.child_environment import SHELL_RC_PATH, entries
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.environment.site_environ import HOSTS_FILE
-from pytest_flux.environment.stand_in_list import SHELL_RC
+from pytest_flux.environment.stand_ins.shell_list import SHELL_RC
 from pytest_flux.findings import Finding, report
 from pytest_flux.system.unpatched import _thread, os
 

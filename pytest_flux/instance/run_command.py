@@ -7,7 +7,7 @@ and the clock, from its environment. ``embedded/commands/of_run.py`` handles the
 A file in our package would need no cleanup, but could not name the Python to run, and a shell in between would
 change the environment of jobs.
 
-Stand-ins must outlive a run directory too, so they share the cleanup of the command (``programs/place.py``).
+Stand-ins must outlive a run directory too, so they share the cleanup of the command (``programs/directory.py``).
 """
 
 from __future__ import annotations

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from pytest_flux.environment.login_shell import kept_directories
-from pytest_flux.environment.stand_in import BY_PATH_SUFFIX
-from pytest_flux.environment.stand_in_links import find_executable
+from pytest_flux.environment.stand_ins.links import find_executable
+from pytest_flux.environment.stand_ins.stand_in import BY_PATH_SUFFIX
 from pytest_flux.sandbox import is_inside
 from pytest_flux.system.unpatched import open, os
 

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterable, Sequence
 
 from pytest_flux import _host
-from pytest_flux.environment.stand_in_links import find_executable
+from pytest_flux.environment.stand_ins.links import find_executable
 from pytest_flux.sandbox.policy import is_within
 from pytest_flux.system.unpatched import open, os
 

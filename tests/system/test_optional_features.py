@@ -16,7 +16,7 @@ import pytest_flux
 
 PACKAGE = Path(pytest_flux.__file__).parent
 HOME = PACKAGE / "system"
-STAND_IN = PACKAGE / "environment" / "stand_in.py"
+STAND_IN = PACKAGE / "environment" / "stand_ins" / "stand_in.py"
 """Runs without the package, so it cannot import ``system/``."""
 
 FAIL = """

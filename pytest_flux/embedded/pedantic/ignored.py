@@ -15,8 +15,8 @@ from pytest_flux.embedded import pedantic
 from pytest_flux.environment import topology
 from pytest_flux.environment.child_environment import is_in_any_installation
 from pytest_flux.environment.login_shell import kept_directories
-from pytest_flux.environment.stand_in import LINK_SUFFIX
-from pytest_flux.environment.stand_in_list import SHELL_RC
+from pytest_flux.environment.stand_ins.shell_list import SHELL_RC
+from pytest_flux.environment.stand_ins.stand_in import LINK_SUFFIX
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.errors import FluxError

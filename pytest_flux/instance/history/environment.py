@@ -20,7 +20,7 @@ from pytest_flux.environment.child_environment import (
 )
 from pytest_flux.environment.launcher_variables import without_inherited
 from pytest_flux.environment.login_shell import keep_directories
-from pytest_flux.environment.stand_in_list import SHELL_RC
+from pytest_flux.environment.stand_ins.shell_list import SHELL_RC
 from pytest_flux.instance import run_command
 from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
 from pytest_flux.system.unpatched import os

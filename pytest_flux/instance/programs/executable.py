@@ -13,8 +13,8 @@ from collections.abc import Collection, Iterable, MutableMapping
 from contextlib import suppress
 from functools import partial
 
-from pytest_flux.environment import stand_in
 from pytest_flux.environment.shebang import shebang
+from pytest_flux.environment.stand_ins import stand_in
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.system.unpatched import open, os
 

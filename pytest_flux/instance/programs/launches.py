@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.own_requests import own_requests
-from pytest_flux.environment.stand_in_links import starts_stand_in
+from pytest_flux.environment.stand_ins.links import starts_stand_in
 from pytest_flux.instance.programs.call import Call
 from pytest_flux.instance.programs.origin import Origin
 from pytest_flux.instance.programs.outcome import Outcome, Plan

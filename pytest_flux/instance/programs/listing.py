@@ -1,4 +1,4 @@
-"""Keep the list of stand-ins for job shells up to date. ``environment/stand_in_list.py`` describes the file.
+"""Keep the list of stand-ins for job shells up to date. ``environment/stand_ins/shell_list.py`` describes the file.
 
 Jobs can outlive the list, or run on another host, and their shells load code from the directories that it names. So
 the name in their environment is random, and appears only in a private directory. Another user may create a directory
@@ -12,8 +12,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux import _host
-from pytest_flux.environment import stand_in_list
 from pytest_flux.environment.child_environment import SHELL_RC_PATH, entries
+from pytest_flux.environment.stand_ins import shell_list
 from pytest_flux.system.unpatched import _thread, open, os, tempfile
 
 if TYPE_CHECKING:
@@ -36,25 +36,25 @@ class Listing:
     def path(self, run: BrokerRun) -> str | None:
         """The file that environments name; None if there is no private directory for it."""
         if run.engine() is not None:
-            return stand_in_list.path_in(run.rundir) + (self._suffix if run.pid is None else _SUFFIX_FOR_OWN)
+            return shell_list.path_in(run.rundir) + (self._suffix if run.pid is None else _SUFFIX_FOR_OWN)
         # The instance was not started for tests, so its rundir is not ours.
         directory = _host.current().stand_in_directory()
-        return None if directory is None else f"{directory}/{stand_in_list.NAME}{self._suffix}"
+        return None if directory is None else f"{directory}/{shell_list.NAME}{self._suffix}"
 
     def add_to(self, environ: MutableMapping[str, str], run: BrokerRun) -> None:
         """Make the job shells read the list for the jobs that have this environment."""
         if (path := self.path(run)) is None:
-            environ.pop(stand_in_list.VARIABLE, None)
+            environ.pop(shell_list.VARIABLE, None)
             return
-        environ[stand_in_list.VARIABLE] = path
+        environ[shell_list.VARIABLE] = path
         places = entries(environ, SHELL_RC_PATH)
-        if run.engine() != "embedded" and stand_in_list.SHELL_RC not in places:
-            environ[SHELL_RC_PATH] = os.pathsep.join([*places, stand_in_list.SHELL_RC])
+        if run.engine() != "embedded" and shell_list.SHELL_RC not in places:
+            environ[SHELL_RC_PATH] = os.pathsep.join([*places, shell_list.SHELL_RC])
 
     def put(self, program: object, line: bytes, run: BrokerRun) -> None:
         """Add or replace the line of a stand-in."""
         # The job shells of our own brokers also find a copy without the help of the environment.
-        paths = [self.path(run), None if run.pid is None else stand_in_list.path_in(run.rundir)]
+        paths = [self.path(run), None if run.pid is None else shell_list.path_in(run.rundir)]
         with self._lock:
             self._lines[program] = line
             # The link to a long rundir may be gone by the time that we clean up.
@@ -79,7 +79,7 @@ class Listing:
 
 def _replace(path: str, data: bytes) -> None:
     """A job shell may read the file at any moment."""
-    descriptor, draft = tempfile.mkstemp(prefix=f"{stand_in_list.NAME}.", dir=os.path.dirname(path))
+    descriptor, draft = tempfile.mkstemp(prefix=f"{shell_list.NAME}.", dir=os.path.dirname(path))
     try:
         with open(descriptor, "wb") as file:
             file.write(data)

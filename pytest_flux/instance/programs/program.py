@@ -1,11 +1,11 @@
 """A stand-in for an executable.
 
 The executable is a small script in a directory at the front of PATH. Jobs inherit PATH from their submitter, so the
-script is found in jobs, batch scripts and nested instances alike. It runs ``environment/stand_in.py``, a real
+script is found in jobs, batch scripts and nested instances alike. It runs ``environment/stand_ins/stand_in.py``, a real
 process that Flux can signal and time out. That process asks the test what to do, so that the answer can come from a
 closure.
 
-Job shells add the directory to environments that are older than the stand-in (``environment/stand_in_list.py``).
+Job shells add the directory to environments that are older than the stand-in (``environment/stand_ins/shell_list.py``).
 
 A stand-in for a path is started by the job shell instead (``embedded/broker/exec/task_command.py``).
 """
@@ -19,16 +19,17 @@ from typing import TYPE_CHECKING, Any, Protocol
 from pytest_flux.client.hints import EMBEDDED_MARKER, Hinting
 from pytest_flux.clock.inspection.job_pipes import is_shell
 from pytest_flux.clock.thresholds import LONGEST_KILL
-from pytest_flux.environment import clock_socket, stand_in, stand_in_list
-from pytest_flux.environment.stand_in_path import add_to_path, remove_from_path
+from pytest_flux.environment import clock_socket
+from pytest_flux.environment.stand_ins import shell_list, stand_in
+from pytest_flux.environment.stand_ins.search_path import add_to_path, remove_from_path
 from pytest_flux.instance.programs.call import Call
+from pytest_flux.instance.programs.directory import Place, is_usable, link_into, make_lasting_place, make_place_in
 from pytest_flux.instance.programs.executable import check_name, file_name, replace_function, write_executable
 from pytest_flux.instance.programs.launches import Launch, Launches
 from pytest_flux.instance.programs.missing_path import find_missing_path
 from pytest_flux.instance.programs.moment import find_moment
 from pytest_flux.instance.programs.origin import Origin, Origins
 from pytest_flux.instance.programs.outcome import Behaviour, Outcome, Plan
-from pytest_flux.instance.programs.place import Place, is_usable, link_into, make_lasting_place, make_place_in
 from pytest_flux.instance.programs.reentry import find_callers, find_real_program, running_function
 from pytest_flux.instance.programs.server import Request, Server
 from pytest_flux.instance.programs.stdin import Input
@@ -221,7 +222,7 @@ class Program(Hinting):
         self.add_to(os.environ)
 
     def _list(self) -> None:
-        line = stand_in_list.format_line(self._created.earlier_jobs, self._owners, os.path.dirname(self.path))
+        line = shell_list.format_line(self._created.earlier_jobs, self._owners, os.path.dirname(self.path))
         self._listing.put(self, line, self._lifecycle.run)
 
     def _note_restart(self, highest_jobid: float) -> None:
@@ -396,7 +397,7 @@ class Program(Hinting):
 
 
 def _make_answer(request: Request, outcome: Outcome, socket: str, *, or_real: bool) -> tuple[Any, ...]:
-    """The message for the process: see ``_Answer`` in ``environment/stand_in.py``."""
+    """The message for the process: see ``_Answer`` in ``environment/stand_ins/stand_in.py``."""
     is_task = bool(socket) and is_shell(parent_of(request.pid))
 
     def describe(part: Outcome, *, or_real: bool, reacts: bool) -> tuple[Any, ...]:

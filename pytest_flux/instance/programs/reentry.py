@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from threading import get_native_id
 
 from pytest_flux.clock.inspection.job_pipes import is_shell
-from pytest_flux.environment.stand_in_links import find_executable
+from pytest_flux.environment.stand_ins.links import find_executable
 from pytest_flux.system.process_table import parent_of, read_file
 from pytest_flux.system.unpatched import os
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any, NamedTuple
 
-from pytest_flux.environment import stand_in
+from pytest_flux.environment.stand_ins import stand_in
 from pytest_flux.environment.user_debugger import exempt_thread
 from pytest_flux.findings import Finding
 from pytest_flux.findings.shortage import shortage_of

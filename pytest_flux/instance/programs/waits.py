@@ -15,7 +15,8 @@ from functools import partial
 from threading import get_native_id
 
 from pytest_flux.client import waiting
-from pytest_flux.environment import clock_socket, stand_in
+from pytest_flux.environment import clock_socket
+from pytest_flux.environment.stand_ins import stand_in
 from pytest_flux.instance.programs.server import Request
 from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, send_descriptors, socket

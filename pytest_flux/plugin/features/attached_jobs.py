@@ -36,7 +36,7 @@ from pytest_flux.system.unpatched import os, time
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.instance.lifecycle import Lifecycle
-    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
 
 _NAME = "flux-attached-jobs"
 _TIMEOUT = 10.0

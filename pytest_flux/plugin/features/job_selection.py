@@ -26,7 +26,7 @@ from pytest_flux.plugin.settings import options
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
 
 _NAME = "flux-job-selection"
 _TIMEOUT = 5.0

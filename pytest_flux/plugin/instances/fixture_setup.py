@@ -31,8 +31,8 @@ from pytest_flux.plugin.instances.broker_choice import check_start, require_engi
 from pytest_flux.plugin.instances.provision import DETACH, Request, Run, Skip, Way, decide
 from pytest_flux.plugin.instances.sharing.idleness import names_paths
 from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle
-from pytest_flux.plugin.instances.sharing.places import Place, package_of
 from pytest_flux.plugin.instances.sharing.registry import Store, kept_directory
+from pytest_flux.plugin.instances.sharing.wide_fixture import Place, package_of
 from pytest_flux.plugin.session import users_flux
 from pytest_flux.plugin.session.current import current_item, current_request
 from pytest_flux.plugin.session.skips import skip
@@ -47,8 +47,8 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from pytest_flux.instance.settings import Settings, SettingsKeywords
-    from pytest_flux.plugin.instances.sharing.held import Held
     from pytest_flux.plugin.instances.sharing.pool import Maker, Pool
+    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
 
 __tracebackhide__ = is_plain
 

@@ -16,7 +16,7 @@ from pytest_flux.plugin.session.state import state_of
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.lifecycle import Lifecycle
-    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
     from pytest_flux.plugin.instances.sharing.roles import Role
     from pytest_flux.plugin.verdict.phase import Phase
 

@@ -26,7 +26,7 @@ from pytest_flux.system.unpatched import os, tempfile, time
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
 
 # The timeouts of single requests. A dump may take any time, as long as rank 0 keeps answering.
 _FIRST_TIMEOUT, _TIMEOUT = 5.0, 20.0

@@ -23,7 +23,7 @@ from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin.instances import users
-from pytest_flux.plugin.instances.sharing.held import Held
+from pytest_flux.plugin.instances.sharing.pooled_instance import Held
 from pytest_flux.plugin.session import current, pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.timeout_pause import paused_timeout

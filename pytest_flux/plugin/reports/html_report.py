@@ -39,7 +39,7 @@ from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.log import LAUNCHER, by_writer
 from pytest_flux.instance.settings import describe
 from pytest_flux.plugin.instances import run, users
-from pytest_flux.plugin.instances.sharing.held import Held
+from pytest_flux.plugin.instances.sharing.pooled_instance import Held
 from pytest_flux.plugin.reports import summary
 from pytest_flux.plugin.reports.failure_report import facts
 from pytest_flux.plugin.session import pytest_private

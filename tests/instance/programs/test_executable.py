@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from pytest_flux.environment.login_shell import kept_directories
-from pytest_flux.environment.stand_in_path import add_to_path, remove_from_path
+from pytest_flux.environment.stand_ins.search_path import add_to_path, remove_from_path
 from pytest_flux.instance.programs.executable import check_name, write_executable
 from pytest_flux.instance.programs.server import Server
 from pytest_flux.system.directories import make_socket_directory

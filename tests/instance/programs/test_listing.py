@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
-from pytest_flux.environment import stand_in_list
+from pytest_flux.environment.stand_ins import shell_list
 from pytest_flux.instance.programs import moment
 from pytest_flux.protocol.errors import FluxError
 from tests.parity.instances import eventually
@@ -40,7 +40,7 @@ def call(env, command):
 
 def test_an_old_environment_gets_the_newest_stand_in(flux):
     old = flux.env
-    assert not os.path.exists(old[stand_in_list.VARIABLE])
+    assert not os.path.exists(old[shell_list.VARIABLE])
     flux.program("solver", stdout="replaced")
     flux.program("solver", stdout="fake")
     flux.program("mesher", stdout="mesh")
@@ -52,7 +52,7 @@ def test_an_old_environment_gets_the_newest_stand_in(flux):
 
 
 def test_the_rundir_does_not_reveal_the_list_that_saved_jobs_name(flux):
-    assert flux.env[stand_in_list.VARIABLE] != stand_in_list.path_in(flux.lifecycle.rundir)
+    assert flux.env[shell_list.VARIABLE] != shell_list.path_in(flux.lifecycle.rundir)
 
 
 @pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")

@@ -17,7 +17,7 @@ OTHER_PROCESSES = (
     "embedded/broker/",
     "embedded/commands/",
     "embedded/libexec/",
-    "environment/stand_in.py",
+    "environment/stand_ins/stand_in.py",
 )
 
 PATCHES = {

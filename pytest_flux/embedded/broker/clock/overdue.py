@@ -22,7 +22,7 @@ from pytest_flux.clock.inspection.thread_states import NETWORK, POLLING, TIMED, 
 from pytest_flux.embedded.broker.clock.outliving import job_path_of
 from pytest_flux.environment.child_environment import is_in_any_installation
 from pytest_flux.environment.clock_socket import SLEEP_DIRECTORY
-from pytest_flux.environment.stand_in import LINK_SUFFIX
+from pytest_flux.environment.stand_ins.stand_in import LINK_SUFFIX
 from pytest_flux.protocol.fluid import f58plain
 from pytest_flux.system.process_table import (
     ancestors_of,

@@ -21,9 +21,9 @@ from pytest_flux.embedded.broker.exec.job_path import prefer_stand_ins
 from pytest_flux.embedded.broker.exec.options import shell_options
 from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.task_command import program_of, with_path_stand_in
-from pytest_flux.environment.stand_in import RANKS_SUFFIX
-from pytest_flux.environment.stand_in_links import find_executable
-from pytest_flux.environment.stand_in_list import add_late_stand_ins
+from pytest_flux.environment.stand_ins.links import find_executable
+from pytest_flux.environment.stand_ins.shell_list import add_late_stand_ins
+from pytest_flux.environment.stand_ins.stand_in import RANKS_SUFFIX
 from pytest_flux.protocol.json_value import value_at
 
 _TAG_OF_TASK_OR_NODE = r"\{\{(task|node\.|tmpdir)"

@@ -8,7 +8,7 @@ from functools import lru_cache
 from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.environment import child_environment, login_node, scratch
 from pytest_flux.environment.login_shell import keep_directories, keep_our_commands, kept_directories
-from pytest_flux.environment.stand_in import LINK_SUFFIX
+from pytest_flux.environment.stand_ins.stand_in import LINK_SUFFIX
 from pytest_flux.protocol import job_spool
 
 _PACKAGED = frozenset(("/bin", "/usr/bin"))

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from itertools import dropwhile
 
 from pytest_flux.environment.login_shell import kept_directories
-from pytest_flux.environment.stand_in import BY_PATH_SUFFIX, REPLACES_SUFFIX
+from pytest_flux.environment.stand_ins.stand_in import BY_PATH_SUFFIX, REPLACES_SUFFIX
 from pytest_flux.sandbox.inside import find_original
 
 _SHELLS = ("sh", "bash", "dash")

@@ -48,7 +48,7 @@ from pytest_flux.environment.fake_node import CONDENSED_HOSTS, node_environ
 from pytest_flux.environment.launcher_variables import remove_flagged
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.environment.login_shell import lmod_hook
-from pytest_flux.environment.stand_in_list import add_late_stand_ins
+from pytest_flux.environment.stand_ins.shell_list import add_late_stand_ins
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58_for, f58plain, parse_fluid

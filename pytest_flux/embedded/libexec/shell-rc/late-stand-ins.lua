@@ -1,4 +1,4 @@
--- For flux-core's job shell: the rule of environment/stand_in_list.py, which describes the list of stand-ins.
+-- For flux-core's job shell: the rule of environment/stand_ins/shell_list.py, which describes the list of stand-ins.
 -- shell.getenv() reads the environment of the job, and os.getenv() that of the shell, which comes from the broker.
 local function read(path)
     local file = io.open(path)

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.instance.settings import Settings
-    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
 
 _ALONE = ("uri", "attach", "shared", "keep_alive")
 """Options with which a test would not have an instance of its own."""

@@ -23,7 +23,7 @@ from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
     from pytest_flux.plugin.verdict.phase import Phase
 
 HINT = "real brokers do not record failed `flux` commands and requests; --flux-broker=embedded would list them here"

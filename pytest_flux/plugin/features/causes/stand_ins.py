@@ -17,8 +17,8 @@ from string import Template
 from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.exec.task_command import program_of
-from pytest_flux.environment import stand_in_list
-from pytest_flux.environment.stand_in_links import find_executable, starts_stand_in
+from pytest_flux.environment.stand_ins import shell_list
+from pytest_flux.environment.stand_ins.links import find_executable, starts_stand_in
 from pytest_flux.findings import Finding
 from pytest_flux.instance.history.endings import has_lost_node
 from pytest_flux.instance.history.missing_programs import only_tasks
@@ -160,8 +160,8 @@ def _is_meant_for(instance: FluxInstance, program: Program, job: Job) -> bool:
     if not program._owners:
         return True
     environ = lineage(job)[0].env
-    is_of_process = environ.get(stand_in_list.VARIABLE) == program._listing.path(instance.lifecycle.run)
-    return is_of_process and environ.get(stand_in_list.OWNER) in program._owners
+    is_of_process = environ.get(shell_list.VARIABLE) == program._listing.path(instance.lifecycle.run)
+    return is_of_process and environ.get(shell_list.OWNER) in program._owners
 
 
 def _examine(

@@ -28,7 +28,7 @@ from pytest_flux.system.unpatched import os, shutil
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
 
 __tracebackhide__ = True
 _PLUGIN = "flux-test-environ"

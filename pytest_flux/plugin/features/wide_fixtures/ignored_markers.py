@@ -17,7 +17,7 @@ from pytest_flux.plugin.settings.resolve_settings import FRESH
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
     from pytest_flux.plugin.verdict.phase import Phase
 
 _REMEDY = "get the instance from a pytest_flux.flux_instance(scope=...) fixture, which follows markers"

@@ -17,7 +17,7 @@ from pytest_flux.plugin.instances import run
 
 if TYPE_CHECKING:
     from pytest_flux.instance.lifecycle import Lifecycle
-    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
 
 _REMEDY = "to check its jobs, let the fixture return the instance's `jobs` or `wait_all()`"
 

@@ -22,7 +22,7 @@ from pytest_flux.system.unpatched import os
 if TYPE_CHECKING:
     from pytest_flux.instance.fault_injection.plan import Plan
     from pytest_flux.instance.lifecycle import Lifecycle
-    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
     from pytest_flux.plugin.instances.sharing.state import State
 
 _TIMEOUT = 10.0

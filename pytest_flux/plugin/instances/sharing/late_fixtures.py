@@ -19,7 +19,7 @@ from pytest_flux.plugin.session.state import state_of
 if TYPE_CHECKING:
     import pytest
 
-    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
     from pytest_flux.plugin.instances.sharing.state import State
 
 _TIMEOUT = 10.0
@@ -37,7 +37,7 @@ def is_late(config: pytest.Config) -> bool:
 
 
 def depends_on(request: pytest.FixtureRequest, held: Held) -> bool:
-    """Whether a fixture has requested an instance. ``places.py`` turns ``getfixturevalue()`` into an argument."""
+    """Whether a fixture has requested an instance. ``wide_fixture.py`` turns ``getfixturevalue()`` into an argument."""
     state = state_of(request.config)
     assert state.item is not None
     arguments = pytest_private.arguments_of(state.definitions[request])

@@ -8,7 +8,7 @@ from weakref import WeakSet
 
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.environment.ownership.rule import STARTED_BY
-from pytest_flux.environment.stand_in_list import OWNER
+from pytest_flux.environment.stand_ins.shell_list import OWNER
 from pytest_flux.instance.started_by import Mark
 from pytest_flux.plugin.session.current import current_request
 from pytest_flux.plugin.settings import options
@@ -26,7 +26,7 @@ class Marks:
     An instance with ``restore=False`` has a mark of its own, which everything gets that is started through it.
 
     Instances that others use too get no marks, because their programs are not ours to end. There, an *owner* only
-    keeps the stand-ins of one test away from the jobs of the others (``environment/stand_in_list.py``).
+    keeps the stand-ins of one test away from the jobs of the others (``environment/stand_ins/shell_list.py``).
     """
 
     def __init__(self, config: pytest.Config) -> None:

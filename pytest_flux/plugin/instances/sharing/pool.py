@@ -49,13 +49,13 @@ from pytest_flux.plugin.instances import rundirs
 from pytest_flux.plugin.instances.broker_choice import with_broker_path
 from pytest_flux.plugin.instances.sharing.baseline import Baseline
 from pytest_flux.plugin.instances.sharing.command import command_of, remove_command
-from pytest_flux.plugin.instances.sharing.held import Held, Shape
 from pytest_flux.plugin.instances.sharing.idleness import is_idle
 from pytest_flux.plugin.instances.sharing.late_fixtures import Snapshot, depends_on, is_late
 from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle, SharedLifecycle
 from pytest_flux.plugin.instances.sharing.marks import Marks
-from pytest_flux.plugin.instances.sharing.places import Places
+from pytest_flux.plugin.instances.sharing.pooled_instance import Held, Shape
 from pytest_flux.plugin.instances.sharing.roles import Role, Roles
+from pytest_flux.plugin.instances.sharing.wide_fixture import Places
 from pytest_flux.plugin.session.current import (
     add_finalizer,
     current_item,

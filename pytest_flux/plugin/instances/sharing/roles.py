@@ -22,7 +22,7 @@ from pytest_flux.plugin.session.state import state_of
 if TYPE_CHECKING:
     import pytest
 
-    from pytest_flux.plugin.instances.sharing.held import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
 
     _Definition = pytest.FixtureDef[object]
 

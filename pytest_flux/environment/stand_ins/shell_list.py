@@ -19,8 +19,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from pytest_flux.environment import scratch
 from pytest_flux.environment.child_environment import NODE_COMMANDS
 from pytest_flux.environment.login_shell import keep_directories, kept_directories
-from pytest_flux.environment.stand_in import BY_PATH_SUFFIX, REPLACES_SUFFIX
-from pytest_flux.environment.stand_in_path import add_to_path
+from pytest_flux.environment.stand_ins.search_path import add_to_path
+from pytest_flux.environment.stand_ins.stand_in import BY_PATH_SUFFIX, REPLACES_SUFFIX
 from pytest_flux.system.unpatched import open, os
 
 VARIABLE = "PYTEST_FLUX_STAND_INS"

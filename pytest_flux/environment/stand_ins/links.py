@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pytest_flux.environment.stand_in import BY_PATH_SUFFIX, LINK_SUFFIX
+from pytest_flux.environment.stand_ins.stand_in import BY_PATH_SUFFIX, LINK_SUFFIX
 from pytest_flux.system.unpatched import os
 
 _MAX_LINKS = 40
