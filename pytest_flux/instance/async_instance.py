@@ -136,7 +136,7 @@ class AsyncJob(Hinting):
         def call(flux: FluxInstance) -> _T:
             if not self._is_user_known:
                 # A guest must not reach another user's job with the rights of the owner.
-                if (job := flux.job(self.id))._home is None:
+                if (job := flux.job(self.id))._lifecycle is None:
                     self._job = job
                 self._is_user_known = True
             return function(self._job)

@@ -50,7 +50,7 @@ class _Block:
         self.original = {name: before.get(name) for name, _ in before.items() ^ inside.items()}
         self.assigned = {name: inside.get(name) for name in self.original}
         self._lifecycles = set() if lifecycle is None else {lifecycle}
-        self._programs = {program for each in self._lifecycles for program in each.use.programs}
+        self._programs = {program for each in self._lifecycles for program in each.added.programs}
 
     def must_not_see(self, uri: str | None) -> bool:
         """Whether this FLUX_URI would give the code of an abandoned block more than it had."""
@@ -73,7 +73,7 @@ class _Block:
             program.remove_from(os.environ)
         for lifecycle in self._lifecycles:
             lifecycle.update_command()
-            for program in lifecycle.use.programs:
+            for program in lifecycle.added.programs:
                 program.add_to(os.environ)
 
 

@@ -184,7 +184,7 @@ class FluxInstance(Hinting):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if (faults := self.lifecycle.use.faults) is not None:
+        if (faults := self.lifecycle.added.faults) is not None:
             faults._end_with_run()
         self._check_and_stop(sys._getframe(1).f_code if error is None else None)
 
@@ -223,10 +223,10 @@ class FluxInstance(Hinting):
         """``caller`` is None if an exception is being handled, which an error of a fault must not replace."""
         was_running = self.lifecycle.is_running
         try:
-            if caller is not None and self.lifecycle.use.faults is not None:
-                self.lifecycle.use.faults.check(caught_in=caller)
+            if caller is not None and self.lifecycle.added.faults is not None:
+                self.lifecycle.added.faults.check(caught_in=caller)
         finally:
-            programs = list(self.lifecycle.use.programs)
+            programs = list(self.lifecycle.added.programs)
             try:
                 if was_running:
                     self.lifecycle.host.before_stop(self.lifecycle, is_kill=False)
@@ -419,7 +419,7 @@ class FluxInstance(Hinting):
         from pytest_flux.instance.programs.program import Program
 
         before, program = dict(os.environ), Program(self, name, function, how)
-        _host.current().environ_changed(before, lambda: program not in self.lifecycle.use.programs)
+        _host.current().environ_changed(before, lambda: program not in self.lifecycle.added.programs)
         return program
 
     @overload
@@ -584,11 +584,11 @@ class FluxInstance(Hinting):
     @property
     def faults(self) -> Faults:
         """The fault injector, as in ``flux_instance.faults.add(drain(rank=2, at="3m"))``."""
-        if self.lifecycle.use.faults is None:
+        if self.lifecycle.added.faults is None:
             from pytest_flux.instance.fault_injection.injector import Faults
 
-            self.lifecycle.use.faults = Faults(self.owner)
-        return self.lifecycle.use.faults
+            self.lifecycle.added.faults = Faults(self.owner)
+        return self.lifecycle.added.faults
 
     @property
     def kvs(self) -> Kvs:
@@ -691,7 +691,7 @@ class FluxInstance(Hinting):
                 assert isinstance(jobid._enclosing, Job)
                 enclosing = self.job(jobid._enclosing)
                 return jobid if enclosing is jobid._enclosing else enclosing._inner(jobid.id)
-            if jobid._home in (None, self.lifecycle):
+            if jobid._lifecycle in (None, self.lifecycle):
                 return jobid
         if not self._is_owner and self.uri != self.lifecycle.run.owner_uri and self._is_of_other_user(job_id(jobid)):
             job = Job(job_id(jobid), lambda: self.client, self.settings.timeout)
@@ -714,7 +714,7 @@ class FluxInstance(Hinting):
         """A job that is controlled with the owner's rights, which for the user's own jobs are the user's."""
         history = self.lifecycle.history
         job = Job(jobid, history.connect, self.settings.timeout, history)
-        job._home, job._epoch = self.lifecycle, self.lifecycle.epoch.of(jobid)
+        job._lifecycle, job._epoch = self.lifecycle, self.lifecycle.epoch.of(jobid)
         job._stall_watch = self._stall_watch
         return job
 
@@ -770,7 +770,7 @@ class FluxInstance(Hinting):
             else:
                 wait()
         except (ConnectionError, JobTimeout) as error:
-            if history := self.lifecycle.use.fault_history:
+            if history := self.lifecycle.added.fault_history:
                 note = f"the last fault: {history[-1][1]}"
                 if isinstance(error, JobTimeout):
                     raise JobTimeout(f"{error}\n{note}") from None

@@ -82,7 +82,7 @@ OTHER_NAMES = {
 """Names that other libraries use for the attributes of a job."""
 
 
-class Home(Protocol):
+class JobLifecycle(Protocol):
     """The Lifecycle of a job's instance. Its attributes are replaced over time."""
 
     @property
@@ -104,7 +104,7 @@ class Job(JobDetails):
     _stall_watch: Callable[[], StallWatch | None] | None = None
     _polled: tuple[object, JobResult | None] = None, None
     # If the job belongs to the outermost instance: that instance, and the epoch that has given out the id.
-    _home: Home | None = None
+    _lifecycle: JobLifecycle | None = None
     _epoch: Epoch | None = None
 
     def __init__(
@@ -117,11 +117,11 @@ class Job(JobDetails):
 
     @property
     def _source(self) -> JobSource:
-        if self._home is None:
+        if self._lifecycle is None:
             return self._first_source
-        if self._home.epoch.of(self.id) is self._epoch:
-            return self._home.history
-        return LostJobs(self._first_source, has_statedir=self._home.run.statedir is not None)
+        if self._lifecycle.epoch.of(self.id) is self._epoch:
+            return self._lifecycle.history
+        return LostJobs(self._first_source, has_statedir=self._lifecycle.run.statedir is not None)
 
     @property
     def _issuer(self) -> object:
@@ -192,7 +192,7 @@ class Job(JobDetails):
 
     def _sibling(self, jobid: int) -> Self:
         job = type(self)(jobid, self._connect, self._timeout, self._first_source)
-        job._enclosing, job._home = self._enclosing, self._home
+        job._enclosing, job._lifecycle = self._enclosing, self._lifecycle
         job._epoch = self._epoch and self._epoch.of(jobid)
         return job
 

@@ -7,7 +7,7 @@ A test can span several runs of the brokers, and a run several tests. So each li
 is replaced instead of reset:
 
 * ``run``: the processes, files and connections, from a start to the next stop.
-* ``use``: the stand-ins and faults. A stop only pauses those of a fixture's instance.
+* ``added``: the stand-ins and faults. A stop only pauses those of a fixture's instance.
 * ``history``: the jobs and rejections of one test in one run.
 * ``epoch``: the identity of jobs, which lasts as long as the saved state has them.
 """
@@ -38,7 +38,7 @@ from pytest_flux.instance.old_releases import report_unsupported
 from pytest_flux.instance.preparation import Preparation, prepare
 from pytest_flux.instance.recovery import recovery_advice
 from pytest_flux.instance.settings import Settings
-from pytest_flux.instance.stand_ins_and_faults import Use
+from pytest_flux.instance.stand_ins_and_faults import StandInsAndFaults
 from pytest_flux.launcher.saved_state import is_restart
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.fluid import write_ascii
@@ -94,7 +94,7 @@ class Lifecycle:
         self.environ_left_at = 0.0
 
         self.run = self._make_run(output or InstanceLog())
-        self.use = Use()
+        self.added = StandInsAndFaults()
         self._highest_saved: float = 0
         self.history = self._make_history()
         self.epoch = Epoch()
@@ -114,7 +114,7 @@ class Lifecycle:
         return BrokerRun(lambda: self.settings, output)
 
     def _make_history(self) -> History:
-        history = History(lambda: self.client, lambda: [program.name for program in self.use.programs])
+        history = History(lambda: self.client, lambda: [program.name for program in self.added.programs])
         history.find_sandbox = lambda: self.run.sandbox
         history.highest_saved = self._highest_saved
         history.late_stand_ins = self._late_stand_ins
@@ -125,7 +125,7 @@ class Lifecycle:
     def _late_stand_ins(self, jobid: int) -> list[str]:
         """The names and paths that had no stand-in yet when a job was submitted."""
         return [
-            name for name, program in self.use.oldest_programs().items() if jobid in program._created.earlier_jobs
+            name for name, program in self.added.oldest_programs().items() if jobid in program._created.earlier_jobs
         ]
 
     # -- starting
@@ -169,10 +169,10 @@ class Lifecycle:
         if self.pid is None:
             self.begin()
         try:
-            self.run.wait_running(keep=self.keep, on_boot=self.use.resume_programs)
+            self.run.wait_running(keep=self.keep, on_boot=self.added.resume_programs)
             if not self.run.has_started:
                 if self._is_restart:
-                    restart.settle(self.run, keeps_faults=self.use.faults is not None)
+                    restart.settle(self.run, keeps_faults=self.added.faults is not None)
                 self._begin_epoch()
         except LaunchError as error:
             self._disconnect()
@@ -194,7 +194,7 @@ class Lifecycle:
         self._highest_saved = highest if math.isfinite(highest) else 0
         if self._has_run:
             self.epoch = Epoch(highest, self.epoch)
-            self.use.note_restart(highest)
+            self.added.note_restart(highest)
         self._has_run = True
 
     def _has_saved_state(self) -> bool:
@@ -212,7 +212,7 @@ class Lifecycle:
             return
         self.run.has_started = True
         self.record_jobs(skip_existing=highest_jobid is None)
-        self.use.resume_faults(highest_jobid)
+        self.added.resume_faults(highest_jobid)
 
     def record_jobs(self, *, skip_existing: bool = False) -> None:
         """Start a new history of jobs. It keeps the records of the jobs of wide fixtures."""
@@ -289,7 +289,7 @@ class Lifecycle:
     def renew(self) -> None:
         """Kill the instance, and prepare to start one that replaces it."""
         self.end_faults()
-        self.use.retire_faults()
+        self.added.retire_faults()
         self.kill()
         self.keep = self._keeps_errors
 
@@ -304,23 +304,23 @@ class Lifecycle:
         """End the stand-ins and faults, because the instance's fixture gives it up."""
         self.host.before_disconnect(self)
         self.end_faults()
-        use, self.use = self.use, Use()
-        use.end()
+        added, self.added = self.added, StandInsAndFaults()
+        added.end()
 
     def end_faults(self, *, of_fixtures: bool = True) -> None:
         """End the faults and conditions of an instance that will not be restored. Their effects end with it."""
-        self.use.retire_faults()
+        self.added.retire_faults()
 
     def forget_faults(self, *, repair: bool = False) -> None:
         """Cause no more faults. With ``repair``, also end those that still have an effect, for the next test."""
         self.run.is_reused |= repair
-        self.use.forget_faults(repair=repair)
+        self.added.forget_faults(repair=repair)
 
     def _disconnect(self) -> None:
         """Let go of everything that needs the brokers."""
         if self.is_of_fixture:
             self.host.before_disconnect(self)
-            self.use.pause()
+            self.added.pause()
         else:
             self.end_use()
         self.release_command()
@@ -485,10 +485,10 @@ class Lifecycle:
 
             complete_for_real_brokers(result, self.run.variables())
         self.history.add_to(result)
-        self.use.listing.add_to(result, self.run)
+        self.added.listing.add_to(result, self.run)
         if owners := self.present_owners():
             result[shell_list.OWNER] = owners[0]
-        for program in self.use.programs:
+        for program in self.added.programs:
             program.add_to(result)
         return result
 

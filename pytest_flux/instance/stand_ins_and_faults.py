@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.programs.program import Program
 
 
-class Use:
+class StandInsAndFaults:
     """The stand-ins, oldest first, and the fault injector, which is created on first use."""
 
     def __init__(self) -> None:

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.instance.settings import Settings
     from pytest_flux.plugin.instances.sharing.pool import Maker
-    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
     from pytest_flux.plugin.verdict.evidence import Evidence
     from pytest_flux.plugin.verdict.phase import Phase
 
@@ -112,7 +112,7 @@ def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> No
 
 
 @pytest.hookspec(firstresult=True)
-def pytest_flux_holding(config: pytest.Config, held: Held) -> AbstractContextManager[object] | None:
+def pytest_flux_holding(config: pytest.Config, pooled: PooledInstance) -> AbstractContextManager[object] | None:
     """Return a context manager that surrounds the time for which a fixture holds an instance."""
 
 
@@ -120,7 +120,7 @@ def pytest_flux_requested_again() -> None:
     """A wide fixture that holds an instance is requested again. That may change the roles of the test's instances."""
 
 
-def pytest_flux_provided(held: Held) -> None:
+def pytest_flux_provided(pooled: PooledInstance) -> None:
     """A fixture has a new or reused instance ready for the current test."""
 
 
@@ -141,15 +141,15 @@ def pytest_flux_before_kill(item: pytest.Item, instance: FluxInstance) -> None:
     """``kill()`` is about to end a running instance, in any thread. Send no request: that would delay the crash."""
 
 
-def pytest_flux_before_release(item: pytest.Item, held: Held, failed: bool) -> None:
+def pytest_flux_before_release(item: pytest.Item, pooled: PooledInstance, failed: bool) -> None:
     """A teardown, which may already have ``failed``, is about to give up an instance."""
 
 
-def pytest_flux_before_restore(held: Held) -> None:
+def pytest_flux_before_restore(pooled: PooledInstance) -> None:
     """A reused instance is about to be restored, which purges its jobs."""
 
 
-def pytest_flux_before_stop(config: pytest.Config, held: Held) -> None:
+def pytest_flux_before_stop(config: pytest.Config, pooled: PooledInstance) -> None:
     """An instance is about to be stopped, replaced, or returned to its owner."""
 
 

@@ -57,7 +57,7 @@ class SessionHost(_host.Host):
 
         modes = {lifecycle.settings.pedantic for lifecycle in standalone.list_running()}
         if (item := state_of(self._config).item) is not None:
-            modes.update(held.instance.lifecycle.settings.pedantic for held in users.held_by(item))
+            modes.update(pooled.instance.lifecycle.settings.pedantic for pooled in users.held_by(item))
         return modes == {True} or pedantic.is_enabled()
 
     def adjust_settings(self, settings: Settings) -> Settings:

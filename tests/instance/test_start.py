@@ -258,7 +258,7 @@ def test_interrupted_start_for_later_runs_leaves_nothing(tmp_path: Path, place: 
 import sys
 from pytest_flux.instance.ownership import identify
 from pytest_flux.instance.settings import Settings
-from pytest_flux.plugin.instances.sharing.registry import Store
+from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry
 
 fronts = []
 
@@ -269,7 +269,7 @@ def interrupt(frame, event, value):
         sys.setprofile(None)
         raise KeyboardInterrupt
 
-store = Store({str(tmp_path / "store")!r})
+store = InstanceRegistry({str(tmp_path / "store")!r})
 sys.setprofile(interrupt)
 try:
     store.lease(Settings(broker="embedded"), -1, alone=True)

@@ -19,7 +19,7 @@ from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.rundir import prepare_rundir
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.plugin.features.sweep import sweep
-from pytest_flux.plugin.instances.sharing.registry import Store
+from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry
 from pytest_flux.system.directories import check_private, remove_tree
 
 pytestmark = [pytest.mark.forks, pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as a second user")]
@@ -129,7 +129,7 @@ def test_store_of_others_is_not_believed(shared: Path, process: subprocess.Popen
     with pytest.raises(pytest.UsageError, match=rf"{store}: not ours, owned by nobody \(uid \d+\)"):
         list(sweep())
     with pytest.raises(InstanceError, match=f"{store}: not ours"):
-        Store(str(store)).lease(LAUNCH, -1)
+        InstanceRegistry(str(store)).lease(LAUNCH, -1)
     assert sorted(path.name for path in store.iterdir()) == ["0123456789abcdef.json"]
 
 
@@ -141,7 +141,7 @@ def test_link_in_place_of_the_store_is_not_followed(shared: Path, process: subpr
     with pytest.raises(pytest.UsageError, match="not a directory, but a link, owned by nobody"):
         list(sweep())
     with pytest.raises((InstanceError, OSError)):
-        Store(str(store)).lease(LAUNCH, -1)
+        InstanceRegistry(str(store)).lease(LAUNCH, -1)
     assert [path.name for path in ours.iterdir()] == ["a.json"]
 
 

@@ -21,10 +21,10 @@ _LISTED_PREFIX = "program-"
 """Job shells look for directories with this prefix among the instance's scratch files, newest first."""
 
 
-class Place(NamedTuple):
+class StandInDirectory(NamedTuple):
     """A new directory, the path for a socket, and whether both outlive a stop of the instance."""
 
-    directory: str
+    path: str
     address: str
     is_lasting: bool
 
@@ -37,41 +37,41 @@ def is_usable(parent: str, run: BrokerRun) -> bool:
     return not forbids_programs(parent) or forbids_programs(run.rundir)
 
 
-def make_lasting_place(parent: str) -> Place:
-    """Create a place in ``parent``, which has room for socket names of ten characters."""
+def make_lasting_directory(parent: str) -> StandInDirectory:
+    """Create a directory in ``parent``, which has room for socket names of ten characters."""
     directory = tempfile.mkdtemp(prefix=_listed_name(), dir=parent)
-    return Place(directory, f"{parent}/p{directory[-8:]}", is_lasting=True)
+    return StandInDirectory(directory, f"{parent}/p{directory[-8:]}", is_lasting=True)
 
 
-def make_place_in(run: BrokerRun, *, is_exclusive: bool) -> Place:
-    """Create a place among the files of a run, or beside an instance that was not started for tests."""
+def make_directory_in(run: BrokerRun, *, is_exclusive: bool) -> StandInDirectory:
+    """Create a directory among the files of a run, or beside an instance that was not started for tests."""
     if run.engine() is None:
         directory = make_socket_directory()
-        return Place(directory, f"{directory}/socket", is_lasting=True)
+        return StandInDirectory(directory, f"{directory}/socket", is_lasting=True)
     # In a shared instance, a job may be another test's, so job shells must not find the directory by themselves.
     prefix = _listed_name() if is_exclusive else "shared-"
     if os.pathsep in run.rundir:
         # PATH cannot name a directory in this rundir.
         directory = tempfile.mkdtemp(prefix=prefix, dir="/tmp")
         scratch.record(run.rundir, directory)
-        return Place(directory, f"{directory}/socket", is_lasting=True)
+        return StandInDirectory(directory, f"{directory}/socket", is_lasting=True)
     # The rundir has room for socket names of ten characters.
     directory = tempfile.mkdtemp(prefix=prefix, dir=scratch.directory_of(run.rundir))
     address = f"{run.rundir}/p{directory[-8:]}"
     scratch.record(run.rundir, address)
     # If another process has started the brokers, a stop only disconnects from them.
-    return Place(directory, address, is_lasting=run.pid is None)
+    return StandInDirectory(directory, address, is_lasting=run.pid is None)
 
 
 def _listed_name() -> str:
     return f"{_LISTED_PREFIX}{time.monotonic_ns():016x}-"
 
 
-def link_into(run: BrokerRun, place: Place) -> str | None:
-    """Let the job shells of our own brokers find a lasting place. Return the new link, if one is needed."""
-    if run.pid is None or not place.is_lasting:
+def link_into(run: BrokerRun, directory: StandInDirectory) -> str | None:
+    """Let the job shells of our own brokers find a lasting directory. Return the new link, if one is needed."""
+    if run.pid is None or not directory.is_lasting:
         return None
     # The link to a long rundir may be gone by the time that we clean up.
-    link = f"{os.path.realpath(scratch.directory_of(run.rundir))}/{os.path.basename(place.directory)}"
-    os.symlink(place.directory, link)
+    link = f"{os.path.realpath(scratch.directory_of(run.rundir))}/{os.path.basename(directory.path)}"
+    os.symlink(directory.path, link)
     return link

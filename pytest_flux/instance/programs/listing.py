@@ -24,7 +24,7 @@ _SUFFIX_FOR_OWN = f"-{os.urandom(8).hex()}"
 
 
 class Listing:
-    """The list of the stand-ins of one ``Use``. Without stand-ins, there is no file."""
+    """The list of the stand-ins of one ``StandInsAndFaults``. Without stand-ins, there is no file."""
 
     def __init__(self) -> None:
         # Other workers and other users of an instance have their own lists.

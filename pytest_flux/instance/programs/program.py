@@ -1,11 +1,11 @@
 """A stand-in for an executable.
 
 The executable is a small script in a directory at the front of PATH. Jobs inherit PATH from their submitter, so the
-script is found in jobs, batch scripts and nested instances alike. It runs ``environment/stand_ins/stand_in.py``, a real
-process that Flux can signal and time out. That process asks the test what to do, so that the answer can come from a
-closure.
+script is found in jobs, batch scripts and nested instances alike. It runs ``environment/stand_ins/stand_in.py``, a
+real process that Flux can signal and time out. That process asks the test what to do, so that the answer can come
+from a closure.
 
-Job shells add the directory to environments that are older than the stand-in (``environment/stand_ins/shell_list.py``).
+Job shells add the directory to environments that predate the stand-in (``environment/stand_ins/shell_list.py``).
 
 A stand-in for a path is started by the job shell instead (``embedded/broker/exec/task_command.py``).
 """
@@ -23,7 +23,13 @@ from pytest_flux.environment import clock_socket
 from pytest_flux.environment.stand_ins import shell_list, stand_in
 from pytest_flux.environment.stand_ins.search_path import add_to_path, remove_from_path
 from pytest_flux.instance.programs.call import Call
-from pytest_flux.instance.programs.directory import Place, is_usable, link_into, make_lasting_place, make_place_in
+from pytest_flux.instance.programs.directory import (
+    StandInDirectory,
+    is_usable,
+    link_into,
+    make_directory_in,
+    make_lasting_directory,
+)
 from pytest_flux.instance.programs.executable import check_name, file_name, replace_function, write_executable
 from pytest_flux.instance.programs.launches import Launch, Launches
 from pytest_flux.instance.programs.missing_path import find_missing_path
@@ -55,7 +61,7 @@ if TYPE_CHECKING:
 __all__ = ["Call", "Program"]
 
 
-class _Use(Protocol):
+class _StandInsAndFaults(Protocol):
     programs: list[Program]
     listing: Listing
 
@@ -67,7 +73,7 @@ class _Lifecycle(Protocol):
     history: History
 
     @property
-    def use(self) -> _Use: ...
+    def added(self) -> _StandInsAndFaults: ...
 
     @property
     def fixture_host(self) -> Host: ...
@@ -148,7 +154,7 @@ class Program(Hinting):
         self._link: str | None = None
         self._is_offered = False
         self._originals: Originals | None = None
-        self._listing = lifecycle.use.listing
+        self._listing = lifecycle.added.listing
         # If others use the instance too, the jobs and daemons of earlier tests may still be running.
         self._owners = lifecycle.present_owners()
         has_clock = lifecycle.settings.clock is not None
@@ -159,7 +165,7 @@ class Program(Hinting):
         except BaseException:
             self.close()
             raise
-        lifecycle.use.programs.append(self)
+        lifecycle.added.programs.append(self)
         lifecycle.fixture_host.add_finalizer(self._finish)
 
     def _install(self) -> None:
@@ -169,18 +175,18 @@ class Program(Hinting):
             # Its file system may be full, or unable to hold sockets.
             with suppress(OSError):
                 if is_usable(parent, run):
-                    self._install_at(make_lasting_place(parent))
+                    self._install_at(make_lasting_directory(parent))
                     return
-        self._install_at(make_place_in(run, is_exclusive=lifecycle.can_be_restored))
+        self._install_at(make_directory_in(run, is_exclusive=lifecycle.can_be_restored))
 
-    def _install_at(self, place: Place) -> None:
-        self._place = place
+    def _install_at(self, directory: StandInDirectory) -> None:
+        self._directory = directory
         # The link to a long rundir may be gone by the time that we clean up.
-        self._location = os.path.realpath(place.directory)
-        self.path = os.path.join(place.directory, "bin", file_name(self.name))
+        self._location = os.path.realpath(directory.path)
+        self.path = os.path.join(directory.path, "bin", file_name(self.name))
         try:
             self._write_files()
-            self._server = Server(place.address, self._answer_request, self._lifecycle.findings.add)
+            self._server = Server(directory.address, self._answer_request, self._lifecycle.findings.add)
         except BaseException:
             self._uninstall()
             raise
@@ -191,7 +197,7 @@ class Program(Hinting):
         behaviour = self._behaviour
         write_executable(
             self.path,
-            self._place.address,
+            self._directory.address,
             behaviour.special_ranks,
             self._python,
             signals=behaviour.signals,
@@ -209,7 +215,7 @@ class Program(Hinting):
     def _offer(self) -> None:
         """Make the present run, and the subprocesses of the test, find the program."""
         run = self._lifecycle.run
-        self._link = link_into(run, self._place)
+        self._link = link_into(run, self._directory)
         if (sandbox := run.sandbox) is not None:
             settings = self._lifecycle.settings
             self._originals = Originals(sandbox, settings.sandbox, settings.sandbox_copy)
@@ -255,8 +261,8 @@ class Program(Hinting):
         remove_from_path(environ, os.path.dirname(self.path))
 
     def _finish(self) -> None:
-        if self in self._lifecycle.use.programs:
-            self._lifecycle.use.programs.remove(self)
+        if self in self._lifecycle.added.programs:
+            self._lifecycle.added.programs.remove(self)
             self.close()
         self.check()
 
@@ -272,7 +278,7 @@ class Program(Hinting):
             with suppress(OSError):
                 os.unlink(self._link)
             self._link = None
-        if not self._place.is_lasting:
+        if not self._directory.is_lasting:
             self._uninstall()
         self._abandon_inputs()
 

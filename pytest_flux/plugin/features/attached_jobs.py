@@ -36,7 +36,7 @@ from pytest_flux.system.unpatched import os, time
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.instance.lifecycle import Lifecycle
-    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 
 _NAME = "flux-attached-jobs"
 _TIMEOUT = 10.0
@@ -107,9 +107,9 @@ class AttachedJobs:
         # The wide fixtures that are being set up, the innermost last.
         self._of_fixtures: dict[pytest.FixtureRequest, str] = {}
         # The instances that the test has used; true for those that it has not released.
-        self._used: dict[Held, bool] = {}
+        self._used: dict[PooledInstance, bool] = {}
         # The marks that last as long as an instance with restore=False.
-        self._of_steps: dict[Held, set[str]] = {}
+        self._of_steps: dict[PooledInstance, set[str]] = {}
         # A program may still submit with an expired mark, so these are never forgotten.
         self._expired: set[str] = set()
         self._bindings = Replacements({"flux.job.submit": self._submitter.binding_places}, keeps_patches=True)
@@ -163,29 +163,29 @@ class AttachedJobs:
         if (mark := self._of_fixtures.pop(request, None)) is None:
             return
         self._switch()
-        for held, marks in self._of_steps.items():
-            if held.request is request or depends_on(request, held):
+        for pooled, marks in self._of_steps.items():
+            if pooled.request is request or depends_on(request, pooled):
                 marks.add(mark)
 
-    def pytest_flux_provided(self, held: Held) -> None:
+    def pytest_flux_provided(self, pooled: PooledInstance) -> None:
         """Note that the test uses an instance."""
-        self._used[held] = True
-        if held.keeps_state:
-            self._of_steps.setdefault(held, set()).add(self._of_test)
+        self._used[pooled] = True
+        if pooled.keeps_state:
+            self._of_steps.setdefault(pooled, set()).add(self._of_test)
 
     # -- cancelling
 
     @pytest.hookimpl(trylast=True)
-    def pytest_flux_before_stop(self, held: Held) -> None:
+    def pytest_flux_before_stop(self, pooled: PooledInstance) -> None:
         """Cancel the jobs of an instance with ``restore=False``."""
-        marks = self._of_steps.pop(held, set())
+        marks = self._of_steps.pop(pooled, set())
         # The faults of the instance end now, which would start the jobs that they have held back.
-        has_faults = held.instance.lifecycle.use.faults is not None
-        is_last = [each for each, is_held in self._used.items() if is_held] == [held]
+        has_faults = pooled.instance.lifecycle.added.faults is not None
+        is_last = [each for each, is_held in self._used.items() if is_held] == [pooled]
         if has_faults and is_last and current.is_teardown(self._config):
             marks.add(self._of_test)
-        if held in self._used:
-            self._used[held] = False
+        if pooled in self._used:
+            self._used[pooled] = False
         self._expire(marks)
 
     @pytest.hookimpl(trylast=True)

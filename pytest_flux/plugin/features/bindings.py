@@ -54,7 +54,7 @@ def pytest_flux_needs_replacement(config: pytest.Config) -> bool:
         return bool(has_option)
     from pytest_flux.plugin.settings.resolve_settings import of_item
 
-    tests = {item: wanted.settings for item in current.session.items if (wanted := of_item(item)) is not None}
+    tests = {item: needs.settings for item in current.session.items if (needs := of_item(item)) is not None}
     # Bad days give every test a clock.
     has_days = options.value_of(config, "bad_days")
     simulated = [item for item, settings in tests.items() if has_days or settings.clock or settings.role == "guest"]

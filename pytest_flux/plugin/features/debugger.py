@@ -12,6 +12,6 @@ def pytest_enter_pdb(config: pytest.Config) -> None:
     """Print a command for each instance."""
     pool, terminal = run.pool_if_any(config), config.pluginmanager.get_plugin("terminalreporter")
     if pool is not None and terminal is not None:
-        for held in filter(None, [*pool.held, pool.enclosing]):
-            if held.instance.is_running:
-                terminal.write_line(f"flux: {held.name}: {attach_command(held.instance.uri)}")
+        for pooled in filter(None, [*pool.held, pool.enclosing]):
+            if pooled.instance.is_running:
+                terminal.write_line(f"flux: {pooled.name}: {attach_command(pooled.instance.uri)}")

@@ -26,7 +26,7 @@ from pytest_flux.plugin.settings import options
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 
 _NAME = "flux-job-selection"
 _TIMEOUT = 5.0
@@ -131,10 +131,10 @@ class JobSelection:
         if instance.lifecycle.selection is None:
             self._select(instance)
 
-    def pytest_flux_provided(self, held: Held) -> None:
+    def pytest_flux_provided(self, pooled: PooledInstance) -> None:
         """Start the numbers again, unless the tests build on each other."""
-        if not held.keeps_state:
-            self._select(held.instance)
+        if not pooled.keeps_state:
+            self._select(pooled.instance)
 
     def _select(self, instance: FluxInstance) -> None:
         lifecycle = instance.lifecycle

@@ -77,14 +77,14 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
     if marked is None or not marked.faults:
         return
     instances = users.held_by(item, with_enclosing=False)
-    for held in instances:
-        role, lifecycle = users.role_of(held, item), held.instance.lifecycle
+    for pooled in instances:
+        role, lifecycle = users.role_of(pooled, item), pooled.instance.lifecycle
         # If a secondary instance is attached or shared, it is the primary one too, which must get no fault twice.
         is_optional = role is Role.SECONDARY and lifecycle.can_be_restored and lifecycle.may_respond
         if role is not Role.PRIMARY and not is_optional:
             continue
         # With restore=False, an earlier test may have made the first use, from which times otherwise count.
-        held.instance.faults._add(marked.faults, optional=is_optional, counts_from_now=held.keeps_state)
+        pooled.instance.faults._add(marked.faults, optional=is_optional, counts_from_now=pooled.keeps_state)
     if not instances:
         # The marker of a class or module may be meant for its other tests.
         is_guess = not (marker_order.of_function(item, "flux_faults") or definitions.has_flux_fixture(item))

@@ -18,7 +18,7 @@ from pytest_flux.environment.ownership.process import Process, end_all
 from pytest_flux.instance import run_command
 from pytest_flux.instance.ownership import MARKER, Owner, decode_owner
 from pytest_flux.launcher.rundir import LINK
-from pytest_flux.plugin.instances.sharing.registry import Store, kept_directory
+from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry, kept_directory
 from pytest_flux.system import process_table
 from pytest_flux.system.directories import check_private, remove_tree
 from pytest_flux.system.unpatched import open, os, tempfile
@@ -43,7 +43,7 @@ def sweep(*, kept: bool = False) -> Iterator[str]:
     Raises UsageError if other users may have written the list of instances.
     """
     try:
-        instances = Store(kept_directory()).sweep()
+        instances = InstanceRegistry(kept_directory()).sweep()
     except PermissionError as error:
         raise pytest.UsageError(f"flux: {error.filename}: {error.strerror}") from None
     for directory in sorted({tempfile.gettempdir(), "/tmp"}):

@@ -61,10 +61,10 @@ def _owners(config: pytest.Config) -> Iterator[tuple[Lifecycle, Owners]]:
     """The owners of faults in the instances that are not restored. A restoration ends the faults of all owners."""
     pool = run.pool_if_any(config)
     # stop() only disconnects from an attached instance, so its faults are still in effect.
-    of_pool = [] if pool is None else [held.instance for held in pool.everything()]
+    of_pool = [] if pool is None else [pooled.instance for pooled in pool.everything()]
     for lifecycle in {instance.lifecycle for instance in (*users.running(config), *of_pool)}:
-        if lifecycle.use.owners is not None and (_keeps_faults(lifecycle) or not lifecycle.can_be_restored):
-            yield lifecycle, lifecycle.use.owners
+        if lifecycle.added.owners is not None and (_keeps_faults(lifecycle) or not lifecycle.can_be_restored):
+            yield lifecycle, lifecycle.added.owners
 
 
 def _keeps_faults(lifecycle: Lifecycle) -> bool:
@@ -99,7 +99,7 @@ def _end_fixture(request: pytest.FixtureRequest) -> None:
 def pytest_flux_after_call(item: pytest.Item) -> None:
     """After the test function has passed, raise the error of a fault or condition, unless the test has caught it."""
     for instance in users.instances_of(item, with_stopped=True):
-        faults, owners = instance.lifecycle.use.faults, instance.lifecycle.use.owners
+        faults, owners = instance.lifecycle.added.faults, instance.lifecycle.added.owners
         if faults is not None and owners is not None:
             # A decorator may have caught the error too. unwrap() shows each wrapper to ``stop``.
             wrappers: list[object] = []
@@ -121,17 +121,21 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
 
 def pytest_flux_before_kill(item: pytest.Item, instance: FluxInstance) -> None:
     """Unlike ``stop()``, ``kill()`` checks nothing."""
-    use = instance.lifecycle.use
-    _uses_of(item).failed_stand_ins += [program for program in use.programs if program._errors]
-    if use.owners is not None and current.is_before_verdict(item.config):
-        use.owners.report_kill()
+    added = instance.lifecycle.added
+    _uses_of(item).failed_stand_ins += [program for program in added.programs if program._errors]
+    if added.owners is not None and current.is_before_verdict(item.config):
+        added.owners.report_kill()
 
 
 def pytest_flux_before_orderly_stop(instance: FluxInstance, error: BaseException | None) -> None:
     """The faults of ``start()`` are reported at its stop, before the skip of a test reaches pytest."""
     lifecycle = instance.lifecycle
-    if isinstance(error, pytest.skip.Exception) and not lifecycle.is_of_fixture and lifecycle.use.owners is not None:
-        lifecycle.use.owners.excuse()
+    if (
+        isinstance(error, pytest.skip.Exception)
+        and not lifecycle.is_of_fixture
+        and lifecycle.added.owners is not None
+    ):
+        lifecycle.added.owners.excuse()
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -141,13 +145,13 @@ def pytest_flux_add_facts(phase: Phase) -> None:
     is_last = phase.is_test_call or (phase.when == "setup" and phase.error is not None)
     if not is_last or not (instances := users.instances_of(item, with_stopped=True)):
         return
-    renewed = [held.instance for held in users.held_by(item) if not held.keeps_state]
+    renewed = [pooled.instance for pooled in users.held_by(item) if not pooled.keeps_state]
     uses = _uses_of(item)
     uses.instances = {instance: instance not in renewed for instance in instances}
     uses.has_raised = phase.is_test_call and phase.error is not None
     uses.has_failed = phase.failed
     for instance, continues in uses.instances.items():
-        if isinstance(phase.error, pytest.skip.Exception) and (owners := instance.lifecycle.use.owners) is not None:
+        if isinstance(phase.error, pytest.skip.Exception) and (owners := instance.lifecycle.added.owners) is not None:
             owners.excuse()
         if continues and phase.is_test_call:
             judged_jobs.note(item, instance)
@@ -156,8 +160,8 @@ def pytest_flux_add_facts(phase: Phase) -> None:
 def pytest_flux_add_evidence(phase: Phase) -> None:
     """Mark the instances of a failed test for ``--flux-keep=failed``."""
     if phase.failed:
-        for held in users.held_for_report(phase):
-            held.failed = True
+        for pooled in users.held_for_report(phase):
+            pooled.failed = True
 
 
 # -- the teardown
@@ -181,15 +185,15 @@ def _end_uses(item: pytest.Item) -> list[BaseException]:
     del item.stash[_USES]
     stand_ins = uses.failed_stand_ins
     for instance, continues in uses.instances.items():
-        use = instance.lifecycle.use
-        stand_ins += use.programs
+        added = instance.lifecycle.added
+        stand_ins += added.programs
         if not continues:
             instance.lifecycle.end_faults(of_fixtures=False)
-        if use.owners is not None:
+        if added.owners is not None:
             if uses.has_raised:
-                use.owners.report_pending_error(has_failed=uses.has_failed)
+                added.owners.report_pending_error(has_failed=uses.has_failed)
             if continues:
-                use.owners.pass_on()
+                added.owners.pass_on()
     return [error for program in stand_ins for error in program._take_errors()]
 
 

@@ -28,18 +28,18 @@ from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.settings import COUNTS, DEFINING, describe, non_defaults
 from pytest_flux.plugin.instances import rundirs
 from pytest_flux.plugin.instances.broker_choice import check_start, require_engine, settle
-from pytest_flux.plugin.instances.provision import DETACH, Request, Run, Skip, Way, decide
+from pytest_flux.plugin.instances.provision import DETACH, InstanceSource, Request, Run, Skip, decide
 from pytest_flux.plugin.instances.sharing.idleness import names_paths
 from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle
-from pytest_flux.plugin.instances.sharing.registry import Store, kept_directory
-from pytest_flux.plugin.instances.sharing.wide_fixture import Place, package_of
+from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry, kept_directory
+from pytest_flux.plugin.instances.sharing.wide_fixture import WideFixture, package_of
 from pytest_flux.plugin.session import users_flux
 from pytest_flux.plugin.session.current import current_item, current_request
 from pytest_flux.plugin.session.skips import skip
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options, resolve_settings
-from pytest_flux.plugin.settings.resolve_settings import Wanted
+from pytest_flux.plugin.settings.resolve_settings import InstanceRequirements
 from pytest_flux.protocol.schedulers import QMANAGER
 from pytest_flux.system.unpatched import os
 
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.instance.settings import Settings, SettingsKeywords
     from pytest_flux.plugin.instances.sharing.pool import Maker, Pool
-    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 
 __tracebackhide__ = is_plain
 
@@ -60,31 +60,34 @@ def provide(
     item, name = current_item(request.config), request.fixturename or resolve_settings.FIXTURE
     with contextlib.ExitStack() as stack:
         if request.scope != "function" and item is not None and any(map(callable, given.values())):
-            stack.enter_context(pool.places.computing_settings(request, item))
+            stack.enter_context(pool.wide_fixtures.computing_settings(request, item))
         given = {key: value(request) if callable(value) else value for key, value in given.items()}
     package = package_of(item) if per_package and item is not None else None
-    with _placing(pool, request, lambda test: resolve_settings.of_item(test, name, given), package):
-        wanted = resolve_settings.of_request(request, given, item, running=_occupants(pool.held))
-        node = package or _node_of(request, wanted.settings)
-        if _must_avoid_warm(pool, name, wanted, node):
-            wanted = resolve_settings.of_request(request, given, item, running=_occupants(pool.everything()))
-        steps = _holding(pool, name, request, node, wanted, shared=shared)
+    with _setting_up(pool, request, lambda test: resolve_settings.of_item(test, name, given), package):
+        requirements = resolve_settings.of_request(request, given, item, running=_occupants(pool.held))
+        node = package or _node_of(request, requirements.settings)
+        if _must_avoid_warm(pool, name, requirements, node):
+            requirements = resolve_settings.of_request(request, given, item, running=_occupants(pool.everything()))
+        steps = _holding(pool, name, request, node, requirements, shared=shared)
         instance = next(steps)
     yield instance
     _finish(steps)
 
 
-def _occupants(among: Iterable[Held]) -> list[Settings]:
+def _occupants(among: Iterable[PooledInstance]) -> list[Settings]:
     """The settings of the instances that still use a directory of the user's choice."""
-    lifecycles = [held.instance.lifecycle for held in among if names_paths(held.instance.settings)]
+    lifecycles = [pooled.instance.lifecycle for pooled in among if names_paths(pooled.instance.settings)]
     return [each.settings for each in lifecycles if each.is_leader_alive()]
 
 
-def _must_avoid_warm(pool: Pool, name: str, wanted: Wanted, node: resolve_settings.Node) -> bool:
+def _must_avoid_warm(pool: Pool, name: str, requirements: InstanceRequirements, node: resolve_settings.Node) -> bool:
     """Whether a ``restore=False`` instance waits in a marker's directory, and the fixture needs another instance."""
-    if not _occupants(held for held in pool.everything() if held not in pool.held):
+    if not _occupants(pooled for pooled in pool.everything() if pooled not in pool.held):
         return False
-    return wanted.is_fresh or pool.find_warm(name, settle(wanted.settings, node.nodeid, pool.config), node) is None
+    return (
+        requirements.is_fresh
+        or pool.find_warm(name, settle(requirements.settings, node.nodeid, pool.config), node) is None
+    )
 
 
 def _finish(steps: Iterator[FluxInstance]) -> None:
@@ -96,7 +99,7 @@ def _holding(
     name: str,
     request: pytest.FixtureRequest | None,
     node: resolve_settings.Node,
-    wanted: Wanted,
+    requirements: InstanceRequirements,
     *,
     shared: bool = False,
     keywords: resolve_settings.Given | None = None,
@@ -106,12 +109,12 @@ def _holding(
     This is not a context manager, because the frames of contextlib would appear in the report of a failed start.
     """
     config, item = pool.config, current_item(pool.config)
-    settings = settle(wanted.settings, node.nodeid, config)
+    settings = settle(requirements.settings, node.nodeid, config)
     settings = config.hook.pytest_flux_adjust_settings(config=config, settings=settings) or settings
     asked = Request(
         is_wide=request is not None and request.scope != "function",
-        is_fresh=wanted.is_fresh,
-        is_harmful=wanted.is_harmful,
+        is_fresh=requirements.is_fresh,
+        is_harmful=requirements.is_harmful,
         is_shared=shared,
         is_of_factory=keywords is not None,
     )
@@ -119,42 +122,42 @@ def _holding(
     if isinstance(provision, Skip):
         skip(*provision)
     if provision.is_for_one_test and asked.is_wide and item is not None:
-        pool.places.end_latest_with_test()
-    if provision.way is not Way.ATTACHED:
+        pool.wide_fixtures.end_latest_with_test()
+    if provision.source is not InstanceSource.ATTACHED:
         require_engine(config, settings)
-    make = _maker(config, provision.way)
+    make = _maker(config, provision.source)
     if request is None or provision.is_for_one_test:
         # The session has no node id.
         test = name if item is None else item.nodeid
-        held = pool.start_new(name, settings, "function", node.nodeid or test, item, make)
-    elif provision.way is Way.NEW:
-        held = pool.start_new(name, settings, request.scope, node.nodeid or name, item, make)
+        pooled = pool.start_new(name, settings, "function", node.nodeid or test, item, make)
+    elif provision.source is InstanceSource.NEW:
+        pooled = pool.start_new(name, settings, request.scope, node.nodeid or name, item, make)
     else:
-        held = pool.reuse_or_start(name, settings, request.scope, node, item, make, stays_warm=provision.stays_warm)
-    held.request, held.keywords = request, keywords
-    pool.add_finalizer(environ_blocks.make_finalizer(held.instance.lifecycle, partial(_is_user_uri, pool)))
+        pooled = pool.reuse_or_start(name, settings, request.scope, node, item, make, stays_warm=provision.stays_warm)
+    pooled.request, pooled.keywords = request, keywords
+    pool.add_finalizer(environ_blocks.make_finalizer(pooled.instance.lifecycle, partial(_is_user_uri, pool)))
     try:
-        if provision.way is Way.ATTACHED and wanted.is_fresh and not wanted.is_harmful:
-            fact = f"fresh=True has no effect: the test uses the existing instance at {held.instance.uri}"
+        if provision.source is InstanceSource.ATTACHED and requirements.is_fresh and not requirements.is_harmful:
+            fact = f"fresh=True has no effect: the test uses the existing instance at {pooled.instance.uri}"
             findings.report(findings.Finding("fresh-ignored", fact, f"for a private instance, {DETACH}"))
-        with config.hook.pytest_flux_holding(config=config, held=held) or contextlib.nullcontext():
-            config.hook.pytest_flux_provided(held=held)
-            yield held.instance
+        with config.hook.pytest_flux_holding(config=config, pooled=pooled) or contextlib.nullcontext():
+            config.hook.pytest_flux_provided(pooled=pooled)
+            yield pooled.instance
     finally:
-        pool.release(held)
+        pool.release(pooled)
 
 
 def _is_user_uri(pool: Pool, uri: str | None) -> bool:
     """Whether this value of FLUX_URI may lead to the user's own Flux. A fixture may have set that of its instance."""
-    is_held = any(held.instance.is_running and held.instance.uri == uri for held in pool.held)
+    is_held = any(pooled.instance.is_running and pooled.instance.uri == uri for pooled in pool.held)
     return not is_held and users_flux.is_reachable_through(pool.config, uri)
 
 
 @contextlib.contextmanager
-def _placing(
+def _setting_up(
     pool: Pool,
     request: pytest.FixtureRequest | None,
-    wanted_by: Callable[[pytest.Item], Wanted | None],
+    requirements_of: Callable[[pytest.Item], InstanceRequirements | None],
     package: pytest.Collector | None = None,
 ) -> Iterator[None]:
     """Surround the set-up of a fixture, so that the pool can repeat it for a test that wants something else."""
@@ -164,8 +167,8 @@ def _placing(
         return
     # Register the fixture before its set-up. If the set-up fails, pytest caches the error, and the pool can discard
     # only what pytest has cached for registered fixtures.
-    place = Place(request, wanted_by, item, package)
-    pool.places.add(place)
+    fixture = WideFixture(request, requirements_of, item, package)
+    pool.wide_fixtures.add(fixture)
     try:
         yield
     except InstanceError:
@@ -173,7 +176,7 @@ def _placing(
         raise
     except BaseException:
         # Do not let pytest cache other errors, such as a timeout of this test: the next test must try again.
-        place.wanted = None
+        fixture.requirements = None
         raise
 
 
@@ -200,18 +203,20 @@ def _circumstances(config: pytest.Config, *, shared: bool) -> Run:
     )
 
 
-def _maker(config: pytest.Config, way: Way) -> Maker | None:
+def _maker(config: pytest.Config, source: InstanceSource) -> Maker | None:
     """A function that attaches to the instance of another process; None if this process starts the instance."""
-    if way is Way.ATTACHED:
+    if source is InstanceSource.ATTACHED:
         uri = attached_uri(config)
         assert uri is not None
         return partial(attach_to, uri)
-    if way is Way.SHARED:
+    if source is InstanceSource.SHARED:
         attach: Maker = config.hook.pytest_flux_shared_maker(config=config)
         return attach
-    if way is Way.KEPT:
-        store = Store(kept_directory(), options.value_of(config, "max_instances"), rundirs.parent_of(config))
-        take = partial(store.lease, lifeline=-1, alone=True)
+    if source is InstanceSource.KEPT:
+        registry = InstanceRegistry(
+            kept_directory(), options.value_of(config, "max_instances"), rundirs.parent_of(config)
+        )
+        take = partial(registry.lease, lifeline=-1, alone=True)
         return lambda settings: FluxInstance(lifecycle=KeptLifecycle(settings, take))
     return None
 
@@ -300,7 +305,7 @@ class FluxInstanceFactory:
         self._name = name
 
     def __repr__(self) -> str:
-        instances = [held.instance for held in self._pool.held if held.keywords is not None]
+        instances = [pooled.instance for pooled in self._pool.held if pooled.keywords is not None]
         running = [f"({describe(each.settings)})" for each in instances if each.is_running]
         return f"<FluxInstanceFactory, running: {', '.join(running) or 'none'}>"
 
@@ -315,16 +320,16 @@ class FluxInstanceFactory:
         running = _occupants(self._pool.everything())
         settings = resolve_settings.of_node(node, keywords, running=running)
 
-        def wanted_by(test: pytest.Item | None) -> Wanted:
+        def requirements_of(test: pytest.Item | None) -> InstanceRequirements:
             # A test's markers do not apply to a caller of wider scope, but each bad day needs a new instance.
             # Nor may a test that asks for a sandbox run without one.
             marked = None if test is None or "sandbox" in given else resolve_settings.of_item(test)
             names = [name for name in ("sandbox", "sandbox_copy") if name not in given]
             sandbox = {name: value for name in names if marked and (value := getattr(marked.settings, name))}
-            return Wanted(replace(settings, **sandbox), is_fresh=state_of(self._config).is_repeated)
+            return InstanceRequirements(replace(settings, **sandbox), is_fresh=state_of(self._config).is_repeated)
 
-        steps = _holding(self._pool, self._name, request, node, wanted_by(item), keywords=keywords)
-        with _placing(self._pool, request, wanted_by):
+        steps = _holding(self._pool, self._name, request, node, requirements_of(item), keywords=keywords)
+        with _setting_up(self._pool, request, requirements_of):
             instance = next(steps)
         # Finalizers run in reverse order, so the teardown of earlier fixtures can check what the instance has left.
         self._pool.add_finalizer(partial(_finish, steps))

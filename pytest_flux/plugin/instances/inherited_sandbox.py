@@ -25,10 +25,10 @@ def for_start(config: pytest.Config) -> dict[str, Any]:
         # The instance outlives this test, so only the markers of the fixture's own class or module apply.
         return _with_options(config, of_markers(request.node))
     item.stash[_IS_INHERITED] = True
-    for held in users.held_by(item):
+    for pooled in users.held_by(item):
         # A call of the factory configures only its own instance.
-        if held.keywords is None and held.instance.settings.sandbox:
-            return {name: getattr(held.instance.settings, name) for name in NAMES}
+        if pooled.keywords is None and pooled.instance.settings.sandbox:
+            return {name: getattr(pooled.instance.settings, name) for name in NAMES}
     return _with_options(config, of_markers(item))
 
 

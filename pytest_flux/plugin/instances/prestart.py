@@ -64,10 +64,10 @@ def _settings_ahead(item: pytest.Item) -> list[Settings]:
     if resolve_settings.FIXTURE not in getattr(item, "fixturenames", ()):
         return []
     try:
-        wanted = resolve_settings.of_item(item)
-        if wanted is None:
+        needs = resolve_settings.of_item(item)
+        if needs is None:
             return []
-        settings = settle(wanted.settings, item.nodeid, item.config, item=item)
+        settings = settle(needs.settings, item.nodeid, item.config, item=item)
     except _PROBLEMS:
         return []
     return [] if names_paths(settings) else [settings]

@@ -17,7 +17,7 @@ DETACH = "leave out --flux-uri and --flux-attach"
 _DIRECTORIES = ("rundir", "statedir")
 
 
-class Way(Enum):
+class InstanceSource(Enum):
     """Where an instance comes from."""
 
     PRIVATE = "private"
@@ -62,7 +62,7 @@ class Run(NamedTuple):
 class Provision(NamedTuple):
     """How a fixture gets its instance, and for how long."""
 
-    way: Way
+    source: InstanceSource
     is_for_one_test: bool
     stays_warm: bool
     """Whether the instance waits in the pool while tests with other settings run."""
@@ -85,15 +85,15 @@ def decide(settings: Settings, request: Request, run: Run) -> Provision | Skip:
 
     needs_own = _needs_own(settings, request, run)
     is_for_one_test = needs_own or not request.is_wide
-    way = _external_way(settings, request, run, needs_own=needs_own)
+    source = _external_source(settings, request, run, needs_own=needs_own)
     if is_for_one_test:
-        return Provision(way or Way.PRIVATE, is_for_one_test=True, stays_warm=False)
+        return Provision(source or InstanceSource.PRIVATE, is_for_one_test=True, stays_warm=False)
     if request.is_of_factory:
-        return Provision(Way.NEW, is_for_one_test=False, stays_warm=False)
-    way = way or Way.REUSED
+        return Provision(InstanceSource.NEW, is_for_one_test=False, stays_warm=False)
+    source = source or InstanceSource.REUSED
     # Others use a shared or attached instance too, and a path that the user has chosen must be free after a teardown.
-    can_wait = way in (Way.REUSED, Way.KEPT) and not names_paths(settings)
-    return Provision(way, is_for_one_test=False, stays_warm=can_wait or not settings.restore)
+    can_wait = source in (InstanceSource.REUSED, InstanceSource.KEPT) and not names_paths(settings)
+    return Provision(source, is_for_one_test=False, stays_warm=can_wait or not settings.restore)
 
 
 def _needs_own(settings: Settings, request: Request, run: Run) -> bool:
@@ -107,22 +107,22 @@ def _needs_own(settings: Settings, request: Request, run: Run) -> bool:
     return bool(settings.sandbox) or has_shared_clock
 
 
-def _external_way(settings: Settings, request: Request, run: Run, *, needs_own: bool) -> Way | None:
-    """The way to an instance that another process or run may have started; None if this process starts it."""
+def _external_source(settings: Settings, request: Request, run: Run, *, needs_own: bool) -> InstanceSource | None:
+    """The source of an instance that another process or run may have started; None if this process starts it."""
     # The factory promises a new instance, and a sandbox has the temporary directories of this process.
     if request.is_of_factory or settings.sandbox:
         return None
     if run.uri is not None:
-        return Way.ATTACHED
+        return InstanceSource.ATTACHED
     if request.is_shared and run.can_share and not needs_own and settings.clock is None:
-        return Way.SHARED
+        return InstanceSource.SHARED
     if not run.keeps_alive or not settings.restore:
         return None
     if not needs_own:
-        return Way.KEPT
+        return InstanceSource.KEPT
     # A private instance could not start in a directory in which the kept instance of the other tests is running.
     if _occupies_directory(settings) and not request.is_harmful:
-        return Way.KEPT
+        return InstanceSource.KEPT
     return None
 
 

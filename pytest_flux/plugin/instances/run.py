@@ -144,9 +144,9 @@ def pytest_flux_after_teardown(item: pytest.Item, failed: bool) -> None:
 
 def _finish_test(pool: Pool, item: pytest.Item, *, failed: bool) -> None:
     if failed:
-        for held in pool.used_by(item):
+        for pooled in pool.used_by(item):
             # The report must show the instance as it was before it is restored.
-            pool.announce_release(held, failed=True)
+            pool.announce_release(pooled, failed=True)
     # A forked process ends with this test, so it has no later report.
     is_last = is_forked(item.config)
     leaks = pool.after(item)

@@ -16,7 +16,7 @@ from pytest_flux.plugin.session.state import state_of
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.lifecycle import Lifecycle
-    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
     from pytest_flux.plugin.instances.sharing.roles import Role
     from pytest_flux.plugin.verdict.phase import Phase
 
@@ -50,10 +50,12 @@ def instances_of(item: pytest.Item, *, with_stopped: bool = False) -> dict[FluxI
     for instance in running(item.config):
         if not item.config.stash[_STARTERS][instance].isdisjoint(users):
             found[instance] = "instance"
-    return found | {held.instance: held.name for held in held_by(item) if with_stopped or held.instance.is_running}
+    return found | {
+        pooled.instance: pooled.name for pooled in held_by(item) if with_stopped or pooled.instance.is_running
+    }
 
 
-def held_by(item: pytest.Item, *, with_enclosing: bool = True) -> list[Held]:
+def held_by(item: pytest.Item, *, with_enclosing: bool = True) -> list[PooledInstance]:
     """The pool's entries for a test's instances: those of fixtures, and that of ``--flux-environ=session``.
 
     Markers, dumps and reports apply only to these.
@@ -64,12 +66,12 @@ def held_by(item: pytest.Item, *, with_enclosing: bool = True) -> list[Held]:
     return list(pool.used_by(item) if with_enclosing else pool.of_fixtures(item))
 
 
-def role_of(held: Held, item: pytest.Item) -> Role:
+def role_of(pooled: PooledInstance, item: pytest.Item) -> Role:
     """Whether one of these entries gets the test's FLUX_URI and the faults of its marker."""
-    return run.pool_of(item.config).roles.of(held, item)
+    return run.pool_of(item.config).roles.of(pooled, item)
 
 
-def held_for_report(phase: Phase) -> list[Held]:
+def held_for_report(phase: Phase) -> list[PooledInstance]:
     """The entries that a report is about: those in use, and those that the teardown has released."""
     pool = run.pool_if_any(phase.item.config)
     return [] if pool is None else list(dict.fromkeys([*held_by(phase.item), *pool.released]))

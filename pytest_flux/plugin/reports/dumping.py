@@ -26,7 +26,7 @@ from pytest_flux.system.unpatched import os, tempfile, time
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 
 # The timeouts of single requests. A dump may take any time, as long as rank 0 keeps answering.
 _FIRST_TIMEOUT, _TIMEOUT = 5.0, 20.0
@@ -73,23 +73,23 @@ class _Made:
 _MADE = pytest.StashKey[list[_Made]]()
 
 
-def pytest_flux_before_stop(config: pytest.Config, held: Held) -> None:
+def pytest_flux_before_stop(config: pytest.Config, pooled: PooledInstance) -> None:
     """Dump an instance that is about to end with its test, because the teardown may still fail.
 
     Outside a teardown, an instance is stopped only to make room, and the current test has not used it.
     """
     state = state_of(config)
     if state.item is not None and state.is_teardown and not state.is_hidden:
-        _dump_once(state.item, [held])
+        _dump_once(state.item, [pooled])
 
 
-def pytest_flux_before_restore(held: Held) -> None:
+def pytest_flux_before_restore(pooled: PooledInstance) -> None:
     """Dump a reused instance while it has the work of its test, if the teardown has failed or may still fail."""
-    if held.user is None or options.value_of(held.user.config, "dump") == "no":
+    if pooled.user is None or options.value_of(pooled.user.config, "dump") == "no":
         return
-    pool = run.pool_of(held.user.config)
-    if held in pool.released or pool.are_leaks_errors():
-        pytest_flux_before_stop(pool.config, held)
+    pool = run.pool_of(pooled.user.config)
+    if pooled in pool.released or pool.are_leaks_errors():
+        pytest_flux_before_stop(pool.config, pooled)
 
 
 def pytest_flux_before_orderly_stop(config: pytest.Config, instance: FluxInstance) -> None:
@@ -99,7 +99,7 @@ def pytest_flux_before_orderly_stop(config: pytest.Config, instance: FluxInstanc
         return
     if not state_of(config).is_teardown:
         _forget(item, lambda made: made.instance is instance)
-    _dump_once(item, [held for held in users.held_by(item) if held.instance is instance])
+    _dump_once(item, [pooled for pooled in users.held_by(item) if pooled.instance is instance])
     for made in item.stash.get(_MADE, []):
         if made.instance is instance:
             made.is_last = True
@@ -149,12 +149,12 @@ def _discard(config: pytest.Config, path: str) -> None:
             os.rmdir(os.path.dirname(path))
 
 
-def _dump_once(item: pytest.Item, used: Iterable[Held]) -> None:
+def _dump_once(item: pytest.Item, used: Iterable[PooledInstance]) -> None:
     if options.value_of(item.config, "dump") == "no":
         return
     all_made = item.stash.setdefault(_MADE, [])
-    for held in used:
-        name, instance = held.name, held.instance
+    for pooled in used:
+        name, instance = pooled.name, pooled.instance
         if all(made.instance is not instance for made in all_made):
             taken = [made.number for made in all_made]
             made = _Made(name, instance, next(number for number in itertools.count(1) if number not in taken))

@@ -58,7 +58,7 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
     used = users.held_by(item, with_enclosing=False) or users.held_by(item)
     if used or remedy or _is_flux_test(item):
         has_run = phase.when == "call" and skipped is None
-        evidence.attach("flux_engines", [_kind(held.instance) for held in used] if has_run else [])
+        evidence.attach("flux_engines", [_kind(pooled.instance) for pooled in used] if has_run else [])
 
 
 def _is_flux_test(item: pytest.Item) -> bool:

@@ -23,7 +23,7 @@ from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin.instances import users
-from pytest_flux.plugin.instances.sharing.pooled_instance import Held
+from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 from pytest_flux.plugin.session import current, pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.timeout_pause import paused_timeout
@@ -38,7 +38,7 @@ from pytest_flux.protocol.job_state import ACTIVE, RUNNING
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 
 __tracebackhide__ = is_plain
-_LAST_JOBS = pytest.StashKey["dict[Held, list[tuple[str, str]]]"]()
+_LAST_JOBS = pytest.StashKey["dict[PooledInstance, list[tuple[str, str]]]"]()
 _FAILED_BROKER = pytest.StashKey[str]()
 _MOST_JOBS, _MOST_JOBS_IF_VERBOSE = 3, 100
 _JOB_TIMEOUT = 2.0
@@ -49,10 +49,12 @@ _MOST_LOG = 100_000
 _PMI = "cmd="
 
 
-def pytest_flux_before_release(item: pytest.Item, held: Held, failed: bool) -> None:
+def pytest_flux_before_release(item: pytest.Item, pooled: PooledInstance, failed: bool) -> None:
     """Describe the jobs of an instance while it still has them, if the teardown has failed or may still fail."""
-    is_asked = failed or held.scope != "function" or _is_cleaned_up(item, held.name)
-    item.stash.setdefault(_LAST_JOBS, {})[held] = list(_jobs_if_any(item, held, failed=failed)) if is_asked else []
+    is_asked = failed or pooled.scope != "function" or _is_cleaned_up(item, pooled.name)
+    item.stash.setdefault(_LAST_JOBS, {})[pooled] = (
+        list(_jobs_if_any(item, pooled, failed=failed)) if is_asked else []
+    )
 
 
 def pytest_flux_before_orderly_stop(
@@ -62,19 +64,19 @@ def pytest_flux_before_orderly_stop(
     item = current.current_item(config)
     if item is None or not current.could_fail_test(error) or current.is_teardown(config):
         return
-    for held in users.held_by(item):
-        if held.instance is instance:
+    for pooled in users.held_by(item):
+        if pooled.instance is instance:
             with paused_timeout(config):
-                sections = list(_jobs_if_any(item, held, Phase(item, "call", False, error), failed=True))
-            item.stash.setdefault(_LAST_JOBS, {})[held] = sections
+                sections = list(_jobs_if_any(item, pooled, Phase(item, "call", False, error), failed=True))
+            item.stash.setdefault(_LAST_JOBS, {})[pooled] = sections
 
 
 def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> None:
     """After a restart, a report is about the new run of the instance."""
     if (item := current.current_item(config)) is not None and not current.is_teardown(config):
         last_jobs = item.stash.get(_LAST_JOBS, {})
-        for held in [held for held in last_jobs if held.instance is instance]:
-            del last_jobs[held]
+        for pooled in [pooled for pooled in last_jobs if pooled.instance is instance]:
+            del last_jobs[pooled]
 
 
 def pytest_flux_instance_failed(config: pytest.Config, settings: Settings) -> None:
@@ -100,17 +102,17 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
     item, verbose = phase.item, is_verbose(phase.item.config)
     if phase.failed and isinstance(phase.error, InstanceError) and _FAILED_BROKER in item.stash:
         evidence.add_section(Position.LOGS, "flux: broker that failed to start", item.stash[_FAILED_BROKER])
-    for held in users.held_for_report(phase):
-        last_jobs = item.stash.get(_LAST_JOBS, {}).pop(held, None)
+    for pooled in users.held_for_report(phase):
+        last_jobs = item.stash.get(_LAST_JOBS, {}).pop(pooled, None)
         if phase.is_test_call:
             # JUnit files use the properties of the test's last report, which pytest copies from the test.
-            item.user_properties.append((f"flux: {held.name}", facts(held.instance, failed=phase.failed)))
+            item.user_properties.append((f"flux: {pooled.name}", facts(pooled.instance, failed=phase.failed)))
         if phase.failed:
-            jobs = _jobs_if_any(item, held, phase, failed=True) if last_jobs is None else last_jobs
-            for title, text in (*_faults(held), *jobs):
+            jobs = _jobs_if_any(item, pooled, phase, failed=True) if last_jobs is None else last_jobs
+            for title, text in (*_faults(pooled), *jobs):
                 evidence.add_section(Position.JOBS, title, shorten(text, is_verbose=verbose))
-            if not held.is_log_shown:
-                for title, text in _logs(held, _start_of(item, held), item.config):
+            if not pooled.is_log_shown:
+                for title, text in _logs(pooled, _start_of(item, pooled), item.config):
                     evidence.add_section(Position.LOGS, title, shorten(text, is_verbose=verbose))
 
 
@@ -159,38 +161,38 @@ def _describe_broker(broker: str, *, is_brief: bool = False) -> str:
     return f"{engine.kind} ({engine.broker})"
 
 
-def _start_of(item: pytest.Item, held: Held) -> float:
+def _start_of(item: pytest.Item, pooled: PooledInstance) -> float:
     """The time at which a test began, by the clock of the instance."""
-    return state_of(item.config).started if held.since is None else held.since
+    return state_of(item.config).started if pooled.since is None else pooled.since
 
 
-def _faults(held: Held) -> Iterator[tuple[str, str]]:
+def _faults(pooled: PooledInstance) -> Iterator[tuple[str, str]]:
     """Yield a section with the faults that were caused on purpose in an instance, if there were any."""
-    if held.instance.lifecycle.use.fault_history:
+    if pooled.instance.lifecycle.added.fault_history:
         from pytest_flux.instance.fault_injection.injector import tell
 
-        yield f"flux: faults ({held.name})", tell(held.instance.lifecycle.use.fault_history)
+        yield f"flux: faults ({pooled.name})", tell(pooled.instance.lifecycle.added.fault_history)
 
 
 def _jobs_if_any(
-    item: pytest.Item, held: Held, phase: Phase | None = None, *, failed: bool
+    item: pytest.Item, pooled: PooledInstance, phase: Phase | None = None, *, failed: bool
 ) -> Iterator[tuple[str, str]]:
     """As _jobs, but empty if the instance is not responding.
 
     With ``failed``, also detect whether another program has suspended rank 0. That takes time.
     """
-    instance = held.instance
+    instance = pooled.instance
     is_suspended = instance.is_suspended if failed else bool(instance.lifecycle.run.ends.suspended)
     if instance.is_running and not instance.lifecycle.run.dead_brokers() and not is_suspended:
-        yield from _quietly(lambda: list(_jobs(item, held, phase)), [])
+        yield from _quietly(lambda: list(_jobs(item, pooled, phase)), [])
 
 
-def _logs(held: Held, since: float, config: pytest.Config) -> Iterator[tuple[str, str]]:
+def _logs(pooled: PooledInstance, since: float, config: pytest.Config) -> Iterator[tuple[str, str]]:
     """The engine, and the output of brokers and launcher since the test began."""
-    instance, name = held.instance, held.name
+    instance, name = pooled.instance, pooled.name
     is_brief = instance.lifecycle.run.has_started and not is_verbose(config)
     yield f"flux: broker ({name})", _engine(instance, is_brief=is_brief)
-    writers = by_writer(_quietly(lambda: instance.lifecycle.run.log_since(held.mark, since), ""))
+    writers = by_writer(_quietly(lambda: instance.lifecycle.run.log_since(pooled.mark, since), ""))
     trace = [line for line in writers.get(LAUNCHER, []) if _PMI in line]
     for writer, lines in without_boots(writers).items():
         if writer == LAUNCHER:
@@ -214,9 +216,9 @@ def _end_of(lines: list[str], config: pytest.Config) -> str:
     return f"[... {note}]\n{last}"
 
 
-def _jobs(item: pytest.Item, held: Held, phase: Phase | None) -> Iterator[tuple[str, str]]:
+def _jobs(item: pytest.Item, pooled: PooledInstance, phase: Phase | None) -> Iterator[tuple[str, str]]:
     """A list of the test's jobs, and descriptions of those that have failed or have not ended."""
-    instance, name, since = held.instance, held.name, _start_of(item, held)
+    instance, name, since = pooled.instance, pooled.name, _start_of(item, pooled)
     most = _MOST_JOBS_IF_VERBOSE if is_verbose(item.config) else _MOST_JOBS
     everybody = instance.lifecycle.history.listed(_JOB_TIMEOUT)
     # Before a teardown, this is called for passing tests too, which should stay fast.

@@ -39,7 +39,7 @@ from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.log import LAUNCHER, by_writer
 from pytest_flux.instance.settings import describe
 from pytest_flux.plugin.instances import run, users
-from pytest_flux.plugin.instances.sharing.pooled_instance import Held
+from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 from pytest_flux.plugin.reports import summary
 from pytest_flux.plugin.reports.failure_report import facts
 from pytest_flux.plugin.session import pytest_private
@@ -104,7 +104,7 @@ class _Use:
         self.jobs.update({job["number"]: job for job in asked["jobs"]})
         self.stories.update(asked["stories"])
         self.faults.update(
-            {(time.timestamp(), what): None for time, what in self.instance.lifecycle.use.fault_history}
+            {(time.timestamp(), what): None for time, what in self.instance.lifecycle.added.fault_history}
         )
 
 
@@ -127,34 +127,34 @@ class Recorder:
 
     # -- instances, in the process that holds them
 
-    def use(self, held: Held, item: pytest.Item) -> _Use:
+    def use(self, pooled: PooledInstance, item: pytest.Item) -> _Use:
         """Record that a test uses an instance."""
-        use = self._find(held)
+        use = self._find(pooled)
         if use is None:
-            is_shared = isinstance(held.instance.lifecycle, AttachedLifecycle)
+            is_shared = isinstance(pooled.instance.lifecycle, AttachedLifecycle)
             # Use a random key: plugins may fork a process for each test, and counters would then repeat.
-            key = held.instance.uri if is_shared else os.urandom(8).hex()
-            use = _Use(key, held.name, held.instance, item.nodeid)
+            key = pooled.instance.uri if is_shared else os.urandom(8).hex()
+            use = _Use(key, pooled.name, pooled.instance, item.nodeid)
             use.started = state_of(self._config).started
             self._uses.append(use)
         if not use.marks or use.marks[-1][1] != item.nodeid:
-            use.marks.append((held.mark, item.nodeid))
+            use.marks.append((pooled.mark, item.nodeid))
         return use
 
-    def pytest_flux_before_restore(self, held: Held) -> None:
+    def pytest_flux_before_restore(self, pooled: PooledInstance) -> None:
         """Collect the jobs of a test before its instance is restored, because restoring purges the jobs."""
-        use = self._find(held)
+        use = self._find(pooled)
         if use is not None and use.is_answering():
             lifecycle = use.instance.lifecycle
             use.note_jobs(collect.collect_jobs(lifecycle.client, _POOL_TIMEOUT, lifecycle.history.listed))
             use.note_time()
 
-    def _find(self, held: Held) -> _Use | None:
-        return next((use for use in self._uses if use.instance is held.instance), None)
+    def _find(self, pooled: PooledInstance) -> _Use | None:
+        return next((use for use in self._uses if use.instance is pooled.instance), None)
 
-    def pytest_flux_before_stop(self, held: Held) -> None:
+    def pytest_flux_before_stop(self, pooled: PooledInstance) -> None:
         """Collect the data of an instance that is about to end."""
-        use = self._find(held)
+        use = self._find(pooled)
         if use is None:
             # No test has used the instance: its tests were skipped, or their set-up failed.
             return
@@ -166,9 +166,9 @@ class Recorder:
         item = state_of(self._config).item
         if item is None:
             return
-        for held in users.held_by(item):
-            if held.instance is instance:
-                use = self.use(held, item)
+        for pooled in users.held_by(item):
+            if pooled.instance is instance:
+                use = self.use(pooled, item)
                 self._uses.remove(use)
                 self._stopped.append((use, _collect(use), instance.lifecycle.run.output))
 
@@ -189,7 +189,7 @@ class Recorder:
         """Add data about a test, and about instances that have ended, to the test's reports."""
         item, used = phase.item, self._finish_stopped()
         if (phase.when, phase.outcome) != ("setup", "skipped"):
-            used += [self.use(held, item).key for held in users.held_by(item) if held.instance.is_running]
+            used += [self.use(pooled, item).key for pooled in users.held_by(item) if pooled.instance.is_running]
         if phase.when == "teardown":
             for use in self._uses:
                 if use.key in used:
@@ -255,8 +255,8 @@ class Recorder:
         self._finish_stopped()
         pool = run.pool_if_any(self._config)
         if pool is not None:
-            for held in filter(None, [*pool.everything(), pool.enclosing]):
-                self.pytest_flux_before_stop(held)
+            for pooled in filter(None, [*pool.everything(), pool.enclosing]):
+                self.pytest_flux_before_stop(pooled)
         if self._is_worker:
             if (output := pytest_private.worker_output(self._config)) is not None:
                 output["flux_instances"] = self._take_collected()

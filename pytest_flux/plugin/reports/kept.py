@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from pytest_flux.plugin.instances import users
-from pytest_flux.plugin.instances.sharing.registry import Store, kept_directory
+from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry, kept_directory
 from pytest_flux.plugin.session.terminal import attach_command
 from pytest_flux.plugin.settings import options
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
@@ -20,22 +20,22 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
     """Name the kept directories in the report of a failed test, or else once in the summary."""
     config = phase.item.config
     listed = config.stash.setdefault(_LISTED, set())
-    for held in users.held_for_report(phase):
-        directory = held.instance.directory or held.instance.kept_at
-        if not (directory and held.instance.keep):
+    for pooled in users.held_for_report(phase):
+        directory = pooled.instance.directory or pooled.instance.kept_at
+        if not (directory and pooled.instance.keep):
             continue
         if phase.failed:
-            evidence.add_section(Position.FILES, f"flux: kept ({held.name})", directory)
+            evidence.add_section(Position.FILES, f"flux: kept ({pooled.name})", directory)
         elif phase.when == "call" and options.value_of(config, "keep") == "all" and directory not in listed:
             listed.add(directory)
-            evidence.add_to_summary("flux: kept", f"{phase.item.nodeid}: {held.name}: {directory}")
+            evidence.add_to_summary("flux: kept", f"{phase.item.nodeid}: {pooled.name}: {directory}")
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401 - private before 8
     """List the instances that were kept alive, with commands to attach to them and to stop them."""
     if not options.value_of(config, "keep_alive"):
         return
-    records = [record for record in Store(kept_directory()).records() if record.process() is not None]
+    records = [record for record in InstanceRegistry(kept_directory()).records() if record.process() is not None]
     if not records:
         return
     terminalreporter.section("flux: kept alive for the next run")

@@ -37,7 +37,7 @@ Given = Mapping[str, Any]
 Node = pytest.Item | pytest.Collector
 
 
-class Wanted(NamedTuple):
+class InstanceRequirements(NamedTuple):
     """What a test needs from a fixture: settings, and whether the instance must be for this test alone."""
 
     settings: Settings
@@ -162,7 +162,7 @@ def _parametrizes_fixture(node: Node) -> bool:
 
 def of_request(
     request: pytest.FixtureRequest, given: Given, item: pytest.Item | None = None, running: Collection[Settings] = ()
-) -> Wanted:
+) -> InstanceRequirements:
     """What a fixture must provide. The first source that has a setting wins: definition, parameter, markers, run.
 
     ``given`` are the keywords of the definition. The markers are those of the test ``item``, or of the node that the
@@ -180,7 +180,7 @@ def of_node(node: Node, given: Given, running: Collection[Settings] = ()) -> Set
     return _merge(node, {}, given, node.nodeid, running).settings
 
 
-def of_item(item: pytest.Item, fixture: str = FIXTURE, given: Given | None = None) -> Wanted | None:
+def of_item(item: pytest.Item, fixture: str = FIXTURE, given: Given | None = None) -> InstanceRequirements | None:
     """What a fixture must provide for a test; None if that is not known yet."""
     try:
         # Get the parameter from pytest, because the test may use the fixture indirectly.
@@ -189,7 +189,9 @@ def of_item(item: pytest.Item, fixture: str = FIXTURE, given: Given | None = Non
         return None
 
 
-def _merge(node: Node, parameter: Given, given: Given, where: str, running: Collection[Settings]) -> Wanted:
+def _merge(
+    node: Node, parameter: Given, given: Given, where: str, running: Collection[Settings]
+) -> InstanceRequirements:
     inherited = _select_variant(node, {*parameter, *given}, where)
     for name in inherited.keys() & _OF_TEST:
         # Reject an invalid value before an instance starts.
@@ -216,7 +218,7 @@ def _merge(node: Node, parameter: Given, given: Given, where: str, running: Coll
     keywords |= instance_settings.overridden_counts({**vars(of_the_run), **keywords}, places)
     settings = _update(of_the_run, keywords, where, _OF_TEST)
     is_harmful = settings.restore and _is_harmful(of_test)
-    return Wanted(settings, bool(of_test.get(FRESH)) or is_harmful, is_harmful)
+    return InstanceRequirements(settings, bool(of_test.get(FRESH)) or is_harmful, is_harmful)
 
 
 def _with_tables_of(settings: Settings, given: Given) -> dict[str, Any]:

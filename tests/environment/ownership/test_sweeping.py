@@ -14,7 +14,7 @@ import pytest
 
 from pytest_flux.instance.ownership import identify, mark
 from pytest_flux.plugin.features.sweep import _sweep_directory
-from pytest_flux.plugin.instances.sharing.registry import Store
+from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry
 from tests.environment.ownership.files import make_directory
 
 SWEEP = """
@@ -26,19 +26,19 @@ print(*_sweep_directory(sys.argv[1], kept=False))
 
 
 @pytest.fixture
-def store(tmp_path):
+def registry(tmp_path):
     tmp_path.chmod(0o700)
-    return Store(str(tmp_path), limit=1)
+    return InstanceRegistry(str(tmp_path), limit=1)
 
 
 @pytest.fixture
-def keep(store):
+def keep(registry):
     """Start a process, and record it in the store as the front of a kept instance."""
 
     def keep(key):
         front = processes.enter_context(subprocess.Popen(["cat"], stdin=subprocess.PIPE))
-        values = {**identify(front.pid)._asdict(), "rundir": f"{store.directory}/{key}", "log": "", "shape": ""}
-        Path(store.directory, f"{key}.json").write_text(json.dumps(values))
+        values = {**identify(front.pid)._asdict(), "rundir": f"{registry.directory}/{key}", "log": "", "shape": ""}
+        Path(registry.directory, f"{key}.json").write_text(json.dumps(values))
         return front
 
     with ExitStack() as processes:
@@ -74,26 +74,26 @@ def test_without_proc_a_running_owner_is_not_taken_for_dead(tmp_path):
     assert "left alone (cannot be checked without /proc)" in output
 
 
-def test_a_sweep_spares_an_instance_that_another_run_is_looking_up(store, keep):
+def test_a_sweep_spares_an_instance_that_another_run_is_looking_up(registry, keep):
     wanted, unused = keep("wanted"), keep("unused")
-    with locked(f"{store.directory}/wanted.lock", fcntl.LOCK_EX):
-        store.sweep()
+    with locked(f"{registry.directory}/wanted.lock", fcntl.LOCK_EX):
+        registry.sweep()
     assert (wanted.poll(), unused.wait(60)) == (None, -signal.SIGTERM)
 
 
-def test_only_unused_instances_make_room_for_a_new_one(store, keep):
+def test_only_unused_instances_make_room_for_a_new_one(registry, keep):
     used, unused = keep("used"), keep("unused")
-    with locked(f"{store.directory}/used.use", fcntl.LOCK_SH):
-        store._make_room(f"{store.directory}/new")
+    with locked(f"{registry.directory}/used.use", fcntl.LOCK_SH):
+        registry._make_room(f"{registry.directory}/new")
     assert (used.poll(), unused.wait(60)) == (None, -signal.SIGTERM)
 
 
-def test_records_that_others_could_have_written_stop_no_process(store, keep):
+def test_records_that_others_could_have_written_stop_no_process(registry, keep):
     process = keep("forged")
-    os.chmod(store.directory, 0o770)
+    os.chmod(registry.directory, 0o770)
     with pytest.raises(PermissionError, match="accessible to others"):
-        store.sweep()
+        registry.sweep()
     assert process.poll() is None
-    os.chmod(store.directory, 0o700)
-    store.sweep()
+    os.chmod(registry.directory, 0o700)
+    registry.sweep()
     assert process.wait(60) == -signal.SIGTERM

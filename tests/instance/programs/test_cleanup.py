@@ -33,8 +33,8 @@ def test_the_finalizer_removes_it_and_raises_the_error_of_its_function(instance)
         with pytest.raises(BrokenPipeError):
             pipe.write(b"x")
     assert [*texts, repr(solver)] == ["<Program solver, 0 calls>", "<Program solver, 1 call>"]
-    assert (instance.lifecycle.use.programs, os.environ["PATH"]) == ([], path)
-    assert not os.path.exists(solver._place.directory)
+    assert (instance.lifecycle.added.programs, os.environ["PATH"]) == ([], path)
+    assert not os.path.exists(solver._directory.path)
     instance.lifecycle.run.connections.close_own.assert_called_once()
 
 

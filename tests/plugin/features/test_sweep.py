@@ -15,7 +15,7 @@ from pytest_flux.instance.ownership import MARKER, decode_owner, identify
 from pytest_flux.instance.settings import Settings
 from pytest_flux.plugin.features import sweep
 from pytest_flux.plugin.features.sweep import _kill_processes
-from pytest_flux.plugin.instances.sharing.registry import Store
+from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry
 
 RELEASED = {"ticks": None, "host": None, "boot": None, "namespaces": None}
 """The facts that marks up to 0.2.0 lack."""
@@ -67,17 +67,17 @@ def test_a_live_instance_of_an_earlier_release_survives_a_step_of_the_clock(tmp_
 
 
 def test_a_kept_instance_is_stopped_only_if_it_is_ours_and_unused(tmp_path):
-    store = Store(str(tmp_path / "store"))
-    lease = store.lease(Settings(broker="embedded"), -1)
+    registry = InstanceRegistry(str(tmp_path / "store"))
+    lease = registry.lease(Settings(broker="embedded"), -1)
     try:
-        assert store.sweep()[0][1] == "left alone (in use by a running test)"
+        assert registry.sweep()[0][1] == "left alone (in use by a running test)"
         lease.close()
         file = Path(f"{lease.record.path}.json")
         values = json.loads(file.read_text())
         file.write_text(json.dumps({**values, "host": "node7", "boot": "another"}))
-        assert store.sweep()[0][1] == "left alone (belongs to host node7; sweep there)"
+        assert registry.sweep()[0][1] == "left alone (belongs to host node7; sweep there)"
         file.write_text(json.dumps(values))
-        assert store.sweep()[0][1] == "stopped"
+        assert registry.sweep()[0][1] == "stopped"
         assert (lease.record.process(), os.listdir(tmp_path)) == (None, [])
     finally:
         lease.close()

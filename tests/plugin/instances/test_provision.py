@@ -48,8 +48,8 @@ def outcome(settings, request, run):
         return "skip"
     if provision.is_for_one_test:
         assert not provision.stays_warm
-        return f"{provision.way.value}1"
-    return f"{provision.way.value}*" if provision.stays_warm else provision.way.value
+        return f"{provision.source.value}1"
+    return f"{provision.source.value}*" if provision.stays_warm else provision.source.value
 
 
 @pytest.mark.parametrize(("settings", "asked", "expected"), TABLE, ids=str)

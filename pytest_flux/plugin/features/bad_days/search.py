@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.instance.settings import Settings
-    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 
 _ALONE = ("uri", "attach", "shared", "keep_alive")
 """Options with which a test would not have an instance of its own."""
@@ -173,9 +173,11 @@ class BadDays:
         """Prepare the instance in which the faults happen."""
         return None if self._attempt is None or state_of(config).is_teardown else self._attempt.prepare(settings)
 
-    def pytest_flux_holding(self, config: pytest.Config, held: Held) -> AbstractContextManager[None] | None:
+    def pytest_flux_holding(
+        self, config: pytest.Config, pooled: PooledInstance
+    ) -> AbstractContextManager[None] | None:
         """Cause the faults while a fixture holds that instance."""
-        return None if self._attempt is None or state_of(config).is_teardown else self._attempt.live(held.instance)
+        return None if self._attempt is None or state_of(config).is_teardown else self._attempt.live(pooled.instance)
 
     def pytest_flux_before_disconnect(self, lifecycle: Lifecycle) -> None:
         """Stop following that instance before it stops."""

@@ -86,7 +86,7 @@ def find(instance: FluxInstance, state: dict[str, Any], *, is_moving: bool) -> I
         yield Finding("clock-held", f"time cannot jump because {state['text']}", is_guess=not is_due)
     if is_due:
         yield from state.get("crawls", ())
-    stand_ins = {program.name for program in instance.lifecycle.use.programs}
+    stand_ins = {program.name for program in instance.lifecycle.added.programs}
     for job in started(instance, some_jobs(instance), frozenset({"python-off-clock"})):
         if isinstance(job, Unknown):
             yield job

@@ -90,7 +90,7 @@ class Examination:
         return [each for found in list(self._of_ended.values()) for each in found]
 
     def _find_bypassed(self, instances: Collection[FluxInstance], errors: frozenset[str]) -> list[Finding]:
-        if not any(instance.lifecycle.use.programs for instance in instances):
+        if not any(instance.lifecycle.added.programs for instance in instances):
             return []
         with paused_timeout(self.item.config):
             return list(search.find_bypassed(instances, errors))

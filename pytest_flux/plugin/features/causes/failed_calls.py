@@ -23,7 +23,7 @@ from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
     from pytest_flux.plugin.verdict.phase import Phase
 
 HINT = "real brokers do not record failed `flux` commands and requests; --flux-broker=embedded would list them here"
@@ -113,7 +113,11 @@ def _describe(call: FailedCall) -> str:
 def needs_hint(phase: Phase) -> bool:
     """Whether a failure may be due to errors that only the embedded broker would show. A run says so once."""
     item = phase.item
-    if not phase.failed or _is_explained(phase) or not any(_hides_errors(held, item) for held in users.held_by(item)):
+    if (
+        not phase.failed
+        or _is_explained(phase)
+        or not any(_hides_errors(pooled, item) for pooled in users.held_by(item))
+    ):
         return False
     return item.config.stash.setdefault(_HINTED_TEST, item) is item
 
@@ -130,13 +134,13 @@ def _is_explained(phase: Phase) -> bool:
     return any(each.is_blamed or not each.is_guess or each.code == "program-failed" for each in causes)
 
 
-def _hides_errors(held: Held, item: pytest.Item) -> bool:
+def _hides_errors(pooled: PooledInstance, item: pytest.Item) -> bool:
     """Whether the test has given real brokers to other code, and the option would replace them."""
-    instance = held.instance
+    instance = pooled.instance
     if not instance.is_running or instance.lifecycle.engine() in (None, "embedded"):
         return False
     if not (instance.lifecycle.findings.failed_calls.has_clients or instance_uri(os.environ) == instance.uri):
         return False
-    if "broker" in resolve_settings.marked(item) or "broker" in (held.keywords or {}):
+    if "broker" in resolve_settings.marked(item) or "broker" in (pooled.keywords or {}):
         return False
     return instance.settings.broker == resolve_settings.of_run(item.config).broker

@@ -28,7 +28,7 @@ from pytest_flux.system.unpatched import os, shutil
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 
 __tracebackhide__ = True
 _PLUGIN = "flux-test-environ"
@@ -91,7 +91,7 @@ class EnvironOfTests:
 
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
-        self._entered: dict[Held, _Block] = {}
+        self._entered: dict[PooledInstance, _Block] = {}
 
     @pytest.hookimpl(wrapper=True, trylast=True)
     def pytest_fixture_setup(self) -> Generator[None, object, object]:
@@ -109,9 +109,9 @@ class EnvironOfTests:
         if not all(map(self._is_primary, self._entered)):
             self._offer_all()
 
-    def _is_primary(self, held: Held) -> bool:
+    def _is_primary(self, pooled: PooledInstance) -> bool:
         item = current.current_item(self._config)
-        return item is None or users.role_of(held, item) is Role.PRIMARY
+        return item is None or users.role_of(pooled, item) is Role.PRIMARY
 
     def _offer_all(self) -> None:
         item = current.current_item(self._config)
@@ -119,29 +119,29 @@ class EnvironOfTests:
             return
         used = users.held_by(item, with_enclosing=False)
         # An instance from an earlier import takes the position of the test's own, which is the newest of its name.
-        positions = {held.fixture: position for position, held in enumerate(used)}
-        for held in sorted(used, key=lambda held: positions[held.fixture]):
-            self.pytest_flux_provided(held)
+        positions = {pooled.fixture: position for position, pooled in enumerate(used)}
+        for pooled in sorted(used, key=lambda pooled: positions[pooled.fixture]):
+            self.pytest_flux_provided(pooled)
 
     def pytest_flux_after_start(self, instance: FluxInstance) -> None:
         """Follow an instance that the test or its fixture has started again."""
         item = current.current_item(self._config)
         if item is None:
             return
-        for held in users.held_by(item, with_enclosing=False):
-            if held.instance is not instance:
+        for pooled in users.held_by(item, with_enclosing=False):
+            if pooled.instance is not instance:
                 continue
-            if held in self._entered:
-                self._entered[held].follow_restart()
-            elif not held.broken:
+            if pooled in self._entered:
+                self._entered[pooled].follow_restart()
+            elif not pooled.broken:
                 # The test has received a stopped instance. A broken one is being replaced by the pool.
-                self.pytest_flux_provided(held)
+                self.pytest_flux_provided(pooled)
 
-    def pytest_flux_provided(self, held: Held) -> None:
+    def pytest_flux_provided(self, pooled: PooledInstance) -> None:
         """Enter an instance, unless the test is inside a better one, or this is not the test's own code."""
         state = state_of(self._config)
-        is_better = held.name == resolve_settings.FIXTURE or not any(map(self._is_primary, self._entered))
-        if held in self._entered or not is_better or not self._is_primary(held) or state.is_teardown:
+        is_better = pooled.name == resolve_settings.FIXTURE or not any(map(self._is_primary, self._entered))
+        if pooled in self._entered or not is_better or not self._is_primary(pooled) or state.is_teardown:
             return
         # A test may request a wide fixture while it runs. The block then belongs to the caller.
         requests = list(takewhile(lambda request: request.scope == "function", state.requests))
@@ -152,15 +152,15 @@ class EnvironOfTests:
             owner = state.item
         else:
             return
-        if self._has_fixture_chosen(held):
+        if self._has_fixture_chosen(pooled):
             return
-        is_alive = held.instance.is_running and held.is_alive()
-        if is_alive or held.keeps_state:
-            block = self._entered[held] = _Block(self._config, held.instance, is_alive=is_alive)
-            block.stack.callback(self._entered.pop, held)
+        is_alive = pooled.instance.is_running and pooled.is_alive()
+        if is_alive or pooled.keeps_state:
+            block = self._entered[pooled] = _Block(self._config, pooled.instance, is_alive=is_alive)
+            block.stack.callback(self._entered.pop, pooled)
             owner.addfinalizer(block.stack.close)
 
-    def _has_fixture_chosen(self, held: Held) -> bool:
+    def _has_fixture_chosen(self, pooled: PooledInstance) -> bool:
         """Whether a fixture has entered one of the test's instances, or has set the address of another one."""
         item, enclosing = current.current_item(self._config), run.pool_of(self._config).enclosing
         if item is None:
@@ -170,5 +170,5 @@ class EnvironOfTests:
             newest = environ_changes.open_blocks[-1]
             if not newest.is_implicit and any(newest.lifecycle is each.lifecycle for each in instances):
                 return True
-        others = {each.uri for each in instances if each is not held.instance and each.lifecycle.pid is not None}
+        others = {each.uri for each in instances if each is not pooled.instance and each.lifecycle.pid is not None}
         return bool(others) and instance_uri(environ_changes.outside_blocks()) in others

@@ -17,7 +17,7 @@ from pytest_flux.plugin.settings.resolve_settings import FRESH
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
-    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
     from pytest_flux.plugin.verdict.phase import Phase
 
 _REMEDY = "get the instance from a pytest_flux.flux_instance(scope=...) fixture, which follows markers"
@@ -28,8 +28,8 @@ def pytest_flux_add_facts(phase: Phase) -> None:
     if not phase.is_test_call or phase.outcome == "skipped":
         return
     used = users.held_by(phase.item, with_enclosing=False)
-    callers = {held: held.request for held in used if held.request and held.request.scope != "function"}
-    if not used or any(held.keywords is None or held not in callers for held in used):
+    callers = {pooled: pooled.request for pooled in used if pooled.request and pooled.request.scope != "function"}
+    if not used or any(pooled.keywords is None or pooled not in callers for pooled in used):
         return
     # No fixture of this test has checked its markers.
     with suppress(pytest.UsageError):
@@ -44,20 +44,20 @@ def pytest_flux_add_facts(phase: Phase) -> None:
             notices.report_once(request, Finding("marker-ignored", fact, _REMEDY, is_guess=is_guess))
 
 
-def _ignored(item: pytest.Item, callers: dict[Held, pytest.FixtureRequest]) -> Iterator[tuple[str, object]]:
+def _ignored(item: pytest.Item, callers: dict[PooledInstance, pytest.FixtureRequest]) -> Iterator[tuple[str, object]]:
     """The keywords of the test's markers that no instance has, and that no call overrides."""
     marked, variant = resolve_settings.marked(item), markers.variant_of(item)
-    if variant.get(FRESH, marked.get(FRESH)) and all(held.scope != "function" for held in callers):
+    if variant.get(FRESH, marked.get(FRESH)) and all(pooled.scope != "function" for pooled in callers):
         yield FRESH, True
     settled = {setting.name for setting in OF_TEST}
-    for held, request in callers.items():
+    for pooled, request in callers.items():
         # The markers of the fixture's own class or module have applied, even if a hook has changed their values.
         inherited = resolve_settings.marked(request.node)
-        settled.update(held.keywords or (), (name for name in inherited if inherited[name] == marked.get(name)))
+        settled.update(pooled.keywords or (), (name for name in inherited if inherited[name] == marked.get(name)))
     for name in (name for name in marked if name not in settled):
-        value, wanted = variant.get(name, marked[name]), resolve_settings.of_item(item)
-        normal = value if wanted is None else getattr(wanted.settings, name)
-        instances = [*(held.instance for held in callers), *users.instances_of(item)]
+        value, needs = variant.get(name, marked[name]), resolve_settings.of_item(item)
+        normal = value if needs is None else getattr(needs.settings, name)
+        instances = [*(pooled.instance for pooled in callers), *users.instances_of(item)]
         if not any(_has(instance, name, normal) for instance in instances):
             yield name, value
 

@@ -57,25 +57,25 @@ def _report_loss(request: pytest.FixtureRequest) -> None:
 
 def _lost_instances(request: pytest.FixtureRequest) -> Iterator[str]:
     """Yield a reason for each instance that the fixture has prepared, and that tests no longer get."""
-    for held, work in by_fixture(request.config).get(request, {}).items():
+    for pooled, work in by_fixture(request.config).get(request, {}).items():
         if not (work.jobs or work.has_changes):
             continue
-        if len(held.replaced_after) > work.generation:
-            yield f"its instance was replaced after {held.replaced_after[work.generation]}"
-        elif held.request is not request and held not in run.pool_of(request.config).held:
-            yield f"{held.fixture!r} no longer provides the same instance"
+        if len(pooled.replaced_after) > work.generation:
+            yield f"its instance was replaced after {pooled.replaced_after[work.generation]}"
+        elif pooled.request is not request and pooled not in run.pool_of(request.config).held:
+            yield f"{pooled.fixture!r} no longer provides the same instance"
 
 
 def _lost_jobs(request: pytest.FixtureRequest) -> Iterator[str]:
-    for held, work in by_fixture(request.config)[request].items():
-        for jobid in sorted(work.jobs & held.lost_jobs.keys()):
-            yield f"job {held.instance.lifecycle.history.f58(jobid)} was {held.lost_jobs[jobid]}"
+    for pooled, work in by_fixture(request.config)[request].items():
+        for jobid in sorted(work.jobs & pooled.lost_jobs.keys()):
+            yield f"job {pooled.instance.lifecycle.history.f58(jobid)} was {pooled.lost_jobs[jobid]}"
 
 
 def _has_lost_faults(request: pytest.FixtureRequest) -> bool:
     return any(
-        work.plan is not None and work.plan is not held.instance.lifecycle.use.plan
-        for held, work in by_fixture(request.config)[request].items()
+        work.plan is not None and work.plan is not pooled.instance.lifecycle.added.plan
+        for pooled, work in by_fixture(request.config)[request].items()
     )
 
 

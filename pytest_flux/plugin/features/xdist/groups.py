@@ -32,11 +32,11 @@ def group(items: list[pytest.Item]) -> None:
             resolve_settings.FIXTURE in getattr(item, "fixturenames", ())
             and item.get_closest_marker("xdist_group") is None
         ):
-            wanted = resolve_settings.of_item(item)
-            if wanted is not None and not wanted.is_fresh and not _is_independent(item):
+            needs = resolve_settings.of_item(item)
+            if needs is not None and not needs.is_fresh and not _is_independent(item):
                 # Remove special characters: before pytest-xdist 3.9, the name of the group becomes a part of the
                 # test's id.
-                item.add_marker(pytest.mark.xdist_group(_plain(describe(wanted.settings))))
+                item.add_marker(pytest.mark.xdist_group(_plain(describe(needs.settings))))
 
 
 def _is_independent(item: pytest.Item) -> bool:
@@ -64,8 +64,8 @@ def _is_private(item: pytest.Item, definition: pytest.FixtureDef[object]) -> boo
     for given in resolve_settings.variants(definitions.instance_keywords(definition) or {}):
         if any(map(callable, given.values())):
             return False
-        wanted = resolve_settings.of_item(item, pytest_private.name_of(definition), given)
-        if wanted is None or names_paths(wanted.settings):
+        needs = resolve_settings.of_item(item, pytest_private.name_of(definition), given)
+        if needs is None or names_paths(needs.settings):
             return False
     return definition.scope == "function"
 

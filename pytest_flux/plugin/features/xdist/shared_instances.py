@@ -80,9 +80,9 @@ def pytest_flux_close(config: pytest.Config) -> None:
         return
     directory = _directory(config)
     if directory is not None and os.path.isdir(directory):
-        from pytest_flux.plugin.instances.sharing.registry import Store
+        from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry
 
-        Store(directory).stop_all()
+        InstanceRegistry(directory).stop_all()
     if _LIVENESS_FIFO in config.stash:
         os.close(config.stash[_LIVENESS_FIFO])
         del config.stash[_LIVENESS_FIFO]
@@ -133,11 +133,11 @@ def pytest_flux_shared_maker(config: pytest.Config) -> Callable[[Settings], Flux
         return None
 
     def take(settings: Settings) -> Lease:
-        from pytest_flux.plugin.instances.sharing.registry import Store
+        from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry
 
         descriptor = lifeline()
         try:
-            return Store(directory, limit, rundirs.parent_of(config)).lease(settings, descriptor)
+            return InstanceRegistry(directory, limit, rundirs.parent_of(config)).lease(settings, descriptor)
         finally:
             os.close(descriptor)
 
@@ -174,12 +174,12 @@ class _Node:
 
     def leave(self) -> None:
         """Stop the instances and remove the directory, unless another worker is still using them."""
-        from pytest_flux.plugin.instances.sharing.registry import Store
+        from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry
 
         try:
             with contextlib.suppress(BlockingIOError):
                 fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                Store(self.directory).stop_all()
+                InstanceRegistry(self.directory).stop_all()
                 discard_tree(self.directory)
         finally:
             os.close(self._lock)

@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 _KILL_TIMEOUT = 2.0
 
 
-class Verdict:
+class RestoreResult:
     """The result of a check: a line for each leftover of the test, and why the instance is broken, if it is."""
 
     def __init__(self) -> None:
@@ -161,15 +161,15 @@ class Baseline:
         os.replace(f"{path}.new", path)
 
     @own_requests()
-    def check(self) -> Verdict:
+    def check(self) -> RestoreResult:
         """Compare the state with the baseline, and restore the differences as far as possible."""
         # Usually, keys need no comparison if the root reference equals that of the baseline. But after a fixture has
         # ended, the baseline's root references may not fit its keys, because the fixture's changes were removed.
         may_skip_keys, self.is_due = not self.is_due, False
-        verdict = Verdict()
+        result = RestoreResult()
         # Ignore errors: if the instance is not responding, the checks below find that.
         with suppress(FluxError, OSError):
-            self._cancel_before_repair(verdict.leaks)
+            self._cancel_before_repair(result.leaks)
         with suppress(FluxError, OSError):
             self._instance.lifecycle.forget_faults(repair=True)
         self._instance.lifecycle.run.await_killed(_KILL_TIMEOUT)
@@ -177,21 +177,21 @@ class Baseline:
             rank: code for rank, code in self._instance.lifecycle.run.dead_brokers().items() if rank not in self._dead
         }
         if dead:
-            verdict.leaks = [f"broker {rank} exited with code {dead[rank]}" for rank in sorted(dead)]
-            verdict.broken = verdict.leaks[0]
-            return verdict
+            result.leaks = [f"broker {rank} exited with code {dead[rank]}" for rank in sorted(dead)]
+            result.broken = result.leaks[0]
+            return result
         try:
-            self._resume(verdict.leaks)
-            self._compare(verdict, may_skip_keys=may_skip_keys)
+            self._resume(result.leaks)
+            self._compare(result, may_skip_keys=may_skip_keys)
         except (FluxError, OSError) as error:
-            verdict.broken = f"the instance is not responding: {error}"
-            verdict.leaks.append(verdict.broken)
-        return verdict
+            result.broken = f"the instance is not responding: {error}"
+            result.leaks.append(result.broken)
+        return result
 
     def _cancel_before_repair(self, leaks: list[str]) -> None:
         """Cancel the test's pending jobs, which would start when a fault such as a drain ends."""
         lifecycle = self._instance.lifecycle
-        if not lifecycle.use.fault_history or lifecycle.run.ends.suspended or lifecycle.run.dead_brokers():
+        if not lifecycle.added.fault_history or lifecycle.run.ends.suspended or lifecycle.run.dead_brokers():
             return
         client, known = lifecycle.client, self.state.facts.jobs
         active = client.rpc("job-manager.list", {"max_entries": 0}, nodeid=0).get(_KILL_TIMEOUT)["jobs"]
@@ -206,33 +206,33 @@ class Baseline:
             leaks.append(f"broker {rank}, which was stopped (SIGSTOP)")
             self._instance.brokers[rank].cont()
 
-    def _compare(self, verdict: Verdict, *, may_skip_keys: bool) -> None:
+    def _compare(self, result: RestoreResult, *, may_skip_keys: bool) -> None:
         facts = self._inquiry.ask()
         self._remove_ended(facts)
         before = self.state.facts
         if facts.health != before.health:
-            verdict.broken = f"the overlay is {facts.health}"
-            verdict.leaks.append(verdict.broken)
+            result.broken = f"the overlay is {facts.health}"
+            result.leaks.append(result.broken)
             return
         changed = self._stale + reloaded(before.modules & facts.modules, before.loads, facts.loads)
         if changed:
             # A module that was reloaded again probably has its old arguments back, so that does not count as a leak.
-            verdict.leaks += [f"module {name} reloaded" for name in changed if changed.count(name) == 1]
-            verdict.broken = f"module {changed[0]} was reloaded"
+            result.leaks += [f"module {name} reloaded" for name in changed if changed.count(name) == 1]
+            result.broken = f"module {changed[0]} was reloaded"
             return
         active = list(before.jobs.values())
-        has_purged = Restoration(self._instance, before, facts, verdict.leaks).run()
-        if verdict.leaks or facts.plugins != before.plugins:
+        has_purged = Restoration(self._instance, before, facts, result.leaks).run()
+        if result.leaks or facts.plugins != before.plugins:
             # Check the facts before restoring the keys. The keys need no check afterwards: the commit succeeds, or
             # raises an error.
             facts = self._inquiry.ask()
-            verdict.broken = _difference(before, facts, verdict.leaks)
-        verdict.lost_jobs = dict(find_lost_jobs(self._instance.lifecycle.client, active, before, facts))
+            result.broken = _difference(before, facts, result.leaks)
+        result.lost_jobs = dict(find_lost_jobs(self._instance.lifecycle.client, active, before, facts))
         if has_purged and PRIMARY in facts.roots:
             facts.roots[PRIMARY] = self._inquiry.kvs(PRIMARY).root().ref
         for name, root in facts.roots.items():
             if name in before.roots and not (may_skip_keys and root == before.roots[name]):
-                before.roots[name] = self._restore_keys(name, root, verdict.leaks)
+                before.roots[name] = self._restore_keys(name, root, result.leaks)
         for rank in range(self._instance.size):
             self._instance.lifecycle.client.post("log.clear", {}, rank)
 

@@ -19,7 +19,7 @@ from pytest_flux.plugin.session.state import state_of
 if TYPE_CHECKING:
     import pytest
 
-    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
     from pytest_flux.plugin.instances.sharing.state import State
 
 _TIMEOUT = 10.0
@@ -36,25 +36,25 @@ def is_late(config: pytest.Config) -> bool:
     return any(each.scope == "function" and pytest_private.is_set_up(state.item, each) for each in declared)
 
 
-def depends_on(request: pytest.FixtureRequest, held: Held) -> bool:
-    """Whether a fixture has requested an instance. ``wide_fixture.py`` turns ``getfixturevalue()`` into an argument."""
+def depends_on(request: pytest.FixtureRequest, pooled: PooledInstance) -> bool:
+    """Whether a fixture has requested an instance. `WideFixtures` turns ``getfixturevalue()`` into an argument."""
     state = state_of(request.config)
     assert state.item is not None
     arguments = pytest_private.arguments_of(state.definitions[request])
-    return held.fixture in definitions.with_dependencies(state.item, arguments)
+    return pooled.fixture in definitions.with_dependencies(state.item, arguments)
 
 
 class Snapshot:
     """An instance before the setup of a late fixture. ``state`` is None if it is unknown."""
 
-    def __init__(self, held: Held) -> None:
-        self._lifecycle = held.instance.lifecycle
+    def __init__(self, pooled: PooledInstance) -> None:
+        self._lifecycle = pooled.instance.lifecycle
         self._submissions = self._read_submissions()
         self.state: State | None = None
-        if held.baseline is not None and not self._lifecycle.run.ends.suspended:
+        if pooled.baseline is not None and not self._lifecycle.run.ends.suspended:
             # The test may have done anything to the instance.
             with suppress(Exception):
-                self.state = held.baseline.ask()
+                self.state = pooled.baseline.ask()
 
     def has_same_submissions(self) -> bool:
         """Whether it is certain that no job has been submitted or rejected since the snapshot."""

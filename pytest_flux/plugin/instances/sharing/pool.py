@@ -6,10 +6,10 @@ a test suite to start a new instance for each test.
 
 Three ways were open. A fixture of scope ``function`` with a cache of instances is simplest, but then users' own
 fixtures of wide scope could not use it. Parametrizing every test by the settings of its instance lets pytest do the
-work, but changes the ids of tests. So we do what pytest does when a parameter changes. A `Place` is a fixture of wide
-scope that is set up. Before a test that needs other settings, the fixture is torn down, together with the fixtures
-that depend on it. Its instance is not stopped: it stays *warm* in the pool. When the fixture is set up again, it
-takes a warm instance with the right settings, if there is one.
+work, but changes the ids of tests. So we do what pytest does when a parameter changes. Before a test that needs other
+settings, the fixture (a `WideFixture`) is torn down, together with the fixtures that depend on it. Its instance is
+not stopped: it stays *warm* in the pool. When the fixture is set up again, it takes a warm instance with the right
+settings, if there is one.
 
 What must stay true:
 
@@ -19,8 +19,8 @@ What must stay true:
 * A warm instance belongs to the node (module, session, ...) that it was started for, and is stopped with that node.
 * After a test, its instance is compared with its baseline, before another test gets the instance.
 * A test that harms its instance on purpose (``recovery=``, ``fresh=True``) gets an instance that never becomes warm.
-* A fixture whose set-up has failed is a place as well: pytest caches the error, but the next test may need other
-  settings.
+* A fixture whose set-up has failed is a `WideFixture` as well: pytest caches the error, but the next test may need
+  other settings.
 * An instance with ``restore=False`` becomes warm in any condition, but only its own fixture takes it back.
 * An error in restoring or stopping an instance is reported for a test that has used it, and affects no other.
 * Each call of the hook ``pytest_flux_instance_started`` is followed by one of ``pytest_flux_instance_stopped``.
@@ -53,9 +53,9 @@ from pytest_flux.plugin.instances.sharing.idleness import is_idle
 from pytest_flux.plugin.instances.sharing.late_fixtures import Snapshot, depends_on, is_late
 from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle, SharedLifecycle
 from pytest_flux.plugin.instances.sharing.marks import Marks
-from pytest_flux.plugin.instances.sharing.pooled_instance import Held, Shape
+from pytest_flux.plugin.instances.sharing.pooled_instance import InstanceKey, PooledInstance
 from pytest_flux.plugin.instances.sharing.roles import Role, Roles
-from pytest_flux.plugin.instances.sharing.wide_fixture import Places
+from pytest_flux.plugin.instances.sharing.wide_fixture import WideFixtures
 from pytest_flux.plugin.session.current import (
     add_finalizer,
     current_item,
@@ -106,19 +106,19 @@ class Pool:
 
     def __init__(self, config: pytest.Config) -> None:
         self.config = config
-        self.held: list[Held] = []
+        self.held: list[PooledInstance] = []
         # The instance that all tests run inside. No fixture holds it, and it is neither restored nor replaced.
-        self.enclosing: Held | None = None
+        self.enclosing: PooledInstance | None = None
         # The instances that the teardown of the current test has given up. Its outcome is decided only afterwards.
-        self.released: list[Held] = []
+        self.released: list[PooledInstance] = []
         # The instance whose fixtures are being torn down because it has been replaced.
-        self.replaced: Held | None = None
+        self.replaced: PooledInstance | None = None
         self.roles = Roles(config)
-        self.places = Places(config, self.roles, self._prepare_fixtures)
+        self.wide_fixtures = WideFixtures(config, self.roles, self._prepare_fixtures)
         self._is_strict: bool = options.value_of(config, "strict")
         self._kept = options.value_of(config, "keep")
         self._saves_files = self._kept != "no" or options.value_of(config, "dump") != "no"
-        self._stopping: list[tuple[Held, pytest.Item | None]] = []
+        self._stopping: list[tuple[PooledInstance, pytest.Item | None]] = []
         self._late: list[LateError] = []
         # The instances for which only the first of the hooks has been called, each with its node id.
         self._announced: dict[FluxInstance, str] = {}
@@ -127,13 +127,13 @@ class Pool:
         # The leaks of the current test that were found while its fixtures were torn down.
         self._leaks: list[str] = []
         # The instances as they were before each wide fixture that the current test has set up late.
-        self._snapshots: dict[tuple[Held, pytest.FixtureRequest], Snapshot] = {}
+        self._snapshots: dict[tuple[PooledInstance, pytest.FixtureRequest], Snapshot] = {}
         # Instances that were started before their test, and the environment and working directory that all of them
         # have.
         self._ready: list[FluxInstance] = []
         self._surroundings = surroundings()
         # Warm instances, least recently used first, and the collection nodes at whose end they are stopped.
-        self._idle: list[Held] = []
+        self._idle: list[PooledInstance] = []
         self._nodes: set[resolve_settings.Node] = set()
         self._limit: int = max(options.value_of(config, "max_instances"), 1)
         # Whether an instance of wide scope was started since the last call of start_next().
@@ -143,7 +143,7 @@ class Pool:
 
     def set_enclosing(self, name: str, instance: FluxInstance) -> None:
         """Take over the running instance of ``--flux-environ=session``."""
-        self.enclosing = Held(name, instance, "session", name)
+        self.enclosing = PooledInstance(name, instance, "session", name)
         # This only tells the plugins that were registered after the start.
         instance.start()
         self._announced[instance] = name
@@ -153,7 +153,7 @@ class Pool:
 
     def start_new(
         self, name: str, settings: Settings, scope: str, nodeid: str, item: pytest.Item | None, make: Maker | None
-    ) -> Held:
+    ) -> PooledInstance:
         """Start an instance, or take one that was started in advance. Raises InstanceError."""
         instance = self._prestarted_or_new(settings, item) if make is None else make(settings)
         baseline = None
@@ -162,16 +162,16 @@ class Pool:
             baseline = self._restore_kept(instance, instance.lifecycle, nodeid)
         else:
             self._start(instance, nodeid)
-        held = Held(name, instance, scope, nodeid)
-        held.user, held.baseline = item, baseline
+        pooled = PooledInstance(name, instance, scope, nodeid)
+        pooled.user, pooled.baseline = item, baseline
         if isinstance(instance.lifecycle, SharedLifecycle) and not instance.lifecycle.lease.is_new:
-            held.mark_log()
-        if held.keeps_state:
-            self.marks.keep_programs_of(instance.lifecycle, held.name)
-        self.held.append(held)
+            pooled.mark_log()
+        if pooled.keeps_state:
+            self.marks.keep_programs_of(instance.lifecycle, pooled.name)
+        self.held.append(pooled)
         if scope != "function":
-            held.remember()
-        return held
+            pooled.remember()
+        return pooled
 
     def add_finalizer(self, finalizer: Callable[[], None]) -> None:
         """Call ``finalizer`` at the teardown of the current fixture or test, even if that has already begun."""
@@ -194,9 +194,9 @@ class Pool:
         baseline.save(kept.baseline)
         return baseline
 
-    def find_warm(self, name: str, settings: Settings, node: resolve_settings.Node) -> Held | None:
+    def find_warm(self, name: str, settings: Settings, node: resolve_settings.Node) -> PooledInstance | None:
         """The warm instance that the fixture ``name`` would get for these settings."""
-        return _find(self._idle, _shape_of(settings, name), node)
+        return _find(self._idle, _key_of(settings, name), node)
 
     def reuse_or_start(
         self,
@@ -208,55 +208,55 @@ class Pool:
         make: Maker | None,
         *,
         stays_warm: bool,
-    ) -> Held:
+    ) -> PooledInstance:
         """Restore and return a warm instance with these settings, or start a new one. Raises InstanceError."""
-        held = self.find_warm(name, settings, node) if stays_warm else None
-        if held is not None:
-            self._idle.remove(held)
-            held.name = name
-            held.instance.settings = settings
-            self.held.append(held)
-            self.prepare(held, item)
-            return held
+        pooled = self.find_warm(name, settings, node) if stays_warm else None
+        if pooled is not None:
+            self._idle.remove(pooled)
+            pooled.name = name
+            pooled.instance.settings = settings
+            self.held.append(pooled)
+            self.prepare(pooled, item)
+            return pooled
         self._make_room()
-        held = self.start_new(name, settings, scope, node.nodeid or name, item, make)
-        held.node = node if stays_warm else None
-        held.shape = _shape_of(settings, name)
+        pooled = self.start_new(name, settings, scope, node.nodeid or name, item, make)
+        pooled.node = node if stays_warm else None
+        pooled.key = _key_of(settings, name)
         self._has_grown = make is None
         if node not in self._nodes:
             self._nodes.add(node)
             node.addfinalizer(lambda: self._stop_warm_of(node))
-        return held
+        return pooled
 
     def _make_room(self) -> None:
         """Stop warm instances until there is room for one more."""
-        for held in [held for held in self._idle if not held.keeps_state]:
+        for pooled in [pooled for pooled in self._idle if not pooled.keeps_state]:
             if not self._has_room():
-                self._stop_warm(held, None)
+                self._stop_warm(pooled, None)
 
     def _has_room(self) -> bool:
         """Whether the limit allows another instance of wide scope."""
-        return sum(held.scope != "function" and not held.is_stopped for held in self.everything()) < self._limit
+        return sum(pooled.scope != "function" and not pooled.is_stopped for pooled in self.everything()) < self._limit
 
     def _stop_warm_of(self, node: resolve_settings.Node) -> None:
         """Stop the warm instances of a collection node that is being torn down."""
         self._nodes.discard(node)
-        for held in [held for held in self._idle if held.node is node]:
-            self._stop_warm(held, current_item(self.config))
+        for pooled in [pooled for pooled in self._idle if pooled.node is node]:
+            self._stop_warm(pooled, current_item(self.config))
 
-    def _stop_warm(self, held: Held, item: pytest.Item | None) -> None:
-        self._idle.remove(held)
-        with self._reporting_late(held, held.last or item):
-            self._stop(held, item)
+    def _stop_warm(self, pooled: PooledInstance, item: pytest.Item | None) -> None:
+        self._idle.remove(pooled)
+        with self._reporting_late(pooled, pooled.last or item):
+            self._stop(pooled, item)
 
     @contextlib.contextmanager
-    def _reporting_late(self, held: Held, item: pytest.Item | None, preface: str = "") -> Iterator[None]:
+    def _reporting_late(self, pooled: PooledInstance, item: pytest.Item | None, preface: str = "") -> Iterator[None]:
         """Report an error as one of the teardown of ``item``, instead of raising it in the current test."""
         try:
             yield
         except (Exception, pytest.fail.Exception) as error:  # noqa: BLE001 - of hooks and fixtures as well
-            held.is_log_shown = isinstance(error, InstanceError) and not preface
-            self._late.append(LateError(item, held.nodeid, f"{preface}{type(error).__name__}: {error}"))
+            pooled.is_log_shown = isinstance(error, InstanceError) and not preface
+            self._late.append(LateError(item, pooled.nodeid, f"{preface}{type(error).__name__}: {error}"))
 
     def _start(self, instance: FluxInstance, nodeid: str) -> None:
         hook = self.config.hook
@@ -297,7 +297,7 @@ class Pool:
         return True
 
     def _prestarted_or_new(self, settings: Settings, item: pytest.Item | None) -> FluxInstance:
-        others = () if item is None else [held.instance for held in self.of_fixtures(item)]
+        others = () if item is None else [pooled.instance for pooled in self.of_fixtures(item)]
         if settings.role == "guest" and any(each.is_running and each.settings.role == "guest" for each in others):
             # A guest's `flux` finds its instance without any variable, so one command cannot serve two guests.
             return make_instance(settings, self.config, has_own_command=True)
@@ -340,22 +340,22 @@ class Pool:
         if not self._has_room():
             return
         for settings, node in upcoming():
-            if _find(self.everything(), _shape_of(settings, resolve_settings.FIXTURE), node) is None:
+            if _find(self.everything(), _key_of(settings, resolve_settings.FIXTURE), node) is None:
                 self.prestart([settings])
                 return
 
     # -- between tests
 
-    def used_by(self, item: pytest.Item) -> Iterator[Held]:
+    def used_by(self, item: pytest.Item) -> Iterator[PooledInstance]:
         """The instances that a test uses."""
         yield from self.of_fixtures(item)
         if self.enclosing is not None:
             yield self.enclosing
 
-    def of_fixtures(self, item: pytest.Item) -> Iterator[Held]:
+    def of_fixtures(self, item: pytest.Item) -> Iterator[PooledInstance]:
         """The instances that a test has from its fixtures."""
-        requested = (held for held in list(self.held) if held.is_requested_by(item))
-        return (held for held in requested if self.roles.of(held, item) is not Role.UNUSED)
+        requested = (pooled for pooled in list(self.held) if pooled.is_requested_by(item))
+        return (pooled for pooled in requested if self.roles.of(pooled, item) is not Role.UNUSED)
 
     def before(self, item: pytest.Item) -> None:
         """Prepare instances of wide scope for a test: tear down unsuitable ones, and replace broken ones."""
@@ -366,59 +366,59 @@ class Pool:
             # An earlier test may have shut it down.
             with contextlib.suppress(OSError, InstanceError):
                 self.enclosing.begin_records()
-        self.places.begin_test(item)
+        self.wide_fixtures.begin_test(item)
 
     def _prepare_fixtures(self, item: pytest.Item, names: set[str]) -> None:
         # Replace all before the first teardown, which may use several instances.
         with contextlib.ExitStack() as afterwards:
-            for held in self._wide_of(names):
-                held.notice_stop()
-                if not held.suits(item):
-                    self._replace(held, item.nodeid)
-                    afterwards.callback(self._set_up_again, held)
-        for held in self._wide_of(names):
-            self.prepare(held, item)
-            if self.roles.of(held, item) is not Role.UNUSED:
-                self.config.hook.pytest_flux_provided(held=held)
+            for pooled in self._wide_of(names):
+                pooled.notice_stop()
+                if not pooled.suits(item):
+                    self._replace(pooled, item.nodeid)
+                    afterwards.callback(self._set_up_again, pooled)
+        for pooled in self._wide_of(names):
+            self.prepare(pooled, item)
+            if self.roles.of(pooled, item) is not Role.UNUSED:
+                self.config.hook.pytest_flux_provided(pooled=pooled)
 
-    def _wide_of(self, names: set[str]) -> list[Held]:
+    def _wide_of(self, names: set[str]) -> list[PooledInstance]:
         """The instances of wide scope that these fixtures hold."""
-        return [held for held in self.held if held.scope != "function" and held.fixture in names]
+        return [pooled for pooled in self.held if pooled.scope != "function" and pooled.fixture in names]
 
-    def prepare(self, held: Held, item: pytest.Item | None) -> None:
+    def prepare(self, pooled: PooledInstance, item: pytest.Item | None) -> None:
         """Replace an instance that an earlier test has broken. Record where the log of this test begins."""
-        held.user = item
-        if not held.is_usable:
-            self._replace(held, held.nodeid if item is None else item.nodeid)
-        elif not held.is_new:
-            held.begin_records()
-        held.remember()
+        pooled.user = item
+        if not pooled.is_usable:
+            self._replace(pooled, pooled.nodeid if item is None else item.nodeid)
+        elif not pooled.is_new:
+            pooled.begin_records()
+        pooled.remember()
 
-    def _replace(self, held: Held, nodeid: str) -> None:
+    def _replace(self, pooled: PooledInstance, nodeid: str) -> None:
         """Start a new instance in place of one that does not suit a test. Raises InstanceError."""
-        lifecycle = held.instance.lifecycle
-        held.replaced_after.append(nodeid if held.last is None else held.last.nodeid)
-        if held.is_stopped and isinstance(lifecycle, AttachedLifecycle) and not held.broken:
+        lifecycle = pooled.instance.lifecycle
+        pooled.replaced_after.append(nodeid if pooled.last is None else pooled.last.nodeid)
+        if pooled.is_stopped and isinstance(lifecycle, AttachedLifecycle) and not pooled.broken:
             # stop() has only disconnected, and another run may have leased the instance since then.
             return
-        self.config.hook.pytest_flux_before_stop(config=self.config, held=held)
-        held.baseline = None
-        held.instance.keep = self._is_kept(held)
-        must_stop = held.needs_stop and not held.broken
+        self.config.hook.pytest_flux_before_stop(config=self.config, pooled=pooled)
+        pooled.baseline = None
+        pooled.instance.keep = self._is_kept(pooled)
+        must_stop = pooled.needs_stop and not pooled.broken
         # If the start fails, the next test tries again.
-        held.broken = held.broken or "it could not be replaced"
-        with self._reporting_late(held, held.last):
-            self._end_replaced(held, must_stop=must_stop)
+        pooled.broken = pooled.broken or "it could not be replaced"
+        with self._reporting_late(pooled, pooled.last):
+            self._end_replaced(pooled, must_stop=must_stop)
         lifecycle.renew()
-        self._settle_files(held)
-        held.failed = held.is_log_shown = False
-        self._start(held.instance, nodeid)
-        held.reset()
-        held.remember()
+        self._settle_files(pooled)
+        pooled.failed = pooled.is_log_shown = False
+        self._start(pooled.instance, nodeid)
+        pooled.reset()
+        pooled.remember()
 
-    def _end_replaced(self, held: Held, *, must_stop: bool) -> None:
+    def _end_replaced(self, pooled: PooledInstance, *, must_stop: bool) -> None:
         """End an instance before its replacement starts. Raises InstanceError."""
-        lifecycle, error = held.instance.lifecycle, None
+        lifecycle, error = pooled.instance.lifecycle, None
         try:
             if must_stop:
                 # A kill could lose what the instance has not yet written to its statedir.
@@ -431,23 +431,23 @@ class Pool:
             error = raised
             raise
         finally:
-            self._call_stopped(held.instance, held.nodeid, error)
+            self._call_stopped(pooled.instance, pooled.nodeid, error)
 
-    def _set_up_again(self, held: Held) -> None:
+    def _set_up_again(self, pooled: PooledInstance) -> None:
         """Tear down the fixture of a replaced instance, and the fixtures that depend on it.
 
         pytest then sets them up again, so that they prepare the new instance as they had prepared the old one. The
         teardown comes after the replacement, because it may need a running instance.
         """
-        if held not in self.held:
+        if pooled not in self.held:
             return
-        assert held.request is not None
-        if held.baseline is not None:
-            held.baseline.is_due = True
-        self.replaced = held
+        assert pooled.request is not None
+        if pooled.baseline is not None:
+            pooled.baseline.is_due = True
+        self.replaced = pooled
         try:
-            with self._reporting_late(held, held.last or current_item(self.config), _AFTER_REPLACEMENT):
-                tear_down(held.request)
+            with self._reporting_late(pooled, pooled.last or current_item(self.config), _AFTER_REPLACEMENT):
+                tear_down(pooled.request)
         finally:
             self.replaced = None
 
@@ -455,67 +455,67 @@ class Pool:
         """Let a fixture of wide scope define the state of its own instances, even if its set-up has failed."""
         self.roles.note_setup(request)
         self._attribute_stops(request)
-        for held in self.held:
+        for pooled in self.held:
             # Skip the fixtures that only provide an instance: the baseline already includes their work.
-            if held.request is request and held.name != request.fixturename:
-                self._extend_baseline(held, request)
+            if pooled.request is request and pooled.name != request.fixturename:
+                self._extend_baseline(pooled, request)
 
     def _attribute_stops(self, request: pytest.FixtureRequest | None) -> None:
         """Look for stops and restarts by the fixture whose code has just run, or by the test if that is None."""
-        for held in self.held:
-            if held.scope != "function":
-                held.attribute_stops(None if request is None or request.scope == "function" else request)
+        for pooled in self.held:
+            if pooled.scope != "function":
+                pooled.attribute_stops(None if request is None or request.scope == "function" else request)
 
     def extend_baselines(self, request: pytest.FixtureRequest) -> None:
         """After the set-up of a fixture of wide scope, add its changes to the baselines of other instances."""
         self.marks.switch_to(current_request(self.config))
-        for held in self.held:
-            if held.request is not request:
-                self._extend_baseline(held, request)
+        for pooled in self.held:
+            if pooled.request is not request:
+                self._extend_baseline(pooled, request)
 
-    def _extend_baseline(self, held: Held, request: pytest.FixtureRequest) -> None:
-        if held.scope == "function" or held.keeps_state or not held.is_usable or held.is_finished:
+    def _extend_baseline(self, pooled: PooledInstance, request: pytest.FixtureRequest) -> None:
+        if pooled.scope == "function" or pooled.keeps_state or not pooled.is_usable or pooled.is_finished:
             return
-        snapshot = self._snapshots.pop((held, request), None)
-        if snapshot is not None and depends_on(request, held):
+        snapshot = self._snapshots.pop((pooled, request), None)
+        if snapshot is not None and depends_on(request, pooled):
             snapshot = None
-        with held.breaking_on_error():
+        with pooled.breaking_on_error():
             keeps_jobs = is_subtest(self.config) or (snapshot is not None and snapshot.has_same_submissions())
-            if held.instance.is_running and not keeps_jobs:
+            if pooled.instance.is_running and not keeps_jobs:
                 # The fixture's jobs are not the test's. But if the test is already running, keep its jobs.
-                held.instance.lifecycle.record_jobs(skip_existing=True)
-            if held.baseline is not None:
+                pooled.instance.lifecycle.record_jobs(skip_existing=True)
+            if pooled.baseline is not None:
                 with contextlib.suppress(FluxError, OSError):
-                    roll_back = held.baseline.adopt(request, None if snapshot is None else snapshot.state)
+                    roll_back = pooled.baseline.adopt(request, None if snapshot is None else snapshot.state)
                     # The work of the fixture that has started the instance stays, for example in its statedir.
                     request.addfinalizer(
-                        partial(self._roll_back, held, None if held.request is request else roll_back)
+                        partial(self._roll_back, pooled, None if pooled.request is request else roll_back)
                     )
 
-    def _roll_back(self, held: Held, roll_back: Callable[[], None] | None) -> None:
+    def _roll_back(self, pooled: PooledInstance, roll_back: Callable[[], None] | None) -> None:
         """When a fixture of wide scope ends, report leftovers, and return to the baseline from before its set-up."""
-        if held.user is not None and is_teardown(self.config):
-            self.announce_release(held)
-            self._leaks += self._check(held)
-            held.end_use()
+        if pooled.user is not None and is_teardown(self.config):
+            self.announce_release(pooled)
+            self._leaks += self._check(pooled)
+            pooled.end_use()
         if roll_back is not None:
             roll_back()
-            if held.baseline is not None:
+            if pooled.baseline is not None:
                 # This may be the baseline of a replacement, which the teardown is about to change.
-                held.baseline.is_due = True
+                pooled.baseline.is_due = True
 
     def restore_before_fixture(self, request: pytest.FixtureRequest) -> None:
         """Restore instances after one fixture of wide scope has ended, before another one is set up in its place."""
         environ_blocks.end_abandoned()
         self._attribute_stops(current_request(self.config))
-        for held in [held for held in self.held if held.scope != "function"]:
-            self._check_after_fixtures(held)
-            if held.keeps_state or not held.is_usable or held.is_finished:
+        for pooled in [pooled for pooled in self.held if pooled.scope != "function"]:
+            self._check_after_fixtures(pooled)
+            if pooled.keeps_state or not pooled.is_usable or pooled.is_finished:
                 continue
             if late := is_late(self.config):
-                self._snapshots[held, request] = Snapshot(held)
-            if held.baseline is not None:
-                held.baseline.expect(request, is_late=late)
+                self._snapshots[pooled, request] = Snapshot(pooled)
+            if pooled.baseline is not None:
+                pooled.baseline.expect(request, is_late=late)
         self.marks.end_expired()
         self.marks.switch_to(request)
 
@@ -533,45 +533,49 @@ class Pool:
 
     def _check_and_release(self, item: pytest.Item) -> list[str]:
         leaks, self._leaks = self._leaks, []
-        for held in [held for held in self.everything() if held.scope != "function" and not held.broken]:
-            if held.instance.lifecycle.run.failed_brokers():
+        for pooled in [pooled for pooled in self.everything() if pooled.scope != "function" and not pooled.broken]:
+            if pooled.instance.lifecycle.run.failed_brokers():
                 # Blame this test even if it does not use the instance: the brokers died while the test was running.
-                held.user = item
-            if held.user is item:
-                leaks += self._check(held)
-                held.end_use()
+                pooled.user = item
+            if pooled.user is item:
+                leaks += self._check(pooled)
+                pooled.end_use()
             else:
-                self._check_after_fixtures(held)
+                self._check_after_fixtures(pooled)
         with self._after_teardown:
-            self.places.end_test()
+            self.wide_fixtures.end_test()
         return leaks
 
-    def _check_after_fixtures(self, held: Held) -> None:
+    def _check_after_fixtures(self, pooled: PooledInstance) -> None:
         """Remove what fixtures of wide scope have left behind since the last test. No test is to blame for that."""
-        held.notice_stop()
-        if held.baseline is not None and held.baseline.is_due:
-            self._check(held)
+        pooled.notice_stop()
+        if pooled.baseline is not None and pooled.baseline.is_due:
+            self._check(pooled)
 
-    def _check(self, held: Held) -> list[str]:
-        held.notice_stop()
-        if held.is_spent and not held.broken:
+    def _check(self, pooled: PooledInstance) -> list[str]:
+        pooled.notice_stop()
+        if pooled.is_spent and not pooled.broken:
             # A restart is no leak, but a crash after it is one, as in any shared instance.
-            died = sorted(held.instance.lifecycle.run.failed_brokers().items())
+            died = sorted(pooled.instance.lifecycle.run.failed_brokers().items())
             crashes = [f"broker {rank} exited with code {code}" for rank, code in died if code]
-            held.broken = "; ".join(crashes)
-            return [f"{held.name}: {crash}" for crash in crashes]
-        if held.baseline is None or not held.is_usable:
+            pooled.broken = "; ".join(crashes)
+            return [f"{pooled.name}: {crash}" for crash in crashes]
+        if pooled.baseline is None or not pooled.is_usable:
             return []
-        with held.breaking_on_error():
-            self.config.hook.pytest_flux_before_restore(held=held)
+        with pooled.breaking_on_error():
+            self.config.hook.pytest_flux_before_restore(pooled=pooled)
             # Do not archive the jobs that the restoration purges.
-            held.instance.lifecycle.history.stop_archiving()
-            verdict = held.baseline.check()
-            held.broken = verdict.broken
-            when = f"during {held.user.nodeid}" if held.user and is_teardown(self.config) else "by another fixture"
-            held.lost_jobs = {jobid: f"{what} {when}" for jobid, what in verdict.lost_jobs.items()} | held.lost_jobs
-            return [f"{held.name}: {leak}" for leak in verdict.leaks]
-        return [f"{held.name}: {held.broken}"]
+            pooled.instance.lifecycle.history.stop_archiving()
+            result = pooled.baseline.check()
+            pooled.broken = result.broken
+            when = (
+                f"during {pooled.user.nodeid}" if pooled.user and is_teardown(self.config) else "by another fixture"
+            )
+            pooled.lost_jobs = {
+                jobid: f"{what} {when}" for jobid, what in result.lost_jobs.items()
+            } | pooled.lost_jobs
+            return [f"{pooled.name}: {leak}" for leak in result.leaks]
+        return [f"{pooled.name}: {pooled.broken}"]
 
     def report_leaks(self, leaks: list[str]) -> None:
         """Report what the current test has left behind. With ``--flux-strict``, that is an error."""
@@ -589,96 +593,96 @@ class Pool:
 
     # -- stopping
 
-    def announce_release(self, held: Held, *, failed: bool = False) -> None:
+    def announce_release(self, pooled: PooledInstance, *, failed: bool = False) -> None:
         """During a teardown, let reports look at an instance for the last time before it is restored or stopped."""
         item = current_item(self.config)
-        if item is not None and is_teardown(self.config) and held not in self.released:
-            self.released.append(held)
-            self.config.hook.pytest_flux_before_release(item=item, held=held, failed=failed)
+        if item is not None and is_teardown(self.config) and pooled not in self.released:
+            self.released.append(pooled)
+            self.config.hook.pytest_flux_before_release(item=item, pooled=pooled, failed=failed)
 
-    def release(self, held: Held) -> None:
+    def release(self, pooled: PooledInstance) -> None:
         """Keep an instance warm, or stop it. Raises InstanceError if brokers have died."""
         # After a second ^C has interrupted the teardown, close() has already stopped the instance.
-        if held not in self.held:
+        if pooled not in self.held:
             return
         if is_teardown(self.config):
-            self.announce_release(held)
-            self._release(held)
+            self.announce_release(pooled)
+            self._release(pooled)
         else:
             # The fixture makes way for another one, during the set-up of a test that may never have used it.
-            with self._reporting_late(held, held.last or current_item(self.config)):
-                self._release(held)
+            with self._reporting_late(pooled, pooled.last or current_item(self.config)):
+                self._release(pooled)
 
-    def _release(self, held: Held) -> None:
+    def _release(self, pooled: PooledInstance) -> None:
         leaks: list[str] = []
-        if held.user is not None and held.scope != "function":
-            leaks = self._check(held)
-            held.end_use()
+        if pooled.user is not None and pooled.scope != "function":
+            leaks = self._check(pooled)
+            pooled.end_use()
         else:
-            self._check_after_fixtures(held)
-        self.held.remove(held)
-        is_sound = held.is_usable and not held.instance.lifecycle.run.failed_brokers()
-        if held.node in self._nodes and (is_sound or held.keeps_state):
-            held.instance.lifecycle.release_command()
-            self._idle.append(held)
+            self._check_after_fixtures(pooled)
+        self.held.remove(pooled)
+        is_sound = pooled.is_usable and not pooled.instance.lifecycle.run.failed_brokers()
+        if pooled.node in self._nodes and (is_sound or pooled.keeps_state):
+            pooled.instance.lifecycle.release_command()
+            self._idle.append(pooled)
         else:
             # A broken instance is removed before the outcome of this teardown is decided.
-            held.failed |= bool(leaks) and self.are_leaks_errors()
-            self._stop(held, current_item(self.config), is_reported=bool(leaks))
+            pooled.failed |= bool(leaks) and self.are_leaks_errors()
+            self._stop(pooled, current_item(self.config), is_reported=bool(leaks))
         self.report_leaks(leaks)
 
-    def _stop(self, held: Held, item: pytest.Item | None, *, is_reported: bool = False) -> None:
-        instance = held.instance
+    def _stop(self, pooled: PooledInstance, item: pytest.Item | None, *, is_reported: bool = False) -> None:
+        instance = pooled.instance
         self.marks.expire(instance.lifecycle)
         try:
-            self.config.hook.pytest_flux_before_stop(config=self.config, held=held)
+            self.config.hook.pytest_flux_before_stop(config=self.config, pooled=pooled)
         except BaseException:
             # The instance is in no list any more.
-            self._kill(held)
+            self._kill(pooled)
             self._call_stopped_quietly(instance)
             raise
         died = instance.lifecycle.run.failed_brokers()
-        if held.broken or (died and is_reported):
+        if pooled.broken or (died and is_reported):
             # Do not report the failure again: it was reported for the test that caused it.
-            self._kill(held)
-            self._call_stopped(instance, held.nodeid, None)
+            self._kill(pooled)
+            self._call_stopped(instance, pooled.nodeid, None)
         elif died:
             instance.lifecycle.begin_teardown()
-            self._finish(held)
+            self._finish(pooled)
         else:
             # Record the instance first, so that it is killed at the end of the run if we are interrupted here.
-            self._stopping.append((held, held.last or item))
+            self._stopping.append((pooled, pooled.last or item))
             try:
                 # An error of the shutdown must be known before the files of a passing test are discarded.
-                must_wait = (self._saves_files and held.needs_stop) or not is_idle(instance.lifecycle)
+                must_wait = (self._saves_files and pooled.needs_stop) or not is_idle(instance.lifecycle)
             finally:
                 instance.lifecycle.begin_teardown()
             if must_wait:
                 instance.lifecycle.await_stop()
 
-    def _is_kept(self, held: Held) -> bool:
+    def _is_kept(self, pooled: PooledInstance) -> bool:
         """Whether the directory of an instance is kept."""
-        return self._kept == "all" or (self._kept == "failed" and held.failed)
+        return self._kept == "all" or (self._kept == "failed" and pooled.failed)
 
-    def _kill(self, held: Held) -> None:
-        held.instance.keep = self._is_kept(held)
-        held.instance.lifecycle.end_use()
-        held.instance.kill()
-        self._settle_files(held)
+    def _kill(self, pooled: PooledInstance) -> None:
+        pooled.instance.keep = self._is_kept(pooled)
+        pooled.instance.lifecycle.end_use()
+        pooled.instance.kill()
+        self._settle_files(pooled)
 
-    def _settle_files(self, held: Held) -> None:
+    def _settle_files(self, pooled: PooledInstance) -> None:
         """Decide on the directories of the user's own stops, which came before the outcome of the test was known."""
-        held.instance.lifecycle.settle_kept(keep=self._kept != "failed" or held.failed)
+        pooled.instance.lifecycle.settle_kept(keep=self._kept != "failed" or pooled.failed)
 
-    def _finish(self, held: Held) -> None:
-        instance, nodeid = held.instance, held.nodeid
-        instance.keep = self._is_kept(held)
+    def _finish(self, pooled: PooledInstance) -> None:
+        instance, nodeid = pooled.instance, pooled.nodeid
+        instance.keep = self._is_kept(pooled)
         try:
             instance.lifecycle.finish_stop()
         except InstanceError as error:
             self._call_stopped(instance, nodeid, error)
             raise
-        self._settle_files(held)
+        self._settle_files(pooled)
         self._call_stopped(instance, nodeid, None)
 
     def _call_stopped(self, instance: FluxInstance, nodeid: str, error: Exception | None) -> None:
@@ -698,31 +702,31 @@ class Pool:
         """Finish the stops that have completed, or all stops, and return their errors."""
         must_wait = len(self._stopping) > _MAX_STOPPING
         for entry in list(self._stopping):
-            held, item = entry
-            is_busy = held.instance.lifecycle.run.is_stopping and not must_wait
-            if not everything and (is_busy or self._awaits_outcome(held)):
+            pooled, item = entry
+            is_busy = pooled.instance.lifecycle.run.is_stopping and not must_wait
+            if not everything and (is_busy or self._awaits_outcome(pooled)):
                 continue
             # Remove the entry first, so that it is finished only once even if a hook raises an error.
             self._stopping.remove(entry)
-            with self._reporting_late(held, item):
-                self._finish(held)
+            with self._reporting_late(pooled, item):
+                self._finish(pooled)
         late, self._late = self._late, []
         return late
 
-    def _awaits_outcome(self, held: Held) -> bool:
+    def _awaits_outcome(self, pooled: PooledInstance) -> bool:
         """Whether the outcome of the current teardown decides if the directory of a stopped instance is kept."""
-        has_failed = held.failed or any(held.instance.lifecycle.run.failed_brokers().values())
-        has_files = held.needs_stop or held.instance.kept_at is not None
-        return self._kept == "failed" and has_files and held in self.released and not has_failed
+        has_failed = pooled.failed or any(pooled.instance.lifecycle.run.failed_brokers().values())
+        has_files = pooled.needs_stop or pooled.instance.kept_at is not None
+        return self._kept == "failed" and has_files and pooled in self.released and not has_failed
 
     def stop_enclosing(self) -> None:
         """Shut down the instance that the tests ran inside, if there is one. Raises InstanceError."""
-        held, self.enclosing = self.enclosing, None
-        if held is not None:
-            held.instance.lifecycle.begin_teardown()
-            self._finish(held)
+        pooled, self.enclosing = self.enclosing, None
+        if pooled is not None:
+            pooled.instance.lifecycle.begin_teardown()
+            self._finish(pooled)
 
-    def everything(self) -> list[Held]:
+    def everything(self) -> list[PooledInstance]:
         """The running instances: those that fixtures hold, and warm ones."""
         return [*self.held, *self._idle]
 
@@ -730,16 +734,16 @@ class Pool:
         """Kill all remaining instances: unused ones and, after ^C, those of tests."""
         environ_blocks.end_abandoned()
         self.prestart([])
-        remaining = [*self.everything(), *(held for held, _ in self._stopping)]
-        for held in remaining:
-            self._kill(held)
+        remaining = [*self.everything(), *(pooled for pooled, _ in self._stopping)]
+        for pooled in remaining:
+            self._kill(pooled)
         self.held.clear()
         self._idle.clear()
         self._stopping.clear()
         self.marks.close()
         remove_command(self.config)
-        for held in remaining:
-            self._call_stopped_quietly(held.instance)
+        for pooled in remaining:
+            self._call_stopped_quietly(pooled.instance)
 
 
 def _restore_saved(instance: FluxInstance, path: str) -> Baseline | None:
@@ -762,11 +766,13 @@ def _is_own_failure(error: BaseException) -> bool:
     return isinstance(error, Exception) and not isinstance(error, pytest.exit.Exception)
 
 
-def _find(among: Iterable[Held], shape: Shape, node: resolve_settings.Node) -> Held | None:
+def _find(among: Iterable[PooledInstance], key: InstanceKey, node: resolve_settings.Node) -> PooledInstance | None:
     """Find an instance that has these settings and belongs to this collection node."""
-    return next((held for held in among if held.node is node and held.shape == shape), None)
+    return next((pooled for pooled in among if pooled.node is node and pooled.key == key), None)
 
 
-def _shape_of(settings: Settings, fixture: str) -> Shape:
+def _key_of(settings: Settings, fixture: str) -> InstanceKey:
     """The settings that distinguish instances: without the time limit, and with the path of the broker."""
-    return Shape(dataclasses.replace(with_broker_path(settings), timeout=0.0), "" if settings.restore else fixture)
+    return InstanceKey(
+        dataclasses.replace(with_broker_path(settings), timeout=0.0), "" if settings.restore else fixture
+    )

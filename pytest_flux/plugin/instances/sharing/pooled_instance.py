@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from pytest_flux.plugin.settings.resolve_settings import Given, Node
 
 
-class Shape(NamedTuple):
+class InstanceKey(NamedTuple):
     """The key by which a warm instance is found. ``fixture`` is empty if any fixture may take the instance."""
 
     settings: Settings
@@ -53,7 +53,7 @@ def _life_of(lifecycle: Lifecycle) -> _Life:
     return _Life(lifecycle.run.output, is_stopped, None if is_dead else frozenset(lifecycle.run.dead_brokers()))
 
 
-class Held:
+class PooledInstance:
     """An instance that a fixture holds, or that is warm.
 
     ``user`` is the current test if it uses the instance. ``last`` is the previous test that used the instance;
@@ -75,7 +75,7 @@ class Held:
         self.last: pytest.Item | None = None
         self.request: pytest.FixtureRequest | None = None
         self.node: Node | None = None
-        self.shape: Shape | None = None
+        self.key: InstanceKey | None = None
         # The keywords of the call, if the instance is from ``flux_instance_factory``.
         self.keywords: Given | None = None
         # For each replacement of the instance so far: the last test that had used it.

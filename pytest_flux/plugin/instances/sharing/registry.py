@@ -1,10 +1,10 @@
 """Instances that several processes or several runs share. The first user of an instance starts it.
 
-A store is a directory with a record for each instance: a JSON file that is named after a hash of the settings. The
-problem is who starts an instance, and who may end it, since nobody owns the store.
+A registry is a directory with a record for each instance: a JSON file that is named after a hash of the settings. The
+problem is who starts an instance, and who may end it, since nobody owns the registry.
 
-A server process for the store was possible, but it would be one more process that can be killed. Instead we use file
-locks, which the kernel releases when a process ends, for whatever reason:
+A server process for the registry was possible, but it would be one more process that can be killed. Instead we use
+file locks, which the kernel releases when a process ends, for whatever reason:
 
 * ``KEY.lock`` is held while an instance is looked up or started, so one process starts it and the others wait.
 * ``KEY.use`` is held by every user of the instance for as long as it uses it: shared, or exclusively by a user who
@@ -44,7 +44,7 @@ _HASHED_BYTES = 2**20
 
 
 class Record:
-    """An instance in a store: its location, a description of its settings, and its front process."""
+    """An instance in a registry: its location, a description of its settings, and its front process."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -101,7 +101,7 @@ class Lease:
             self._lock = -1
 
 
-class Store:
+class InstanceRegistry:
     """A directory of instances. It keeps at most ``limit`` unused instances; 0 means no limit.
 
     The run directories of new instances are created in ``parent``, if that is given.
@@ -301,7 +301,7 @@ def _describe_file(path: str) -> str:
 
 
 def kept_directory() -> str:
-    """The directory of the store with the instances that one run leaves for the next."""
+    """The directory of the registry with the instances that one run leaves for the next."""
     return f"{tempfile.gettempdir()}/pytest-flux-{os.getuid()}"
 
 

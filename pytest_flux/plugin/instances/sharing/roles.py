@@ -22,7 +22,7 @@ from pytest_flux.plugin.session.state import state_of
 if TYPE_CHECKING:
     import pytest
 
-    from pytest_flux.plugin.instances.sharing.pooled_instance import Held
+    from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 
     _Definition = pytest.FixtureDef[object]
 
@@ -69,11 +69,11 @@ class Roles:
             self._received[definition] = self._reached(item, names)
             request.addfinalizer(partial(self._received.pop, definition, None))
 
-    def of(self, held: Held, item: pytest.Item) -> Role:
+    def of(self, pooled: PooledInstance, item: pytest.Item) -> Role:
         """The role of an instance in a test that requests the name of its fixture."""
-        if held.request is None or held.scope == "function":
+        if pooled.request is None or pooled.scope == "function":
             return Role.PRIMARY
-        definition = self._state.definitions[held.request]
+        definition = self._state.definitions[pooled.request]
         own = definitions.override_of(item, definition) or definition
         # Copy the keys, because the thread that watches for stuck tests asks too.
         imports = [each for each in list(self._received) if definitions.is_other_import(each, own)]
@@ -89,7 +89,7 @@ class Roles:
         if not may_look_up:
             candidates += [each for each in imports if each in taken]
         # A fixture can wrap the one that it overrides by looking up its own name.
-        is_own_taken = own in taken or held.fixture in lookups
+        is_own_taken = own in taken or pooled.fixture in lookups
         primary = candidates[0] if candidates and not is_own_taken else own
 
         if definition is primary:

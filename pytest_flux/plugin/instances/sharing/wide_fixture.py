@@ -19,7 +19,7 @@ from pytest_flux.plugin.session import current, definitions, pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import resolve_settings
-from pytest_flux.plugin.settings.resolve_settings import Wanted
+from pytest_flux.plugin.settings.resolve_settings import InstanceRequirements
 
 __tracebackhide__ = is_plain
 _NO_PARAMETER = object()
@@ -30,40 +30,40 @@ def package_of(item: pytest.Item) -> pytest.Collector:
     return item.getparent(pytest.Package) or item.session
 
 
-class Place:
+class WideFixture:
     """A fixture of wide scope that is set up, or whose set-up has failed.
 
-    ``wanted_by`` tells what a test needs from the fixture. ``wanted`` is the answer for the test ``item``;
-    None if no further test may use the result. If ``package`` is given, the fixture serves only the tests that are
-    directly in it.
+    ``requirements_of`` tells what a test needs from the fixture. ``requirements`` is the answer for the test
+    ``item``; None if no further test may use the result. If ``package`` is given, the fixture serves only the tests
+    that are directly in it.
     """
 
     def __init__(
         self,
         request: pytest.FixtureRequest,
-        wanted_by: Callable[[pytest.Item], Wanted | None],
+        requirements_of: Callable[[pytest.Item], InstanceRequirements | None],
         item: pytest.Item,
         package: pytest.Collector | None = None,
     ) -> None:
         self.name = request.fixturename or resolve_settings.FIXTURE
         self.request = request
         self.package = package
-        self._wanted_by = wanted_by
-        self.wanted = self._wanted_now(item)
+        self._requirements_of = requirements_of
+        self.requirements = self._current_requirements(item)
 
-    def _wanted_now(self, item: pytest.Item) -> Wanted | None:
-        wanted = self._wanted_by(item)
-        return wanted and wanted._replace(settings=with_preference(wanted.settings, item.config))
+    def _current_requirements(self, item: pytest.Item) -> InstanceRequirements | None:
+        requirements = self._requirements_of(item)
+        return requirements and requirements._replace(settings=with_preference(requirements.settings, item.config))
 
     def suits(self, item: pytest.Item) -> bool:
         """Whether a test can use the fixture as it is set up now."""
         if self.package is not None and self.package is not package_of(item):
             return False
-        wanted = self._wanted_now(item)
-        return wanted is not None and not wanted.is_fresh and wanted == self.wanted
+        requirements = self._current_requirements(item)
+        return requirements is not None and not requirements.is_fresh and requirements == self.requirements
 
 
-class _Computation(Place):
+class _Computation(WideFixture):
     """A fixture whose settings are functions of its request. pytest does not track the fixtures that these use."""
 
     def __init__(self, request: pytest.FixtureRequest, item: pytest.Item) -> None:
@@ -89,50 +89,50 @@ def _is_same(old: object, new: object) -> bool:
     return False
 
 
-class Places:
-    """All places of a process. ``prepare`` makes the instances of the named fixtures ready for a test."""
+class WideFixtures:
+    """The wide fixtures of a process. ``prepare`` makes the instances of the named fixtures ready for a test."""
 
     def __init__(self, config: pytest.Config, roles: Roles, prepare: Callable[[pytest.Item, set[str]], None]) -> None:
         self._config = config
         self._roles = roles
         self._prepare = prepare
-        self._places: list[Place] = []
+        self._fixtures: list[WideFixture] = []
         self._computing: list[_Computation] = []
-        # The fixtures that have ever had a place, and those that have been checked for the current test.
+        # The fixtures that have ever been added, and those that have been checked for the current test.
         self._names: set[str] = set()
         self._checked: set[str] = set()
         # The arguments that we have added to fixtures, each with the definition that the name meant at the time.
         self._arguments: dict[tuple[object, str], object] = {}
 
-    def add(self, place: Place) -> None:
-        """Keep the place of a fixture that is being set up, until the fixture is torn down."""
+    def add(self, fixture: WideFixture) -> None:
+        """Keep a fixture that is being set up, until it is torn down."""
         if not self._names:
             pytest_private.watch_lookups(self._config, self._before_lookup)
-        self._names.add(place.name)
-        self._checked.add(place.name)
-        self._places.append(place)
-        place.request.addfinalizer(partial(self._places.remove, place))
-        if place.package is not None:
-            place.package.addfinalizer(partial(self._tear_down_one, place))
-        self._add_dependents(place)
+        self._names.add(fixture.name)
+        self._checked.add(fixture.name)
+        self._fixtures.append(fixture)
+        fixture.request.addfinalizer(partial(self._fixtures.remove, fixture))
+        if fixture.package is not None:
+            fixture.package.addfinalizer(partial(self._tear_down_one, fixture))
+        self._add_dependents(fixture)
 
     @contextmanager
     def computing_settings(self, request: pytest.FixtureRequest, item: pytest.Item) -> Iterator[None]:
         """Let a fixture follow the parameters of the fixtures that are requested in this block, even if it fails."""
-        place = _Computation(request, item)
-        self.add(place)
-        self._computing.append(place)
+        fixture = _Computation(request, item)
+        self.add(fixture)
+        self._computing.append(fixture)
         try:
             yield
         finally:
-            self._computing.remove(place)
-            place.used = definitions.with_dependencies(item, place.used)
+            self._computing.remove(fixture)
+            fixture.used = definitions.with_dependencies(item, fixture.used)
 
     def end_latest_with_test(self) -> None:
         """Tear down the fixture that was added last after the current test. Its markers alone may not show that."""
-        place = self._places[-1]
-        if place.wanted is not None:
-            place.wanted = place.wanted._replace(is_fresh=True)
+        fixture = self._fixtures[-1]
+        if fixture.requirements is not None:
+            fixture.requirements = fixture.requirements._replace(is_fresh=True)
 
     def begin_test(self, item: pytest.Item) -> None:
         """Check the fixtures that a test declares."""
@@ -146,23 +146,29 @@ class Places:
 
     def end_test(self) -> None:
         """Tear down the fixtures whose instance was for one test only."""
-        self._tear_down([place for place in self._places if place.wanted is not None and place.wanted.is_fresh])
+        self._tear_down(
+            [
+                fixture
+                for fixture in self._fixtures
+                if fixture.requirements is not None and fixture.requirements.is_fresh
+            ]
+        )
 
     def _check(self, item: pytest.Item, names: set[str]) -> None:
         self._checked |= names
-        self._tear_down([place for place in self._places if place.name in names and not place.suits(item)])
+        self._tear_down([fixture for fixture in self._fixtures if fixture.name in names and not fixture.suits(item)])
         self._prepare(item, names)
 
-    def _tear_down(self, places: list[Place]) -> None:
+    def _tear_down(self, fixtures: list[WideFixture]) -> None:
         # Go on after an error, as pytest does.
         with ExitStack() as stack:
-            for place in reversed(places):
-                stack.callback(self._tear_down_one, place)
+            for fixture in reversed(fixtures):
+                stack.callback(self._tear_down_one, fixture)
 
-    def _tear_down_one(self, place: Place) -> None:
-        # A fixture has a place for each of its instances, and all of them go with it.
-        if place in self._places:
-            current.tear_down(place.request)
+    def _tear_down_one(self, fixture: WideFixture) -> None:
+        # A fixture has an entry for each of its instances, and its teardown removes them all.
+        if fixture in self._fixtures:
+            current.tear_down(fixture.request)
 
     def _before_lookup(self, request: pytest.FixtureRequest, name: str) -> None:
         self._roles.note_lookup(request, name)
@@ -176,21 +182,21 @@ class Places:
             pytest_private.repeat_lookup(item, request, name)
         else:
             self._config.hook.pytest_flux_requested_again()
-        for place in self._places:
-            if place.name == name:
-                self._add_dependents(place)
+        for fixture in self._fixtures:
+            if fixture.name == name:
+                self._add_dependents(fixture)
 
-    def _add_dependents(self, place: Place) -> None:
-        """Let the wide fixtures that are being set up depend on a place. pytest only does so for their arguments."""
+    def _add_dependents(self, fixture: WideFixture) -> None:
+        """Let the wide fixtures that are being set up depend on this one. pytest only does so for their arguments."""
         state = state_of(self._config)
         for request in state.requests:
             definition = state.definitions[request]
             arguments = pytest_private.arguments_of(definition)
-            if request.scope != "function" and request is not place.request and place.name not in arguments:
-                self._arguments[definition, place.name] = pytest_private.definition_of(state.item, place.name)
-                pytest_private.set_argument(definition, place.name, is_requested=True)
-                request.addfinalizer(partial(self._remove_argument, definition, place.name))
-                place.request.addfinalizer(partial(current.tear_down, request))
+            if request.scope != "function" and request is not fixture.request and fixture.name not in arguments:
+                self._arguments[definition, fixture.name] = pytest_private.definition_of(state.item, fixture.name)
+                pytest_private.set_argument(definition, fixture.name, is_requested=True)
+                request.addfinalizer(partial(self._remove_argument, definition, fixture.name))
+                fixture.request.addfinalizer(partial(current.tear_down, request))
 
     def _remove_argument(self, definition: object, name: str) -> None:
         del self._arguments[definition, name]
