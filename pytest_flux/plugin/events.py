@@ -12,8 +12,8 @@ if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.instance.settings import Settings
-    from pytest_flux.plugin.instances.sharing.pool import Maker
     from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
+    from pytest_flux.plugin.instances.sharing.starter import Maker
     from pytest_flux.plugin.verdict.evidence import Evidence
     from pytest_flux.plugin.verdict.phase import Phase
 

@@ -47,8 +47,9 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from pytest_flux.instance.settings import Settings, SettingsKeywords
-    from pytest_flux.plugin.instances.sharing.pool import Maker, Pool
+    from pytest_flux.plugin.instances.sharing.pool import Pool
     from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
+    from pytest_flux.plugin.instances.sharing.starter import Maker
 
 __tracebackhide__ = is_plain
 

@@ -41,7 +41,7 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
             pool.start_next(lambda: _wide_ahead(item, _WIDE[scope]))
         elif scope == "function" and count:
             wanted = [settings for each in _upcoming(item, 2 * count) for settings in _settings_ahead(each)]
-            pool.prestart(wanted[:count])
+            pool.starter.prestart(wanted[:count])
 
 
 def _upcoming(item: pytest.Item, count: int) -> list[pytest.Item]:

@@ -117,19 +117,20 @@ def pytest_flux_before_setup(item: pytest.Item) -> None:
 def pytest_flux_before_wide_fixture(request: pytest.FixtureRequest) -> None:
     """Restore instances before a fixture is set up again, for example with another parameter."""
     if pool := pool_if_any(request.config):
-        pool.restore_before_fixture(request)
+        pool.restorer.restore_before_fixture(request)
 
 
 def pytest_flux_wide_fixture_ran(request: pytest.FixtureRequest) -> None:
     """Find out what the fixture has done to the instances that it has started or stopped."""
     if pool := pool_if_any(request.config):
-        pool.after_fixture_ran(request)
+        pool.roles.note_setup(request)
+        pool.restorer.after_fixture_ran(request)
 
 
 def pytest_flux_after_wide_fixture(request: pytest.FixtureRequest) -> None:
     """Make the fixture's changes the baseline for its tests."""
     if pool := pool_if_any(request.config):
-        pool.extend_baselines(request)
+        pool.restorer.extend_baselines(request)
 
 
 def pytest_flux_after_teardown(item: pytest.Item, failed: bool) -> None:
@@ -146,18 +147,18 @@ def _finish_test(pool: Pool, item: pytest.Item, *, failed: bool) -> None:
     if failed:
         for pooled in pool.used_by(item):
             # The report must show the instance as it was before it is restored.
-            pool.announce_release(pooled, failed=True)
+            pool.stopper.announce_release(pooled, failed=True)
     # A forked process ends with this test, so it has no later report.
     is_last = is_forked(item.config)
     leaks = pool.after(item)
-    for late in pool.collect(everything=is_last):
+    for late in pool.stopper.collect(everything=is_last):
         if late.item is item or is_last:
             item.stash.setdefault(_STOP_ERRORS, []).append(late.text)
         else:
             outcome.fail_late(item.config, *late)
     if is_last:
         pool.close()
-    pool.report_leaks(leaks)
+    pool.restorer.report_leaks(leaks)
 
 
 def pytest_flux_add_facts(phase: Phase) -> None:
@@ -170,7 +171,7 @@ def pytest_flux_add_facts(phase: Phase) -> None:
 def finish_loop(config: pytest.Config) -> None:
     """Wait for the instances that are stopping, because their errors must still affect the exit code."""
     if pool := pool_if_any(config):
-        for late in pool.collect(everything=True):
+        for late in pool.stopper.collect(everything=True):
             outcome.fail_late(config, *late)
 
 

@@ -74,7 +74,7 @@ def role_of(pooled: PooledInstance, item: pytest.Item) -> Role:
 def held_for_report(phase: Phase) -> list[PooledInstance]:
     """The entries that a report is about: those in use, and those that the teardown has released."""
     pool = run.pool_if_any(phase.item.config)
-    return [] if pool is None else list(dict.fromkeys([*held_by(phase.item), *pool.released]))
+    return [] if pool is None else list(dict.fromkeys([*held_by(phase.item), *pool.stopper.released]))
 
 
 def announce_stop(config: pytest.Config, lifecycle: Lifecycle, *, is_kill: bool) -> None:

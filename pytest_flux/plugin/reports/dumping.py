@@ -88,7 +88,7 @@ def pytest_flux_before_restore(pooled: PooledInstance) -> None:
     if pooled.user is None or options.value_of(pooled.user.config, "dump") == "no":
         return
     pool = run.pool_of(pooled.user.config)
-    if pooled in pool.released or pool.are_leaks_errors():
+    if pooled in pool.stopper.released or pool.restorer.are_leaks_errors():
         pytest_flux_before_stop(pool.config, pooled)
 
 

@@ -15,7 +15,7 @@ def test_prestart_boots_the_next_instances_during_a_test(run: Run) -> None:
         from pytest_flux.plugin.instances.run import pool_of
 
         def ready(request):
-            return [instance.size for instance in pool_of(request.config)._ready]
+            return [instance.size for instance in pool_of(request.config).starter.ready]
 
         def test_one(flux_instance, request):
             assert ready(request) == [2, 1]
@@ -68,7 +68,7 @@ def test_the_next_shape_of_a_wide_scope_boots_meanwhile(run: Run, scope: str) ->
         from pytest_flux.plugin.instances.run import pool_of
 
         def ready(request):
-            return [instance.size for instance in pool_of(request.config)._ready]
+            return [instance.size for instance in pool_of(request.config).starter.ready]
 
         def test_one(flux_instance, request):
             assert ready(request) == [2]
@@ -100,7 +100,7 @@ def test_an_attached_run_starts_nothing_ahead(run: Run) -> None:
             from pytest_flux.plugin.instances.run import pool_of
 
             def test_one(flux_instance, request):
-                assert pool_of(request.config)._ready == []
+                assert pool_of(request.config).starter.ready == []
 
             def test_two(flux_instance): pass
             """,
@@ -130,7 +130,7 @@ def test_prestart_does_not_pass_on_the_environment_or_cwd_of_a_test(run: Run) ->
             return psutil.Process(instance.brokers[0].pid).cwd(), instance.rundir.rpartition("/")[0]
 
         def test_before(flux_instance, request):
-            assert len(pool_of(request.config)._ready) == 1
+            assert len(pool_of(request.config).starter.ready) == 1
 
         @pytest.mark.flux(size=2)
         def test_elsewhere(elsewhere, flux_instance):

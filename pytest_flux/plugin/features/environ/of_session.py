@@ -25,7 +25,7 @@ from pytest_flux.instance.started_by import Mark
 from pytest_flux.plugin.features.environ import hiding
 from pytest_flux.plugin.instances import fixture_setup, run, rundirs
 from pytest_flux.plugin.instances.broker_choice import is_engine_of_hook, require_engine, settle, with_broker_path
-from pytest_flux.plugin.instances.sharing.pool import make_instance
+from pytest_flux.plugin.instances.sharing.starter import make_instance
 from pytest_flux.plugin.session import pytest_private, users_flux
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options, resolve_settings
