@@ -165,12 +165,15 @@ def pytest_internalerror(excinfo: pytest.ExceptionInfo[BaseException]) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, object]:
-    """Note the Python of the session, and announce the end of the last test."""
+    """Note the Python of the session. After the last test, wait for the instances that are stopping."""
     state_of(session.config).executable = sys.executable
     try:
         return (yield)
     finally:
-        session.config.hook.pytest_flux_after_tests(config=session.config)
+        if activation.is_registered(session.config, "instances.run"):
+            from pytest_flux.plugin.instances import run
+
+            run.finish_loop(session.config)
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
@@ -191,9 +194,12 @@ def pytest_collection() -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_pycollect_makeitem(collector: pytest.Module | pytest.Class, name: str, obj: object) -> None:
-    """Announce each name in a test module or class."""
-    if activation.activate_if_used(collector.config):
-        collector.config.hook.pytest_flux_collect_name(collector=collector, name=name, value=obj)
+    """Check each name in a test module or class."""
+    activation.activate_if_used(collector.config)
+    if activation.is_registered(collector.config, "reports.wrong_forms"):
+        from pytest_flux.plugin.reports import wrong_forms
+
+        wrong_forms.check_name(collector, name, obj)
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -297,7 +303,10 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
         result = yield
     finally:
         state.is_called = False
-    item.config.hook.pytest_flux_after_call(item=item)
+    if activation.is_registered(item.config, "instances.ending"):
+        from pytest_flux.plugin.instances import ending
+
+        ending.raise_fault_errors(item)
     return result
 
 

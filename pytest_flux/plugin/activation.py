@@ -95,6 +95,11 @@ def _register(config: pytest.Config, modules: Iterable[str]) -> None:
                 config.pluginmanager.register(import_module(name), name)
 
 
+def is_registered(config: pytest.Config, module: str) -> bool:
+    """Whether a module of the tables above takes part in this run. Ask before you import it to call a function."""
+    return config.pluginmanager.has_plugin(f"pytest_flux.plugin.{module}")
+
+
 def activate(config: pytest.Config) -> None:
     """Register the plugins of WHEN_ACTIVE, and tell them about the test that is running."""
     state = state_of(config)

@@ -1,8 +1,11 @@
-"""The hooks between the parts of this plugin. They are internal; ``hooks.py`` has the public ones."""
+"""The hooks between the parts of this plugin. They are internal; ``hooks.py`` has the public ones.
+
+Add a hook only if several parts implement it, or if the caller may not import the one that does. Otherwise call the
+function, after asking ``activation.is_registered()``.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
@@ -38,14 +41,6 @@ def pytest_flux_sessionstart(config: pytest.Config) -> None:
     """Act on the final options, if the run has any of ours."""
 
 
-def pytest_flux_collect_name(collector: pytest.Module | pytest.Class, name: str, value: object) -> None:
-    """pytest is about to collect a name of a test module or class."""
-
-
-def pytest_flux_after_tests(config: pytest.Config) -> None:
-    """The last test has finished. Reports still affect the exit code."""
-
-
 def pytest_flux_close(config: pytest.Config) -> None:
     """The run ends, and conftests have had their last hook."""
 
@@ -71,10 +66,6 @@ def pytest_flux_after_wide_fixture(request: pytest.FixtureRequest) -> None:
 
 def pytest_flux_before_call(item: pytest.Item) -> None:
     """The test function is about to run."""
-
-
-def pytest_flux_after_call(item: pytest.Item) -> None:
-    """The test function has returned without an exception."""
 
 
 def pytest_flux_after_teardown(item: pytest.Item, failed: bool) -> None:
@@ -124,10 +115,6 @@ def pytest_flux_provided(pooled: PooledInstance) -> None:
     """A fixture has a new or reused instance ready for the current test."""
 
 
-def pytest_flux_started_another(config: pytest.Config, instance: FluxInstance) -> None:
-    """A call such as ``flux_instance(size=4)`` has started an instance."""
-
-
 def pytest_flux_before_orderly_stop(
     config: pytest.Config, instance: FluxInstance, error: BaseException | None
 ) -> None:
@@ -160,36 +147,8 @@ def pytest_flux_history_started(config: pytest.Config, lifecycle: Lifecycle) -> 
     """An instance has started a new history of jobs."""
 
 
-def pytest_flux_before_disconnect(config: pytest.Config, lifecycle: Lifecycle) -> None:
-    """An instance is about to be stopped or killed, in any thread. This may be called several times."""
-
-
 def pytest_flux_no_jobs_listed(config: pytest.Config, lifecycle: Lifecycle) -> None:
     """The user's code has got an empty list from ``jobs`` or ``wait_all()``."""
-
-
-@pytest.hookspec(firstresult=True)
-def pytest_flux_jobs_of_fixtures(config: pytest.Config, lifecycle: Lifecycle) -> set[int] | None:
-    """Return the ids of the jobs whose records a new history must keep."""
-
-
-def pytest_flux_environ_changed(before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
-    """The library has just changed ``os.environ`` temporarily."""
-
-
-@pytest.hookspec(firstresult=True)
-def pytest_flux_admits_guests(config: pytest.Config) -> bool | None:
-    """Return True if new brokers must tell the tested code from the owner."""
-
-
-@pytest.hookspec(firstresult=True)
-def pytest_flux_needs_replacement(config: pytest.Config) -> bool | None:
-    """Return True if this run needs our replacement for Flux's C module."""
-
-
-@pytest.hookspec(firstresult=True)
-def pytest_flux_replacement_remedy(config: pytest.Config) -> str | None:
-    """Return how the user gets that replacement."""
 
 
 # -- the verdict on a setup, call or teardown; the first three take no wrappers (``verdict/isolation.py``)

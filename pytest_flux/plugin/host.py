@@ -1,4 +1,4 @@
-"""The plugin's side of ``_host.py``: serve the calls of the library, and pass those for features on as events."""
+"""The plugin's side of ``_host.py``: serve the calls of the library, or pass them on to the registered features."""
 
 from __future__ import annotations
 
@@ -71,7 +71,11 @@ class SessionHost(_host.Host):
         return inherited_sandbox.for_start(self._config)
 
     def admits_guests(self) -> bool:
-        return bool(self._config.hook.pytest_flux_admits_guests(config=self._config))
+        if not activation.is_registered(self._config, "features.verify.hooks"):
+            return False
+        from pytest_flux.plugin.features.verify import hooks
+
+        return hooks.admits_guests(self._config)
 
     def instance_started(self, instance: FluxInstance) -> None:
         if self._is_configured:
@@ -86,7 +90,10 @@ class SessionHost(_host.Host):
         users.announce_stop(self._config, lifecycle, is_kill=is_kill)
 
     def before_disconnect(self, lifecycle: Lifecycle) -> None:
-        self._config.hook.pytest_flux_before_disconnect(config=self._config, lifecycle=lifecycle)
+        if activation.is_registered(self._config, "features.bad_days.search"):
+            from pytest_flux.plugin.features.bad_days import search
+
+            search.leave_clock(self._config, lifecycle)
 
     def no_jobs_listed(self, lifecycle: Lifecycle) -> None:
         from pytest_flux.plugin.features.unused_instance import used_member
@@ -95,7 +102,11 @@ class SessionHost(_host.Host):
             self._config.hook.pytest_flux_no_jobs_listed(config=self._config, lifecycle=lifecycle)
 
     def jobs_of_fixtures(self, lifecycle: Lifecycle) -> set[int]:
-        return self._config.hook.pytest_flux_jobs_of_fixtures(config=self._config, lifecycle=lifecycle) or set()
+        if not activation.is_registered(self._config, "features.wide_fixtures.work"):
+            return set()
+        from pytest_flux.plugin.features.wide_fixtures import work
+
+        return work.jobs_of_fixtures(self._config, lifecycle)
 
     def add_finalizer(self, finalizer: Callable[[], None]) -> None:
         from pytest_flux.plugin.session import current
@@ -115,7 +126,10 @@ class SessionHost(_host.Host):
         # Messages must not name the factory, which the test has never seen.
         factory = FluxInstanceFactory(run.pool_of(self._config), self._config, name="flux_instance()")
         instance = factory(size, **given)
-        self._config.hook.pytest_flux_started_another(config=self._config, instance=instance)
+        if activation.is_registered(self._config, "features.unused_instance"):
+            from pytest_flux.plugin.features import unused_instance
+
+            unused_instance.watch(self._config, instance)
         return instance
 
     def current_test(self) -> str:
@@ -136,16 +150,26 @@ class SessionHost(_host.Host):
             del environ["SLURM_JOB_ID"]
 
     def environ_changed(self, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
-        self._config.hook.pytest_flux_environ_changed(before=before, is_over=is_over)
+        if activation.is_registered(self._config, "features.environ.dead_values"):
+            from pytest_flux.plugin.features.environ import dead_values
+
+            dead_values.record(self._config, before, is_over)
 
     def needs_replacement(self) -> bool:
+        if activation.is_registered(self._config, "features.bindings"):
+            from pytest_flux.plugin.features import bindings
+
+            if bindings.needs_replacement(self._config):
+                return True
         # A process imports `flux` only once, so the choice also binds an outer session.
-        is_needed = self._config.hook.pytest_flux_needs_replacement(config=self._config)
-        return bool(is_needed) or self._outer.needs_replacement()
+        return self._outer.needs_replacement()
 
     def replacement_remedy(self) -> str | None:
-        remedy: str | None = self._config.hook.pytest_flux_replacement_remedy(config=self._config)
-        return remedy
+        if not activation.is_registered(self._config, "features.bindings"):
+            return None
+        from pytest_flux.plugin.features import bindings
+
+        return bindings.replacement_remedy(self._config)
 
     def directories(self) -> tuple[list[str], list[str]]:
         from pytest_flux.plugin.session import pytest_private

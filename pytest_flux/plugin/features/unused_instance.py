@@ -22,7 +22,7 @@ from pytest_flux.plugin.session.current import current_item
 from pytest_flux.plugin.verdict.phase import Phase
 
 
-def pytest_flux_started_another(config: pytest.Config, instance: FluxInstance) -> None:
+def watch(config: pytest.Config, instance: FluxInstance) -> None:
     """Watch the instance until the caller is torn down."""
     run.pool_of(config).add_finalizer(UseWatch(config, instance).close)
 

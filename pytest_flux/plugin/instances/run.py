@@ -175,9 +175,6 @@ def finish_loop(config: pytest.Config) -> None:
             outcome.fail_late(config, *late)
 
 
-pytest_flux_after_tests = finish_loop
-
-
 @pytest.hookimpl(tryfirst=True)
 def pytest_flux_close(config: pytest.Config) -> None:
     """Stop everything that is still running. ``pytest_flux.start()`` has a fork server, but no pool."""

@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.settings import Settings
     from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 
+_PLUGIN = "flux-bad-days"
 _ALONE = ("uri", "attach", "shared", "keep_alive")
 """Options with which a test would not have an instance of its own."""
 
@@ -78,7 +79,14 @@ def pytest_flux_sessionstart(config: pytest.Config) -> None:
     except ImportError as error:
         raise pytest.UsageError(f"--flux-bad-days: {error}") from None
     days = BadDays(options.value_of(config, "bad_days"), _kinds(options.value_of(config, "faults")))
-    config.pluginmanager.register(days, "flux-bad-days")
+    config.pluginmanager.register(days, _PLUGIN)
+
+
+def leave_clock(config: pytest.Config, lifecycle: Lifecycle) -> None:
+    """Stop following an instance that is about to be stopped or killed. Any thread may call this, and repeatedly."""
+    days = config.pluginmanager.get_plugin(_PLUGIN)
+    if days is not None:
+        days.leave_clock(lifecycle)
 
 
 def _kinds(names: str) -> list[type[Fault]]:
@@ -179,7 +187,7 @@ class BadDays:
         """Cause the faults while a fixture holds that instance."""
         return None if self._attempt is None or state_of(config).is_teardown else self._attempt.live(pooled.instance)
 
-    def pytest_flux_before_disconnect(self, lifecycle: Lifecycle) -> None:
+    def leave_clock(self, lifecycle: Lifecycle) -> None:
         """Stop following that instance before it stops."""
         if self._attempt is not None:
             self._attempt.leave_clock(lifecycle)

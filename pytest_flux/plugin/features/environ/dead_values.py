@@ -24,6 +24,13 @@ def pytest_flux_after_start(config: pytest.Config) -> None:
         config.pluginmanager.register(DeadValues(), _PLUGIN)
 
 
+def record(config: pytest.Config, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
+    """Record a temporary change that the library has just made to ``os.environ``."""
+    values = config.pluginmanager.get_plugin(_PLUGIN)
+    if values is not None:
+        values.record(before, is_over)
+
+
 class DeadValues:
     """The plugin that keeps the changes until the teardown after their end."""
 
@@ -37,7 +44,7 @@ class DeadValues:
         """Save the environment before any fixture of the test can patch it."""
         self._unpatched = dict(os.environ)
 
-    def pytest_flux_environ_changed(self, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
+    def record(self, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
         """Keep a change, except for values that the test started with: those are right when they come back."""
         change = environ_changes.Change(before, is_over)
         change.spare(self._original)

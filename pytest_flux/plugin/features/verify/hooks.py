@@ -50,7 +50,7 @@ def pytest_flux_before_conftests(config: pytest.Config, args: list[str]) -> Gene
         return (yield)
 
 
-def pytest_flux_admits_guests(config: pytest.Config) -> bool:
+def admits_guests(config: pytest.Config) -> bool:
     """The user is a guest at the site that a URI names."""
     # pytest fills in config.option only after it has imported the conftests.
     parsed = (config.option, pytest_private.early_options(config))
