@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.embedded.broker.activity import Activity
 from pytest_flux.embedded.broker.boot import tbon
 from pytest_flux.embedded.broker.boot.bizcard import Bizcard
 from pytest_flux.embedded.broker.boot.boot import Boot, BootError
@@ -23,10 +24,12 @@ from pytest_flux.embedded.broker.jobs.step_wait import StepWait
 from pytest_flux.embedded.broker.lazy_services import LazyServices
 from pytest_flux.embedded.broker.lifecycle.runat import Runat, owner_uri, program_environ
 from pytest_flux.embedded.broker.lifecycle.state_machine import StateMachine
+from pytest_flux.embedded.broker.module_loader import ModuleLoader
 from pytest_flux.embedded.broker.modules.process import ModuleProcesses
 from pytest_flux.embedded.broker.modules.table import Modules
 from pytest_flux.embedded.broker.overlay.overlay import Overlay, TorpidWatch
 from pytest_flux.embedded.broker.overlay.peers import Child
+from pytest_flux.embedded.broker.saved_state import SavedState
 from pytest_flux.embedded.broker.services.broker import (
     AttrService,
     BrokerService,
@@ -113,8 +116,10 @@ class Broker:
         )
         modules = modules or Modules(boot.rank)
         self.subsystems = Subsystems(reactor, self.router, attributes, config, log, self.groups, modules)
-        self._lazy = LazyServices(reactor, self.router, attributes, log, self.subsystems)
-        self._step_wait = StepWait(reactor, self.router, self._waiting_pids, self.subsystems.existing_manager)
+        self._saved_state = SavedState(reactor, self.router, attributes, config, log, self.subsystems)
+        loader = ModuleLoader(self.router, attributes, config, log, self.subsystems, self._saved_state)
+        self._lazy = LazyServices(reactor, self.router, attributes, log, self.subsystems, loader)
+        self._step_wait = StepWait(reactor, self.router, self._waiting_pids, lambda: self.subsystems.existing.manager)
         self._departure: Departure | None = None
         self._add_services()
         self.overlay.on_change.append(self._child_changed)
@@ -126,7 +131,7 @@ class Broker:
         self._slow_file = os.environ.get(_WATCH)
         if self._slow_file:
             reactor.stopwatch = time.thread_time
-        self.subsystems.find_state()
+        self._saved_state.open()
 
     def _add_services(self) -> None:
         router, log, attributes, machine = self.router, self.log, self.attributes, self.state_machine
@@ -231,22 +236,22 @@ class Broker:
         from pytest_flux.embedded.broker.clock.service import make_timekeeper
         from pytest_flux.embedded.broker.clock.timekeeper import Workload
 
-        subsystems = self.subsystems
+        activity = Activity(self.subsystems.existing)
         workload = Workload(
-            busy=lambda: self._rexec.is_busy or subsystems.is_busy,
-            unsettled=lambda: not subsystems.is_settled,
-            helpers=subsystems.helpers,
-            roots=lambda: [*self._rexec.pids, *subsystems.shell_pids(spare=False)],
-            spares=lambda: subsystems.shell_pids(spare=True),
+            busy=lambda: self._rexec.is_busy or activity.is_busy,
+            unsettled=lambda: not activity.is_settled,
+            helpers=activity.helpers,
+            roots=lambda: [*self._rexec.pids, *activity.shell_pids(spare=False)],
+            spares=lambda: activity.shell_pids(spare=True),
             clients=self._waiting_pids,
-            job_events=subsystems.count_job_events,
-            has_jobs=subsystems.has_active_jobs,
-            live_jobs=subsystems.live_jobs,
-            newest_job=subsystems.newest_job,
-            has_slow_kill=subsystems.has_slow_kill,
-            killed_jobs=subsystems.killed_jobs,
+            job_events=activity.count_job_events,
+            has_jobs=activity.has_active_jobs,
+            live_jobs=activity.live_jobs,
+            newest_job=activity.newest_job,
+            has_slow_kill=activity.has_slow_kill,
+            killed_jobs=activity.killed_jobs,
             initial_program=self._initial_program,
-            waits_for_site=subsystems.waits_for_site,
+            waits_for_site=activity.waits_for_site,
             is_leaving=self._is_leaving,
         )
         self._timekeeper, services = make_timekeeper(
@@ -376,6 +381,7 @@ class Broker:
         if self._timekeeper is not None:
             self._timekeeper.state_changed(state)
         if state == "run":
+            self._saved_state.resume()
             self.subsystems.begin_to_run()
         if state == "init" and self.router.rank == 0 and self.attributes.get("parent-uri"):
             enclosing = self.subsystems.enclosing
@@ -384,7 +390,7 @@ class Broker:
         if state == "goodbye":
             # Write the dump first: the archive must exist when the client that requested the shutdown gets its
             # answer.
-            self.subsystems.dump()
+            self._saved_state.dump()
             self._check_goodbye()
 
     def _check_goodbye(self) -> None:
@@ -411,7 +417,8 @@ class Broker:
         for name in left_behind:
             self.log.write(LOG_ERR, f"broker module '{name}' was not properly shut down")
         self._lazy.close()
-        if not self.subsystems.close() or left_behind:
+        self.subsystems.close()
+        if not self._saved_state.close() or left_behind:
             machine.exit_code = machine.exit_code or 1
         if self._local is not None:
             self._local.close()

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.clock.holds import WAITING
 from pytest_flux.clock.inspection.activity import ProcessWatch
+from pytest_flux.embedded.broker.activity import Activity
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 
 if TYPE_CHECKING:
@@ -48,11 +49,12 @@ class Departure:
         self._router = router
         self._groups = groups
         self._subsystems = subsystems
+        self._activity = Activity(subsystems.existing)
         self._script = script
         self._departing = subsystems.manager.waits.departing
         self._without_broker = range(router.size, router.apparent_size)
         self._departing.update(self._without_broker)
-        self._last_before = subsystems.newest_job()
+        self._last_before = self._activity.newest_job()
         self._has_failed_step = False
         self._reaction: _Reaction | None = None
         subsystems.executor.find_departing = self._find_departing
@@ -73,7 +75,7 @@ class Departure:
 
     def _roots(self) -> list[int]:
         if self._without_broker:
-            return [self._script, *self._subsystems.shell_pids(spare=False)]
+            return [self._script, *self._activity.shell_pids(spare=False)]
         return [self._script]
 
     def _online(self) -> set[int]:
@@ -82,7 +84,7 @@ class Departure:
     def _look(self) -> None:
         assert self._reaction is not None
         have_left = self._departing.isdisjoint(self._online())
-        is_settled = have_left and self._subsystems.is_settled
+        is_settled = have_left and self._activity.is_settled
         if (have_left and self._has_failed_step) or self._reaction.is_over(is_settled=is_settled):
             self._reaction = None
             self._subsystems.inventory.override_online(None)

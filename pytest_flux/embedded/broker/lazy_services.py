@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Service
+    from pytest_flux.embedded.broker.module_loader import ModuleLoader
     from pytest_flux.embedded.broker.subsystems import Subsystems
     from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.message import Message
@@ -29,13 +30,20 @@ class LazyServices:
     """The placeholders of all lazy services (``services``), and a factory for each service."""
 
     def __init__(
-        self, reactor: Reactor, router: Router, attributes: Attributes, log: BrokerLog, subsystems: Subsystems
+        self,
+        reactor: Reactor,
+        router: Router,
+        attributes: Attributes,
+        log: BrokerLog,
+        subsystems: Subsystems,
+        loader: ModuleLoader,
     ) -> None:
         self._reactor = reactor
         self._router = router
         self._attributes = attributes
         self._log = log
         self._subsystems = subsystems
+        self._loader = loader
         self._modules = subsystems.modules
         makers = self._makers_of_rank_0() if router.rank == 0 else self._makers_of_others()
         if subsystems.fluxion is not None:
@@ -72,7 +80,7 @@ class LazyServices:
         decoded = decode_arguments(name, arguments)
         self._modules.add(name, decoded)
         try:
-            self._subsystems.open_module(name, decoded)
+            self._loader.open_module(name, decoded)
             self._enable(name)
         except FluxError:
             self.remove(name)
@@ -85,9 +93,10 @@ class LazyServices:
         self._subsystems.connect()
 
     def _has_unrecoverable_jobs(self) -> bool:
-        if not self._subsystems.is_busy:
+        executor = self._subsystems.existing.executor
+        if executor is None or not executor.is_busy:
             return False
-        jobs = self._subsystems.executor.stats().values()
+        jobs = executor.stats().values()
         return any(job["implementation"] == "bulkexec" for job in jobs)
 
     def remove(self, name: str) -> None:
@@ -102,7 +111,7 @@ class LazyServices:
         for lazy in self.services:
             if lazy.module == name:
                 lazy.disable()
-        self._subsystems.drop_module(name)
+        self._loader.drop_module(name)
         if name == "job-manager":
             # These services hold a reference to the job manager that has just been dropped.
             self._renew("job-exec", "job-info", "job-ingest", "job-list", "sched-simple", *FLUXION)
@@ -263,8 +272,8 @@ class LazyServices:
         from pytest_flux.embedded.broker.services.cron import SYNC, CronService
 
         arguments = SYNC if self._modules.is_implicit("cron") else self._modules.arguments("cron")
-        self._subsystems.cron = CronService(self._router, self._log, self._reactor, arguments)
-        return self._subsystems.cron
+        self._subsystems.existing.cron = CronService(self._router, self._log, self._reactor, arguments)
+        return self._subsystems.existing.cron
 
     def _make_sched_simple(self) -> Service:
         from pytest_flux.embedded.broker.services.sched import SchedSimpleService

@@ -16,7 +16,7 @@ their module is in the list. We chose the list. Other modules run in their own p
   Its scripts may load them. If a module is still loaded at the end, the exit code is 1. In recovery mode all modules
   are implicit: rc1 may fail there, and users must still be able to inspect the state.
 * The services of a module that is not loaded are not in the router. Nothing else in the broker knows about modules,
-  except lazy_services.py and subsystems.py, which create and drop their services and state.
+  except lazy_services.py and module_loader.py, which create and drop their services and state.
 
 What must stay true: the names, arguments and errors are flux-core's. If flux-core has a module that is missing in
 this table, loading it fails with a reason.
