@@ -17,7 +17,7 @@ def instance():
     run = mock.Mock(uri="local:///missing/local-0", rundir="/missing", sandbox=None, pid=None, is_over=False)
     run.configure_mock(**{"variables.return_value": {}, "engine.return_value": None})
     lifecycle = mock.Mock(run=run, may_respond=False, present_owners=list)
-    lifecycle.configure_mock(**{"use.programs": [], "settings.timeout": 60})
+    lifecycle.configure_mock(**{"added.programs": [], "settings.timeout": 60})
     return mock.Mock(lifecycle=lifecycle)
 
 
