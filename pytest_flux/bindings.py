@@ -26,6 +26,8 @@ from pytest_flux.environment import bindings_choice, child_environment, login_no
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from pytest_flux.system.unpatched import _thread, os
 
+__all__ = ["NewerFluxPythonWarning", "check", "directory", "enable"]
+
 FLUX_PYTHON = FOLLOWED.rpartition(".")[0]
 """The newest release of `flux-python` with which this replacement was tested."""
 

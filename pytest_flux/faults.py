@@ -59,7 +59,10 @@ _DEFAULT_KINDS = tuple(kind for kind in KINDS if kind.is_default)
 
 
 class BadDay(Day):
-    """Faults, and the settings of the instance in which they happen. Its repr can be pasted into a test."""
+    """Faults, and the settings of the instance in which they happen. Its repr can be pasted into a test.
+
+    Attributes that are not described here are internal.
+    """
 
     @contextmanager
     def instance(

@@ -174,7 +174,10 @@ def running_loop() -> AsyncioLoop | TrioLoop:
 
 
 class AsyncFlux:
-    """A connection to one broker: ``async with AsyncFlux(uri) as flux``. Raises the same errors as ``Flux``."""
+    """A connection to one broker: ``async with AsyncFlux(uri) as flux``. Raises the same errors as ``Flux``.
+
+    Attributes that are not described here are internal.
+    """
 
     def __init__(self, uri: str | None = None) -> None:
         self.uri = uri or default_uri()

@@ -237,7 +237,10 @@ def core_from_environ() -> ClientCore:
 
 
 class Connection:
-    """The base class of :class:`~pytest_flux.client.handle.Flux`. It sends requests and receives responses."""
+    """The base class of :class:`~pytest_flux.client.handle.Flux`. It sends requests and receives responses.
+
+    Attributes that are not described here are internal.
+    """
 
     def __init__(self, uri: str | None = None, *, timeout: Timeout | None = None) -> None:
         self.uri = uri or default_uri()
@@ -459,6 +462,8 @@ class Rpc(Call):
     :meth:`get` returns the response. For a ``streaming`` request, each call returns the next response, and iterating
     yields them all. An error response raises :class:`~pytest_flux.FluxError` on this and every later call.
     ``timeout`` is the default for each wait, in seconds; None waits forever.
+
+    Attributes that are not described here are internal.
     """
 
     __slots__ = ("_connection", "_last", "callback", "timeout")

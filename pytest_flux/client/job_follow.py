@@ -245,8 +245,8 @@ class JobFailed(RuntimeError, PytestFluxError):
             how = f"{result.fatal_exception}: {result.exception[2]}"
         super().__init__(message or f"job {result.f58} {result.name.lower()}" + (f" ({how})" if how else ""))
         self.result = result
-        # Internal: the problems that the message lists, which reports need not repeat.
-        self.findings: list[Finding] = []
+        # The problems that the message lists, which reports need not repeat.
+        self._findings: list[Finding] = []
 
     def __str__(self) -> str:
         return escape(super().__str__())

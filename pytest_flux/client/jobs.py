@@ -128,7 +128,10 @@ _OTHER_NAMES = {
 
 
 class Jobs(Hinting):
-    """Low-level access to an instance's jobs."""
+    """Low-level access to an instance's jobs.
+
+    Attributes that are not described here are internal.
+    """
 
     _others = _OTHER_NAMES
 

@@ -72,6 +72,8 @@ class Kvs(Hinting):
     """A namespace of the key-value store. It can also be used as a mapping: ``kvs["a.b"] = "c"``.
 
     If ``at`` is the blobref or dirref of a root, the object is a snapshot of the store at that root.
+
+    Attributes that are not described here are internal.
     """
 
     _others = _OTHER_NAMES

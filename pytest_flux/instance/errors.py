@@ -55,11 +55,11 @@ class ProgramTimeout(subprocess.TimeoutExpired, PytestFluxError):
 
     __module__ = "pytest_flux"
 
-    is_virtual = False
+    _is_virtual = False
     """Whether the timeout has passed on the instance's clock."""
 
     def __str__(self) -> str:
-        note = " of virtual time (under clock.follow(), allow for the jobs' run time)" if self.is_virtual else ""
+        note = " of virtual time (under clock.follow(), allow for the jobs' run time)" if self._is_virtual else ""
         return escape(super().__str__() + note + _written(self.stdout, self.stderr))
 
 

@@ -119,8 +119,8 @@ class FluxInstance(Hinting):
 
     _others = _OTHER_NAMES
     _is_owner = False
-    # Internal: lets the plugin find out whether the instance is ever used.
-    on_use: Callable[[], None] | None = None
+    # Lets the plugin find out whether the instance is ever used.
+    _on_use: Callable[[], None] | None = None
 
     def __init__(
         self,
@@ -146,11 +146,11 @@ class FluxInstance(Hinting):
 
     @property
     def lifecycle(self) -> Lifecycle:
-        """The processes, files and connections of the instance. Every use of the instance goes through here.
+        """Internal: the processes, files and connections of the instance. Every use of it goes through here.
 
         :meta private:
         """
-        if on_use := self.on_use:
+        if on_use := self._on_use:
             on_use()
         return self._lifecycle
 
@@ -488,7 +488,7 @@ class FluxInstance(Hinting):
             from pytest_flux.clock.following.current import current
 
             late = ProgramTimeout(error.cmd, error.timeout, error.stdout, error.stderr)
-            late.is_virtual = current() is not None
+            late._is_virtual = current() is not None
             raise late from None
         except OSError as error:
             if error.filename is None:

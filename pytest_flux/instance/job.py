@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext, suppress
-from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal, Protocol, SupportsIndex, TypeVar, overload
 
 from pytest_flux import _host
@@ -392,14 +391,6 @@ class JobList(list[Job]):
 
     __module__ = "pytest_flux"
 
-    @cached_property
-    def base_directory(self) -> str | None:
-        """pytest's ``--basetemp``.
-
-        :meta private:
-        """
-        return _host.current().base_directory()
-
     @overload
     def __getitem__(self, index: SupportsIndex) -> Job: ...
 
@@ -427,4 +418,4 @@ class JobList(list[Job]):
         """
         from pytest_flux.instance.history.summary import summarize
 
-        return summarize(self, self.base_directory, full=full)
+        return summarize(self, _host.current().base_directory(), full=full)

@@ -104,7 +104,7 @@ class Settings(SettingsFields):  # noqa: D101 - the docstring is generated too
             raise SettingsError(f"cluster: {error}") from None
 
     def spec(self) -> LaunchSpec:
-        """The launch spec for these settings. It has no initial program, so the instance runs until it is stopped."""
+        """Internal: the launch spec. It has no initial program, so the instance runs until it is stopped."""
         own = {"broker.rc2_none": "1", "log-stderr-mode": "local", "log-stderr-level": "6"}
         attrs = {**own, **{name: str(value) for name, value in self.attrs.items()}}
         if self.statedir is not None:

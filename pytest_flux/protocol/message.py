@@ -74,6 +74,8 @@ class Message:
     ``routes`` is None if the message has no route part; otherwise it has the identifiers of the hops, the original
     sender first, so that ``routes.append`` pushes and ``routes.pop`` pops. ``aux1`` and ``aux2`` are two
     integers whose meaning depends on the type of the message. Properties such as ``errnum`` name these meanings.
+
+    Attributes that are not described here are internal.
     """
 
     __slots__ = ("aux1", "aux2", "flags", "payload", "rolemask", "routes", "topic", "type", "userid")

@@ -60,6 +60,8 @@ class TreeObject:
 
     ``data`` depends on ``type``: the base64 text of a val, the blobrefs of a valref or dirref, the JSON object of a
     symlink, the entries of a dir by name.
+
+    Attributes that are not described here are internal.
     """
 
     __slots__ = ("_encoded", "data", "type")

@@ -71,7 +71,7 @@ def test_only_paths_outside_need_another_directory(site):
         run_script(
             site, f"cd /p/typo; ln -s loop loop; cd /p/loop; /p/app; ./app; cd /absent/x; {TOOL}; true"
         ).check()
-    typo, loop, absolute, relative, outside, tool = (each.remedy for each in caught.value.findings)
+    typo, loop, absolute, relative, outside, tool = (each.remedy for each in caught.value._findings)
     assert typo == loop == ""
     assert absolute == relative
     assert absolute.startswith("if the site has this file")

@@ -35,7 +35,7 @@ class TraceJob(NamedTuple):
     queue: str = ""
 
     def check(self) -> None:
-        """Raise ProtocolError, with name and field, for a job that cannot be replayed."""
+        """Internal: raise ProtocolError, with name and field, for a job that cannot be replayed."""
         for field, value, least, most in (
             ("submit", self.submit, -_MOST_SECONDS, _MOST_SECONDS),
             ("runtime", self.runtime, SHORTEST, _MOST_SECONDS),

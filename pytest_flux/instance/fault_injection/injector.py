@@ -295,7 +295,7 @@ class Faults:
             self._follow_restart()._add_invariants(invariant)
 
     def close(self) -> None:
-        """Cause no more faults, and report those that never happened."""
+        """Internal: cause no more faults, and report those that never happened."""
         if self._successor is not None:
             self._successor.close()
         self._stop_watcher()

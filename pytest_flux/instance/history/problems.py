@@ -121,7 +121,7 @@ def check(job: JobDetails, result: JobResult, *, strict: bool | None, ignore: Se
     search = _Search(job, strict=strict, ignore=ignore)
     if problems := list(search.of(job)):
         error = JobFailed(result, _describe(job, problems))
-        error.findings = [finding for _, finding in problems]
+        error._findings = [finding for _, finding in problems]
         raise error
     if search.unknown_steps:
         raise search.unknown_steps[0]

@@ -51,7 +51,7 @@ class Summary(str):
     __hash__ = str.__hash__
 
     def difference(self, expected: str) -> list[str]:
-        """Return the lines that differ from ``expected``, each below the heading of its job.
+        """Internal: return the lines that differ from ``expected``, each below the heading of its job.
 
         There is no other context, because pytest shows only the first eight lines unless it is run with ``-vv``.
         """

@@ -58,17 +58,17 @@ class _NextUse:
     def __init__(self, instance: FluxInstance) -> None:
         self._instance = instance
         self.has_happened = False
-        instance.on_use = self
+        instance._on_use = self
 
     @classmethod
     def of(cls, instance: FluxInstance) -> _NextUse:
         """Several watches may be waiting for the same use."""
-        return instance.on_use if isinstance(instance.on_use, cls) else cls(instance)
+        return instance._on_use if isinstance(instance._on_use, cls) else cls(instance)
 
     def __call__(self) -> None:
         if used_member() not in ("", "__call__"):
             self.has_happened = True
-            self._instance.on_use = None
+            self._instance._on_use = None
 
 
 def _highest_jobid(instance: FluxInstance) -> float:

@@ -32,7 +32,7 @@ def test_each_kind_is_exported_documented_and_tested(kind):
     name = kind.__name__
     assert getattr(faults, name, None) is kind, f"import {name} in pytest_flux/faults.py"
     assert name in faults.__all__, f"add {name} to __all__ in pytest_flux/faults.py"
-    assert f"``{name}(" in (HERE.parents[1] / "docs/faults.rst").read_text("utf-8"), f"add {name} to docs/faults.rst"
+    assert f"``{name}(" in (HERE.parents[2] / "docs/faults.rst").read_text("utf-8"), f"add {name} to docs/faults.rst"
     tests = "".join(path.read_text("utf-8") for path in HERE.glob("test_*.py"))
     assert re.search(rf"(?<![\w.]){name}\(", tests), f"test {name} in tests/instance/fault_injection/"
     try:

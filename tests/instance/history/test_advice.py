@@ -14,7 +14,7 @@ def problems_of(site, script, *options):
     site.run(["flux", "batch", "-n1", *options], input=script, check=True)
     with pytest.raises(JobFailed) as caught:
         site.wait_all()[-1].check()
-    return [str(each) for each in caught.value.findings]
+    return [str(each) for each in caught.value._findings]
 
 
 @pytest.fixture
@@ -60,4 +60,4 @@ def test_a_relative_path_of_flux_is_a_missing_program(site):
     site.run("flux submit bin/flux", check=True)
     with pytest.raises(JobFailed) as caught:
         site.wait_all()[-1].check()
-    assert [each.code for each in caught.value.findings] == ["missing-program"]
+    assert [each.code for each in caught.value._findings] == ["missing-program"]

@@ -25,7 +25,7 @@ def run(flux, directory, script, options):
 def problems(job):
     with pytest.raises(JobFailed) as caught:
         job.check()
-    return [str(each) for each in caught.value.findings]
+    return [str(each) for each in caught.value._findings]
 
 
 def test_the_warning_kills_a_step_and_its_script(flux_instance, tmp_path):

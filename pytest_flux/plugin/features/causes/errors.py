@@ -150,7 +150,7 @@ def listed_by(error: BaseException | None) -> list[Finding]:
     """The findings that the text of one of our errors contains."""
     if isinstance(error, ProgramFailed):
         return [of_failed_program(error.cmd, error.returncode, "")]
-    return getattr(error, "findings", []) if isinstance(error, JobFailed) else []
+    return getattr(error, "_findings", []) if isinstance(error, JobFailed) else []
 
 
 def of_log(records: Iterable[logging.LogRecord]) -> Iterator[Finding]:

@@ -29,7 +29,7 @@ def run_script(site, text, options="", shell="bash"):
 def problems_of(job, **keywords):
     with pytest.raises(pytest_flux.JobFailed) as caught:
         job.check(**keywords)
-    return [finding.fact for finding in caught.value.findings]
+    return [finding.fact for finding in caught.value._findings]
 
 
 def test_strict_and_ignore(site, tmp_path):
