@@ -41,7 +41,7 @@ _INTRODUCTION = (
 )
 _REFERENCES = (
     "\nManual page: man pytest-flux-start",
-    'Tab completion: see "Manual pages and completion" in docs/flux-start-details.rst',
+    'Tab completion: see "Manual pages and completion" in docs/flux-start.rst',
 )
 
 OPTIONS = (

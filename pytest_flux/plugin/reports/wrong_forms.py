@@ -48,7 +48,7 @@ _NO_INSTANCE = re.compile(
 )
 _AT_IMPORT = (
     "no instance runs while modules are imported: set flux_environ = session (--flux-environ=session) to start one "
-    "first, or use Flux only in tests, inside `with flux_instance.environ():`"
+    "first, or use Flux only in tests that request flux_instance"
 )
 
 _calls: set[tuple[CodeType, int]] = set()
