@@ -13,7 +13,7 @@ from pytest_flux.embedded.broker.jobs.restart import JobWalk, replay_job
 from pytest_flux.embedded.broker.kvs.namespace import choose_checkpoint
 from pytest_flux.embedded.broker.kvs.tree import READDIR, READLINK, TREEOBJ, Lookup, Tree
 from pytest_flux.embedded.traces.job import SHORTEST, TraceJob, has_run
-from pytest_flux.protocol.blobref import decode_blobref, encode_blobref, hasher
+from pytest_flux.protocol.blobref import DamagedBlob, encode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import Event, decode_eventlog
 from pytest_flux.protocol.fluid import encode_fluid, kvs_key, parse_fluid
@@ -180,7 +180,8 @@ def _optional(kvs: DumpKvs, key: str) -> bytes | None:
     try:
         return kvs.get(key)
     except FluxError as error:
-        if error.errnum == errno.ENOENT:
+        # A damaged value must not pass for a missing one.
+        if error.errnum == errno.ENOENT and not isinstance(error.__cause__, DamagedBlob):
             return None
         raise
 
@@ -192,8 +193,15 @@ class _Blobs:
     """The part of a content store that :class:`~pytest_flux.embedded.broker.kvs.tree.Tree` uses."""
 
     def __init__(self, backing: SqliteBacking) -> None:
-        self.load = backing.load
+        self._backing = backing
         self.hash_name = "sha1"
+
+    def load(self, digest: bytes) -> bytes:
+        """Read a blob. The errno for lost data is always ENOENT."""
+        try:
+            return self._backing.load(digest)
+        except DamagedBlob as error:
+            raise FluxError(errno.ENOENT, error.text) from error
 
 
 def store_empty_directory(backing: SqliteBacking) -> str:
@@ -280,10 +288,7 @@ class DumpKvs:
 
     def load(self, ref: str) -> bytes:
         """The blob with this blobref. Raises FluxError ENOENT, or EINVAL for a malformed blobref."""
-        try:
-            return self._backing.load(decode_blobref(ref))
-        except ProtocolError as error:
-            raise FluxError(errno.EINVAL, str(error)) from None
+        return self.tree.load(ref)
 
     def _found(self, key: str, flags: int) -> TreeObject:
         found = self._find(key, flags)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.errors import FluxError, ProtocolError
 
 DIGEST_SIZES = {"sha1": 20, "sha256": 32}
 """Hash functions that name blobs, and the bytes of their digests."""
@@ -13,6 +13,10 @@ MAX_STRING_SIZE = 72
 """Size of flux-core's buffer for a blobref. A KVS value whose base64 text is longer becomes a blob."""
 
 _HEX = frozenset("0123456789abcdef")
+
+
+class DamagedBlob(FluxError):
+    """A stored blob is malformed, or does not match its hash. ``errnum`` is flux-core's for that damage."""
 
 
 def hasher(name: str) -> Callable[[bytes], bytes]:

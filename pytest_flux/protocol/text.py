@@ -30,15 +30,6 @@ def encoding_of(start: bytes) -> str:
     return next((encoding for mark, encoding in _MARKS if start.startswith(mark)), "utf-8")
 
 
-def decode_names(error: UnicodeError) -> tuple[str, int]:
-    """Decode bytes that are not UTF-8 as Latin-1. An error handler for texts in which only names have such bytes.
-
-    Examples are traces: their comments and user names may be decades old.
-    """
-    assert isinstance(error, UnicodeDecodeError)
-    return error.object[error.start : error.end].decode("latin-1"), error.end
-
-
 def decode_text(data: bytes, name: str) -> str:
     """Decode the text of a file, and end all lines with a newline. Raises ProtocolError, with ``name`` and line."""
     return with_newlines(_decode(data, name))

@@ -17,19 +17,12 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from typing import Any
 
-from pytest_flux.protocol.blobref import DIGEST_SIZES, decode_blobref, hasher
+from pytest_flux.protocol.blobref import DIGEST_SIZES, DamagedBlob, decode_blobref, encode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.json_value import compact_ascii
-from pytest_flux.storage.lz4 import decompress_block
 from pytest_flux.system.file_locks import has_locks, locking_database
 from pytest_flux.system.replacing import copy_permissions
 from pytest_flux.system.unpatched import os
-
-try:
-    import lz4.block as fast_lz4  # type: ignore[import-untyped]
-except ImportError:
-    fast_lz4 = None
-
 
 # Decode the rows of a `content.sqlite`, in the schema of flux-core's content-sqlite module. The rows may be damaged.
 
@@ -45,28 +38,17 @@ def decode_object(size: object, data: object, limit: int = BLOB_MAX) -> bytes:
     if isinstance(size, int) and size > limit:
         raise FluxError(errno.EFBIG, f"a blob of {size} bytes")
     if not isinstance(size, int) or not isinstance(data, (bytes, type(None))):
-        raise FluxError(errno.EINVAL)
+        raise FluxError(errno.EINVAL, "its row has values of the wrong type")
     if size == NOT_COMPRESSED:
         return data or b""
-    # LZ4 compresses by a factor of 255 at most. If the size is larger, the row is damaged.
-    if not 0 <= size <= (len(data or b"") + 1) * 255:
-        raise FluxError(errno.EINVAL)
-    try:
-        blob = _decompress(data or b"", size)
-    except (ProtocolError, MemoryError):
-        raise FluxError(errno.EINVAL) from None
-    if len(blob) != size:
-        raise FluxError(errno.EINVAL)
-    return blob
+    from pytest_flux.storage.lz4 import decompress_block
 
-
-def _decompress(data: bytes, size: int) -> bytes:
-    if fast_lz4 is None:
-        return decompress_block(data, size)
     try:
-        return bytes(fast_lz4.decompress(data, uncompressed_size=size))
-    except (fast_lz4.LZ4BlockError, ValueError, OverflowError) as error:
-        raise ProtocolError(str(error)) from None
+        return decompress_block(data or b"", size)
+    except ProtocolError as error:
+        raise FluxError(errno.EINVAL, str(error)) from None
+    except MemoryError:
+        raise FluxError(errno.EFBIG, f"not enough memory for a blob of {size} bytes") from None
 
 
 def decode_checkpoint(text: str | bytes | None) -> Any:  # noqa: ANN401 - JSON
@@ -131,7 +113,8 @@ _COMPRESSED_FROM = 256
 # Size of the page cache in KiB. Hashes are spread over the whole index, so with a small cache each new blob would
 # cost a page read.
 _CACHE = 8192
-_HASHES = {size: hasher(name) for name, size in DIGEST_SIZES.items()}
+_HASH_NAMES = {size: name for name, size in DIGEST_SIZES.items()}
+_HASHES = {size: hasher(name) for size, name in _HASH_NAMES.items()}
 # Seconds to wait for a lock, because a broker that is closing the statedir will release its lock soon.
 _LOCK_TIMEOUT = 2.0
 
@@ -176,6 +159,7 @@ class SqliteBacking:
         blob_max: int = BLOB_MAX,
         options: Mapping[str, str] | None = None,
         tentative: bool = False,
+        compress: bool = True,
     ) -> None:
         self.path = path
         self.blob_max = blob_max
@@ -183,6 +167,7 @@ class SqliteBacking:
         options = options or {}
         self.journal_mode = options.get("journal_mode", self.journal_mode)
         self.synchronous = options.get("synchronous", self.synchronous)
+        self._compresses = compress
         self.loaded = self.stored = 0
         self.is_full = False
         self.is_tentative = tentative
@@ -251,16 +236,20 @@ class SqliteBacking:
         self._db.close()
 
     def load(self, digest: bytes) -> bytes:
-        """Read a blob. Raises FluxError: ENOENT if the blob is missing or damaged, EINVAL if its row is malformed."""
+        """Read a blob. Raises DamagedBlob, or FluxError ENOENT if the blob is missing."""
         rows = self._query(_LOAD, (digest,))
         if not rows:
             raise FluxError(errno.ENOENT)
         self.loaded += 1
         data, size = rows[0]
-        blob = decode_object(size, data, self.blob_max)
+        try:
+            blob = decode_object(size, data, self.blob_max)
+        except FluxError as error:
+            if error.errnum != errno.EINVAL:
+                raise
+            raise _damaged(errno.EINVAL, digest, error.strerror) from None
         if _HASHES[len(digest)](blob) != digest:
-            # The content does not match the hash: the blob is damaged. Treat it as missing.
-            raise FluxError(errno.ENOENT)
+            raise _damaged(errno.ENOENT, digest, "its content does not match its hash")
         return blob
 
     def store(self, blobs: Iterable[tuple[bytes, bytes]]) -> None:
@@ -295,10 +284,11 @@ class SqliteBacking:
             raise
 
     def _row(self, digest: bytes, blob: bytes) -> tuple[bytes, int, bytes, int]:
-        # Without the package lz4, do not compress: compression in Python takes longer than the commit.
-        if len(blob) < _COMPRESSED_FROM or fast_lz4 is None:
+        if len(blob) < _COMPRESSED_FROM or not self._compresses:
             return digest, NOT_COMPRESSED, blob, self.epoch
-        return digest, len(blob), fast_lz4.compress(blob, store_size=False), self.epoch
+        from pytest_flux.storage.lz4 import compress_block
+
+        return digest, len(blob), compress_block(blob), self.epoch
 
     def validate(self, digest: bytes) -> None:
         """Raise ENOENT unless the blob exists and is intact."""
@@ -391,6 +381,10 @@ class SqliteBacking:
         """The size of the file, and the free space in its file system, both in bytes."""
         space = os.statvfs(self.path)
         return os.stat(self.path).st_size, space.f_bsize * space.f_bavail
+
+
+def _damaged(errnum: int, digest: bytes, reason: str | None) -> DamagedBlob:
+    return DamagedBlob(errnum, f"blob {encode_blobref(_HASH_NAMES[len(digest)], digest)} is damaged: {reason}")
 
 
 def connect(path: str) -> sqlite3.Connection:

@@ -6,6 +6,7 @@ Archives may be compressed. Values are processed one by one. Only names are kept
 from __future__ import annotations
 
 import errno
+import io
 import itertools
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -355,21 +356,12 @@ def _unxz() -> Any:  # noqa: ANN401
     return lzma.LZMADecompressor(lzma.FORMAT_XZ, memlimit=_MEMORY_MAX)
 
 
-def _unlz4() -> Any:  # noqa: ANN401
-    try:
-        from lz4.frame import LZ4FrameDecompressor  # type: ignore[import-untyped]
-    except ImportError:
-        from pytest_flux.storage.lz4 import FrameDecoder as LZ4FrameDecompressor
-
-    return LZ4FrameDecompressor()
-
-
 _MAGIC: tuple[tuple[bytes, Callable[[], Any]], ...] = (
     (b"\x1f\x8b", _inflate),
     (b"BZh", _bunzip),
     (b"\xfd7zXZ\0", _unxz),
-    (b"\x04\x22\x4d\x18", _unlz4),
 )
+_LZ4_MAGIC = b"\x04\x22\x4d\x18"
 _NOT_READ = ((b"\x28\xb5\x2f\xfd", "zstd"), (b"PK\x03\x04", "zip"), (b"\x1f\x9d", "compress"), (b"7z\xbc\xaf", "7z"))
 
 
@@ -411,6 +403,9 @@ class Pieces:
         for magic, name in _NOT_READ:
             if first.startswith(magic):
                 raise UnsupportedFormat(f"unsupported archive format {name}")
+        if first.startswith(_LZ4_MAGIC):
+            yield from _decompress_lz4(self._file, first)
+            return
         make = next((make for magic, make in _MAGIC if first.startswith(magic)), None)
         if make is not None:
             yield from _decompress(self._file, first, make)
@@ -441,8 +436,7 @@ def _decompress(file: IO[bytes], data: bytes, make: Callable[[], Any]) -> Iterat
             raise ProtocolError(f"the compressed archive is damaged ({error})") from None
         data = b""
         given += len(piece)
-        if given > _GIVEN_MIN and given > _RATIO_MAX * taken:
-            raise ProtocolError(f"the compressed archive expands to more than {_RATIO_MAX} times its size")
+        _check_ratio(taken, given)
         if piece:
             yield piece
         if decompressor.eof:
@@ -458,6 +452,23 @@ def _decompress(file: IO[bytes], data: bytes, make: Callable[[], Any]) -> Iterat
             taken += len(data)
             if not data:
                 raise ProtocolError("the compressed archive is truncated")
+
+
+def _decompress_lz4(file: IO[bytes], first: bytes) -> Iterator[bytes]:
+    from pytest_flux.storage.lz4 import decompress_frames
+
+    start = io.BytesIO(first)
+
+    def read(count: int) -> bytes:
+        data = start.read(count)
+        return data + file.read(count - len(data))
+
+    return decompress_frames(read, _check_ratio)
+
+
+def _check_ratio(taken: int, given: int) -> None:
+    if given > _GIVEN_MIN and given > _RATIO_MAX * taken:
+        raise ProtocolError(f"the compressed archive expands to more than {_RATIO_MAX} times its size")
 
 
 def check_name(path: str) -> None:

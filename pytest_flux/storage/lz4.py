@@ -1,140 +1,162 @@
-"""LZ4: Flux compresses blobs with it in `content.sqlite`, and can read archives in this format.
+"""LZ4, through cramjam: Flux compresses the blobs in `content.sqlite` with it, and can read archives in this format.
 
-The standard library does not support LZ4, and the package `lz4` has no wheel for some systems, such as Alpine. So
-that package is an optional extra, and this module replaces it where it is missing. It only decompresses, at about
-40 MB/s. cramjam 2.15 has wheels everywhere, but cannot replace it: its incremental
-decompressor has no output limit, so a small hostile archive could exhaust memory.
+Import this module only where it is needed, because loading cramjam takes milliseconds.
 
-A block is a list of sequences. Each has literal bytes, and a match, which repeats earlier bytes:
-https://github.com/lz4/lz4/blob/dev/doc/lz4_Block_format.md. A frame is a header and blocks: lz4_Frame_format.md in
-the same directory. Checksums in frames are not verified.
+cramjam decompresses a frame in a single call without an output limit, and 2.11 ignores all frames after the first. So
+we find the end of each frame, and an upper bound of its size, from the sizes of its blocks, and decompress it into a
+temporary file. The format is described in https://github.com/lz4/lz4/blob/dev/doc/lz4_Frame_format.md.
 """
 
 from __future__ import annotations
 
+import re
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import IO, NamedTuple
+
+import cramjam
+
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.system.unpatched import open, os, tempfile
 
-_MAGIC = b"\x04\x22\x4d\x18"
-_SHORTEST_MATCH = 4
+_RATIO_MAX = 255
+"""LZ4 cannot compress by a larger factor."""
+
+_MAGIC = 0x184D2204
+_SKIPPABLE_MAGICS = range(0x184D2A50, 0x184D2A60)
+_HAS_BLOCK_CHECKSUMS, _HAS_CONTENT_SIZE, _HAS_CONTENT_CHECKSUM = 16, 8, 4
 _NOT_COMPRESSED = 1 << 31
-# The distance at which a match can begin in the previous block.
-_WINDOW = 1 << 16
+_PIECE = 1 << 18
+# liblz4's errors for a block that cannot be decoded. Its other errors mean that some of the output is wrong.
+_MALFORMED_BLOCK = ("ERROR_decompressionFailed", "ERROR_maxBlockSize_invalid")
 
 
-def decompress_block(data: bytes, limit: int, before: bytes = b"") -> bytes:
-    """Decompress a block to at most ``limit`` bytes. Raises ProtocolError.
+def compress_block(data: bytes) -> bytes:
+    """Compress a blob as flux-core does, without a size prefix."""
+    return bytes(cramjam.lz4.compress_block(data, store_size=False))
 
-    ``before`` is the content before this block. Matches in the block may repeat bytes of that content.
-    """
-    out = bytearray(before)
-    limit += len(before)
-    position, end = 0, len(data)
+
+def decompress_block(data: bytes, size: int) -> bytes:
+    """Decompress a blob of ``size`` bytes. Raises ProtocolError if it is damaged."""
+    if not 0 <= size <= len(data) * _RATIO_MAX:
+        raise ProtocolError(f"an LZ4 block of {len(data)} bytes cannot contain {size} bytes")
+    blob = bytearray(size)
     try:
-        while True:
-            token = data[position]
-            position += 1
-            length = token >> 4
-            if length == 15:
-                length, position = _long(data, position)
-            if length > end - position or len(out) + length > limit:
-                raise ProtocolError("an LZ4 block is damaged")
-            out += data[position : position + length]
-            position += length
-            if position == end:
-                return bytes(out[len(before) :])
-            start = len(out) - (data[position] | data[position + 1] << 8)
-            position += 2
-            length = (token & 15) + _SHORTEST_MATCH
-            if length == 15 + _SHORTEST_MATCH:
-                length, position = _long(data, position)
-                length += _SHORTEST_MATCH
-            if not 0 <= start < len(out) or len(out) + length > limit:
-                raise ProtocolError("an LZ4 block is damaged")
-            match = out[start : start + length]
-            # If a match is longer than its distance, it repeats the bytes that it has just written.
-            out += match if len(match) == length else (match * (length // len(match) + 1))[:length]
-    except IndexError:
-        raise ProtocolError("an LZ4 block is truncated") from None
+        written = cramjam.lz4.decompress_block_into(data, blob, output_len=size)
+    except cramjam.DecompressionError:
+        raise ProtocolError("an LZ4 block is malformed") from None
+    if written != size:
+        raise ProtocolError(f"an LZ4 block contains {written} bytes instead of {size}")
+    return bytes(blob)
 
 
-def _long(data: bytes, position: int) -> tuple[int, int]:
-    """Decode a length of 15 or more: add the bytes at ``position`` to 15. Return the length and the next position."""
-    length = 15
-    while data[position] == 255:
-        length += 255
-        position += 1
-    return length + data[position], position + 1
+class _Extent(NamedTuple):
+    """The size of a frame, and an upper bound of the size of its content, in bytes."""
+
+    compressed: int
+    content_max: int
+    is_truncated: bool
 
 
-class FrameDecoder:
-    """Decompresses one frame. Has the methods of the decompressors in the standard library."""
+def decompress_frames(read: Callable[[int], bytes], check_ratio: Callable[[int, int], None]) -> Iterator[bytes]:
+    """Yield the content of consecutive frames in pieces. Nothing is yielded of a frame whose checksum is wrong.
 
-    def __init__(self) -> None:
-        self._input = bytearray()
-        self._output = bytearray()
-        self._before = b""
-        self._block_max = 0
-        self._flags = 0
-        self._has_ended = self._lacks_input = False
+    Before each frame is decompressed, ``check_ratio`` gets the total compressed and decompressed sizes up to its end.
+    Raises ProtocolError for damage, and OSError if a temporary file cannot be written.
+    """
+    taken = given = 0
+    # Zeros may pad the last frame.
+    while magic := _number(read(4)):
+        if magic in _SKIPPABLE_MAGICS:
+            _skip(read, _number(read(4)))
+            continue
+        if magic != _MAGIC:
+            raise ProtocolError("the compressed archive is damaged (expected an LZ4 frame)")
+        with _temporary_file() as (frame, native_frame), _temporary_file() as (content, native_content):
+            extent = _copy_frame(read, frame)
+            frame.flush()
+            taken += extent.compressed
+            check_ratio(taken, given + extent.content_max)
+            problem = _decompress_frame(native_frame, native_content, is_truncated=extent.is_truncated)
+            content.seek(0)
+            while piece := content.read(_PIECE):
+                given += len(piece)
+                yield piece
+        if problem:
+            raise ProtocolError(problem)
 
-    def decompress(self, data: bytes, max_length: int) -> bytes:
-        """Take more input, and return at most ``max_length`` bytes. Raises ProtocolError."""
-        self._input += data
-        self._lacks_input = False
-        while len(self._output) < max_length and not self._has_ended and not self._lacks_input:
-            self._lacks_input = not (self._take_block() if self._block_max else self._take_header())
-        piece = bytes(self._output[:max_length])
-        del self._output[:max_length]
-        return piece
 
-    @property
-    def needs_input(self) -> bool:
-        """Whether more input is needed before any more bytes can be returned."""
-        return self._lacks_input and not self._output
+def _number(data: bytes) -> int:
+    return int.from_bytes(data, "little")
 
-    @property
-    def eof(self) -> bool:
-        """Whether the frame has ended and all its bytes have been returned."""
-        return self._has_ended and not self._output
 
-    @property
-    def unused_data(self) -> bytes:
-        """Data after the end of the frame."""
-        return bytes(self._input) if self._has_ended else b""
+def _skip(read: Callable[[int], bytes], count: int) -> None:
+    while piece := read(min(count, _PIECE)):
+        count -= len(piece)
+    if count:
+        raise ProtocolError("the compressed archive is truncated")
 
-    def _take_header(self) -> bool:
-        if len(self._input) < 7:
-            return False
-        flags, size = self._input[4], self._input[5] >> 4 & 7
-        if not self._input.startswith(_MAGIC) or flags >> 6 != 1 or size < 4:
-            raise ProtocolError("not an LZ4 frame of version 1")
-        if flags & 1:
-            raise ProtocolError("an LZ4 frame needs a dictionary")
-        length = 15 if flags & 8 else 7
-        if len(self._input) < length:
-            return False
-        del self._input[:length]
-        self._flags, self._block_max = flags, 1 << (8 + 2 * size)
-        return True
 
-    def _take_block(self) -> bool:
-        size = int.from_bytes(self._input[:4], "little")
-        is_plain, size = size >= _NOT_COMPRESSED, size % _NOT_COMPRESSED
-        if size > self._block_max:
-            raise ProtocolError(f"an LZ4 block of {size} bytes")
-        # Only the value 0 is the end mark. 0x80000000 is an empty uncompressed block.
-        is_end = not size and not is_plain
-        has_checksum = self._flags & (4 if is_end else 16)
-        end = 4 + size + (4 if has_checksum else 0)
-        if len(self._input) < max(end, 4):
-            return False
-        data = bytes(self._input[4 : 4 + size])
-        del self._input[:end]
-        if is_end:
-            self._has_ended = True
-            return True
-        block = data if is_plain else decompress_block(data, self._block_max, self._before)
-        if not self._flags & 32:
-            self._before = (self._before + block)[-_WINDOW:]
-        self._output += block
-        return True
+@contextmanager
+def _temporary_file() -> Iterator[tuple[IO[bytes], cramjam.File]]:
+    """Open a file without a name twice: cramjam rejects Python's files, and in 2.11 its own never report an end."""
+    descriptor, path = tempfile.mkstemp(prefix="flux-lz4-")
+    with open(descriptor, "r+b") as file:
+        try:
+            # cramjam encodes paths as UTF-8, whatever the file system's encoding is.
+            native = cramjam.File(path if path.isascii() else f"/dev/fd/{descriptor}")
+        finally:
+            os.unlink(path)
+        yield file, native
+
+
+def _copy_frame(read: Callable[[int], bytes], target: IO[bytes]) -> _Extent:
+    """Copy the frame whose magic number has just been read."""
+
+    def copy(count: int) -> bytes:
+        data = read(count)
+        target.write(data)
+        if len(data) < count:
+            raise EOFError
+        return data
+
+    target.write(_MAGIC.to_bytes(4, "little"))
+    content_max = 0
+    try:
+        flags, descriptor = copy(2)
+        block_max = 1 << (8 + 2 * (descriptor >> 4 & 7))
+        # The header ends with a checksum of one byte.
+        copy(9 if flags & _HAS_CONTENT_SIZE else 1)
+        while header := _number(copy(4)):
+            size = header & ~_NOT_COMPRESSED
+            if size > block_max:
+                # cramjam will stop at this block, and report it.
+                return _Extent(target.tell(), content_max, is_truncated=False)
+            content_max += size if header & _NOT_COMPRESSED else min(size * _RATIO_MAX, block_max)
+            copy(size + 4 if flags & _HAS_BLOCK_CHECKSUMS else size)
+        if flags & _HAS_CONTENT_CHECKSUM:
+            copy(4)
+    except EOFError:
+        return _Extent(target.tell(), content_max, is_truncated=True)
+    return _Extent(target.tell(), content_max, is_truncated=False)
+
+
+def _decompress_frame(frame: cramjam.File, content: cramjam.File, *, is_truncated: bool) -> str:
+    """Return "", or the reason why only a part of the frame was decompressed. Raise if that part is unreliable."""
+    frame.seek(0)
+    try:
+        cramjam.lz4.decompress_into(frame, content)
+    except cramjam.DecompressionError as error:
+        reason = str(error)
+    else:
+        return ""
+    # cramjam uses the same exception for a full disk.
+    if found := re.search(r"\(os error (\d+)\)", reason):
+        number = int(found[1])
+        raise OSError(number, f"cannot decompress LZ4 in {tempfile.gettempdir()} (TMPDIR): {os.strerror(number)}")
+    if is_truncated and "ERROR_" not in reason:
+        return "the compressed archive is truncated"
+    problem = f"the compressed archive is damaged ({reason})"
+    if not reason.endswith(_MALFORMED_BLOCK):
+        raise ProtocolError(problem)
+    return problem

@@ -21,7 +21,7 @@ PYTHON = "3.11"
 EXTRAS = "bindings,clock,faults,lz4,words"
 # pip evaluates markers for this machine, so name the packages that only Windows needs.
 ONLY_ON_WINDOWS = ["colorama", "tzdata"]
-PACKAGES = "filelock hatchling hypothesis lz4 parsedatetime pip ply psutil pytest pytest-xdist pyyaml time-machine"
+PACKAGES = "filelock hatchling hypothesis parsedatetime pip ply psutil pytest pytest-xdist pyyaml time-machine"
 SUITE = Path(__file__).with_name("windows_suite.py")
 
 # Python under Wine rejects a Unix file as its output, and Wine's services would keep a pipe open. So a Windows

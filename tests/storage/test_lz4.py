@@ -1,45 +1,73 @@
-"""LZ4 without the package `lz4`, compared with that package."""
+"""LZ4 blobs and archives. The package `lz4` is an independent writer."""
 
 from __future__ import annotations
 
+import errno
+import io
+import os
+import random
+import resource
+import subprocess
+import sys
+
+import cramjam
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.storage.lz4 import FrameDecoder, decompress_block
+from pytest_flux.storage import dump_archive
+from pytest_flux.storage.dump_archive import Pieces
+from pytest_flux.storage.lz4 import compress_block, decompress_block
+from pytest_flux.system import unpatched
 
 TEXTS = st.lists(st.binary(max_size=40), max_size=4).flatmap(
     lambda words: st.lists(st.sampled_from([*words, b"{}", bytes(300)]), max_size=60).map(b"".join)
 )
 """Bytes that repeat themselves, near and far."""
 
-LONG = bytes(range(256)) * 300 + bytes(100_000) + b"end"
+LONG = bytes(range(256)) * 300 + random.Random(0).randbytes(300_000) + bytes(100_000) + b"end"
+NO_REFERENCE = "the package `lz4` is not installed"
 
 
-def decode(data: bytes, step: int = 1 << 20) -> tuple[bytes, bytes]:
-    """The content of a frame that arrives in pieces, and what follows it."""
-    decoder, content = FrameDecoder(), b""
-    for start in range(0, len(data), step):
-        content += decoder.decompress(data[start : start + step], 1000)
-        while not decoder.eof and not decoder.needs_input:
-            content += decoder.decompress(b"", 1000)
-        if decoder.eof:
-            return content, decoder.unused_data + data[start + step :]
-    raise AssertionError("the frame does not end")
+def compress(content):
+    return bytes(cramjam.lz4.compress(content))
 
 
-@pytest.mark.slow
-@given(TEXTS)
-def test_frames(text: bytes) -> None:
-    frame = pytest.importorskip("lz4.frame", reason="the extra `lz4` is not installed")
-    assert decode(frame.compress(text) + b"rest") == (text, b"rest")
+def read(data):
+    """The content that is yielded, and the error that follows it."""
+    content = b""
+    try:
+        for piece in Pieces(io.BytesIO(data)):
+            content += piece
+    except ProtocolError as error:
+        return content, str(error)
+    return content, ""
 
 
 @given(TEXTS)
-def test_blocks_of_the_package(text: bytes) -> None:
-    block = pytest.importorskip("lz4.block", reason="the extra `lz4` is not installed")
+def test_blobs_have_no_size_prefix(text):
+    block = pytest.importorskip("lz4.block", reason=NO_REFERENCE)
     assert decompress_block(block.compress(text, store_size=False), len(text)) == text
+    assert block.decompress(compress_block(text), uncompressed_size=len(text)) == text
+
+
+@pytest.mark.parametrize(
+    ("data", "size"),
+    [
+        (b"", 0),
+        (b"\x10", 1),  # one literal, which is missing
+        (b"\xf0\xff", 100),  # a length that does not end
+        (b"\x00\x01\x00", 100),  # a match before the beginning
+        (b"\x20ab", 1),
+        (b"\x20ab", 3),
+        (b"\x20ab", -2),
+        (b"\x20ab", 1 << 60),
+    ],
+)
+def test_damaged_blobs(data, size):
+    with pytest.raises(ProtocolError, match="an LZ4 block"):
+        decompress_block(data, size)
 
 
 @pytest.mark.parametrize(
@@ -51,9 +79,10 @@ def test_blocks_of_the_package(text: bytes) -> None:
         {"block_size": 7, "compression_level": 9},
     ],
 )
-def test_frames_of_the_package(options: dict[str, int]) -> None:
-    frame = pytest.importorskip("lz4.frame", reason="the extra `lz4` is not installed")
-    assert decode(frame.compress(LONG, **options) + b"rest", 100) == (LONG, b"rest")
+def test_consecutive_frames(options):
+    frame = pytest.importorskip("lz4.frame", reason=NO_REFERENCE).compress(LONG, **options)
+    skippable = bytes.fromhex("502a4d18 02000000 6869")
+    assert read(frame + compress(b"") + skippable + frame + bytes(100)) == (LONG * 2, "")
 
 
 @pytest.mark.parametrize(
@@ -64,47 +93,72 @@ def test_frames_of_the_package(options: dict[str, int]) -> None:
         "04224d18 7040ad 00000080 055dcc02 02000080 6869 64a5a7da 00000000",
     ],
 )
-@pytest.mark.parametrize("step", [1, 100])
-def test_an_empty_uncompressed_block_does_not_end_the_frame(frame, step):
-    assert decode(bytes.fromhex(frame) + b"rest", step) == (b"hi", b"rest")
+def test_an_empty_uncompressed_block_does_not_end_the_frame(frame):
+    assert read(bytes.fromhex(frame) * 2) == (b"hihi", "")
 
 
-@given(TEXTS, st.data())
-def test_damaged_block_raises_protocol_error_or_stays_within_the_size_limit(text: bytes, data: st.DataObject) -> None:
-    package = pytest.importorskip("lz4.block", reason="the extra `lz4` is not installed")
-    block = bytearray(package.compress(text, store_size=False))
-    block[data.draw(st.integers(0, len(block) - 1))] = data.draw(st.integers(0, 255))
-    del block[data.draw(st.integers(1, len(block))) :]
-    try:
-        assert len(decompress_block(bytes(block), len(text))) <= len(text)
-    except ProtocolError:
-        pass
+def test_text_after_the_last_frame_is_reported_after_the_content():
+    assert read(compress(LONG) + b"text") == (LONG, "the compressed archive is damaged (expected an LZ4 frame)")
 
 
-@pytest.mark.parametrize(
-    "data",
-    [
-        b"",
-        b"\x10",  # one literal, which is missing
-        b"\xf0\xff",  # a length that does not end
-        b"\x00\x01\x00",  # a match before the beginning
-        b"\x10a\x00\x00\x00",  # a match of no distance
-        b"\x1fa\x01\x00\xff\xff\x00\x00",  # a match longer than the limit
-    ],
-)
-def test_blocks_that_make_no_sense(data: bytes) -> None:
-    with pytest.raises(ProtocolError, match="an LZ4 block is"):
-        decompress_block(data, 100)
+def test_no_flipped_bit_gives_wrong_data():
+    text = b"".join(b"step %d converged;" % number for number in range(30))
+    frame = compress(text)
+    for bit in range(32, 8 * len(frame)):
+        damaged = bytearray(frame)
+        damaged[bit // 8] ^= 1 << bit % 8
+        content, error = read(bytes(damaged))
+        assert text.startswith(content), bit
+        assert content == text or "damaged" in error or "truncated" in error, bit
 
 
-@pytest.mark.parametrize(
-    ("data", "text"),
-    [
-        (b"\x04\x22\x4d\x18\x20\x40\x00", "not an LZ4 frame"),
-        (b"\x04\x22\x4d\x18\x61\x40\x00", "needs a dictionary"),
-        (b"\x04\x22\x4d\x18\x60\x40\x82\xff\xff\xff\x00", "block of 16777215 bytes"),
-    ],
-)
-def test_frames_that_make_no_sense(data: bytes, text: str) -> None:
-    with pytest.raises(ProtocolError, match=text):
-        FrameDecoder().decompress(data, 100)
+def test_a_wrong_checksum_withholds_the_whole_frame():
+    content, error = read(compress(b"first") + compress(LONG).replace(b"end", b"End"))
+    assert content == b"first"
+    assert "damaged" in error
+
+
+def test_the_blocks_before_a_cut_are_read():
+    frame = compress(LONG)
+    for size in (4, 5, 9, 200_000, len(frame) - 8, len(frame) - 1):
+        content, error = read(frame[:size])
+        assert error == "the compressed archive is truncated"
+        assert LONG.startswith(content)
+        assert len(content) >= size - 100
+
+
+@pytest.mark.parametrize("block", ["03000000 000900", "ffffff00"])
+def test_the_blocks_before_a_malformed_one_are_read(block):
+    intact = f"00000180 {'61' * (1 << 16)}" * 5
+    content, error = read(bytes.fromhex(f"04224d18 604082 {intact} {block} 00000000"))
+    # cramjam may drop the output that it has buffered.
+    assert set(content) == {ord("a")}
+    assert 4 << 16 <= len(content) <= 5 << 16
+    assert "damaged" in error
+
+
+def test_expansion_is_limited_before_anything_is_written(monkeypatch):
+    monkeypatch.setattr(dump_archive, "_GIVEN_MIN", 1 << 18)
+    assert read(compress(LONG)) == (LONG, "")
+    assert read(compress(bytes(1 << 23))) == (b"", "the compressed archive expands to more than 200 times its size")
+
+
+@pytest.mark.parametrize("name", ["plain", os.fsdecode(b"caf\xe9")])
+def test_temporary_files_have_no_names(tmp_path, monkeypatch, name):
+    (tmp_path / name).mkdir()
+    monkeypatch.setattr(unpatched.tempfile, "gettempdir", lambda: str(tmp_path / name))
+    pieces = iter(Pieces(io.BytesIO(compress(LONG))))
+    first = next(pieces)
+    assert os.listdir(tmp_path / name) == []
+    assert first + b"".join(pieces) == LONG
+
+
+def test_a_failed_write_is_not_called_damage():
+    program = "import sys; from pytest_flux.storage.dump_archive import Pieces; list(Pieces(sys.stdin.buffer))"
+    done = subprocess.run(
+        [sys.executable, "-B", "-c", program],
+        input=compress(bytes(1 << 22)),
+        capture_output=True,
+        preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, 1 << 20)),
+    )
+    assert f"OSError: [Errno {errno.EFBIG}] cannot decompress LZ4 in ".encode() in done.stderr

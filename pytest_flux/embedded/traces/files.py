@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import gzip
 import io
 import itertools
@@ -14,13 +13,11 @@ from pytest_flux.embedded.traces.formats import guess_format, parse_trace
 from pytest_flux.embedded.traces.job import TraceJob, UnfitJob
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import MAX_TRACE_JOB_LIST, MAX_TRACE_LINE
-from pytest_flux.protocol.text import decode_names, encoding_of
+from pytest_flux.protocol.text import encoding_of
 from pytest_flux.system.unpatched import open, os
 
 _BEGIN = 50
 """The number of lines that are read to guess the format. A title may precede the header."""
-_NAMES = "pytest_flux.names"
-codecs.register_error(_NAMES, decode_names)
 
 
 def read_trace(
@@ -41,7 +38,8 @@ def iterate_trace(
         is_compressed = start.peek(2)[:2] == b"\x1f\x8b"
         plain = gzip.GzipFile(fileobj=start) if is_compressed else start
         try:
-            text = io.TextIOWrapper(plain, encoding=encoding_of(plain.peek(4)), errors=_NAMES)
+            # Old traces have other encodings in comments and names. Escaping such bytes keeps the names distinct.
+            text = io.TextIOWrapper(plain, encoding=encoding_of(plain.peek(4)), errors="backslashreplace")
             lines = _bounded_lines(text, check_timeout)
             begin = list(itertools.islice(lines, _BEGIN))
             if any("\0" in line for line in begin):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -38,13 +39,18 @@ def parse_flux(lines: Iterable[str]) -> Iterator[TraceJob]:
 def _load(line: str, remaining: Iterator[tuple[int, str]]) -> Any:  # noqa: ANN401 - JSON
     """Decode the JSON value in a line. If the value is indented, it extends over all remaining lines."""
     try:
-        return json.loads(line)
+        return _loads(line)
     except json.JSONDecodeError:
         rest = [each for _, each in remaining]
         if not rest or rest[0].startswith("{"):
             # The file has one object a line, and this line is malformed.
             raise
-        return json.loads(line + "".join(rest))
+        return _loads(line + "".join(rest))
+
+
+def _loads(text: str) -> Any:  # noqa: ANN401 - JSON
+    # Bytes that are not UTF-8 were read as \xNN, which is not an escape of JSON, so double that backslash.
+    return json.loads(re.sub(r"\\\\|\\(?=x)", r"\\\\", text) if "\\x" in text else text)
 
 
 def _from_list(values: dict[str, Any]) -> TraceJob | None:

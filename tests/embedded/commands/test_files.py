@@ -182,9 +182,13 @@ def test_in_another_encoding(kind: str, tmp_path: Path, capsys: Capture) -> None
     assert "line 2: not utf-8 (byte 0xe9)" in f"{raised.value}{capsys.readouterr().err}"
 
 
-def test_a_sacct_trace_in_latin_1_can_be_read(tmp_path: Path) -> None:
-    (tmp_path / "trace").write_bytes(SACCT.encode("latin-1"))
-    assert trace(tmp_path / "trace") == [JOB]
+@pytest.mark.parametrize(
+    "text",
+    [SACCT, r'{"id":7,"t_submit":1,"t_run":1,"t_cleanup":601,"ncores":4096,"username":"zoé","cwd":"\\x"}'],
+)
+def test_bytes_of_a_trace_that_are_not_utf_8_are_escaped(text: str, tmp_path: Path) -> None:
+    (tmp_path / "trace").write_bytes(text.encode("latin-1"))
+    assert trace(tmp_path / "trace") == [(*JOB[:3], "zo\\xe9")]
 
 
 def test_load_json_rejects_a_byte_order_mark(tmp_path: Path) -> None:

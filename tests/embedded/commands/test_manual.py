@@ -59,10 +59,10 @@ def test_no_file_has_a_name_that_flux_core_uses(installed: Path) -> None:
 
 @pytest.mark.slow
 def test_man_pages_can_be_generated_without_the_runtime_dependencies(tmp_path: Path) -> None:
-    """When pip builds a wheel, all command modules are imported, but filelock, lz4 and psutil are not installed."""
+    """When pip builds a wheel, all command modules are imported, but our other dependencies are not installed."""
     program = (
         "import runpy, sys; from pathlib import Path\n"
-        "sys.modules.update(dict.fromkeys(['filelock', 'lz4', 'psutil']))\n"
+        "sys.modules.update(dict.fromkeys(['cramjam', 'filelock', 'psutil']))\n"
         "runpy.run_path(sys.argv[1])['write'](Path(sys.argv[2]))"
     )
     command = [sys.executable, "-c", program, str(ROOT / "docs" / "manual.py"), str(tmp_path)]

@@ -7,41 +7,55 @@ import errno
 import json
 import os
 import shutil
-import sys
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
+import cramjam
 import pytest
 
 import pytest_flux
 from pytest_flux.embedded.postmortem import Dump
+from pytest_flux.protocol.blobref import decode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.storage import content_sqlite
+from pytest_flux.protocol.fluid import kvs_key
 
 DATA = Path(__file__).parents[2] / "conformance" / "data"
 RECORDED = DATA / "flux-0.88.0"
 JOBS = sorted(path.name for path in (RECORDED / "job").iterdir())
 
 
-@pytest.fixture(scope="module", params=["archive", "statedir", "archive without lz4", "statedir without lz4"])
+@pytest.fixture(scope="module", params=["archive", "statedir", "LZ4 archive"])
 def dump(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Dump]:
-    """What flux-core has written, with the package `lz4` and without it."""
-    kind, _, lacking = request.param.partition(" ")
+    """What flux-core has written."""
     path = RECORDED / "dump.tar"
-    if kind == "archive" and lacking:
-        frame = pytest.importorskip("lz4.frame", reason="the extra `lz4` is not installed")
+    if request.param == "LZ4 archive":
         path = tmp_path_factory.mktemp("archive") / "dump.tar.lz4"
-        path.write_bytes(frame.compress((RECORDED / "dump.tar").read_bytes()))
-    with pytest.MonkeyPatch.context() as patch:
-        if lacking:
-            patch.setitem(sys.modules, "lz4.frame", None)
-            patch.setattr(content_sqlite, "fast_lz4", None)
-        if kind == "statedir":
-            path = tmp_path_factory.mktemp("state")
-            shutil.copy(RECORDED / "content.sqlite", path)
-        with pytest_flux.open_dump(path) as dump:
-            yield dump
-            assert dump.problems == []
+        path.write_bytes(bytes(cramjam.lz4.compress((RECORDED / "dump.tar").read_bytes())))
+    elif request.param == "statedir":
+        path = tmp_path_factory.mktemp("state")
+        shutil.copy(RECORDED / "content.sqlite", path)
+    with pytest_flux.open_dump(path) as dump:
+        yield dump
+        assert dump.problems == []
+
+
+@pytest.mark.parametrize("damage", ["size = size + 1", "size = -1, object = X'00'"])
+def test_a_damaged_value_is_called_damaged(tmp_path: Path, damage: str) -> None:
+    shutil.copy(RECORDED / "content.sqlite", tmp_path)
+    with pytest_flux.open_dump(tmp_path) as dump:
+        job = next(job for job in dump.jobs() if job.stdout)
+        key = kvs_key(job.id, "guest.output")
+        digest = decode_blobref(dump.kvs.get_treeobj(key)["data"][-1])
+    with closing(sqlite3.connect(tmp_path / "content.sqlite")) as database, database:
+        database.execute(f"UPDATE objects SET {damage} WHERE hash = CAST(? AS TEXT)", (digest,))
+    with pytest_flux.open_dump(tmp_path) as dump:
+        with pytest.raises(FluxError, match=f"blob sha1-{digest.hex()} is damaged") as error:
+            dump.kvs.get(key)
+        assert error.value.errnum == errno.ENOENT
+        with pytest.raises(ProtocolError, match="is damaged"):
+            dump.job(job.id).output()
 
 
 def test_jobs(dump: Dump) -> None:

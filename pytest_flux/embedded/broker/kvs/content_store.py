@@ -8,7 +8,7 @@ from collections import OrderedDict
 
 from pytest_flux.embedded.broker.boot.recovery import is_in_place, is_recovery, place
 from pytest_flux.findings.pitfalls import explain
-from pytest_flux.protocol.blobref import DIGEST_SIZES, hasher
+from pytest_flux.protocol.blobref import DIGEST_SIZES, DamagedBlob, hasher
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.stdlog import LOG_CRIT
 from pytest_flux.system.file_locks import has_locks
@@ -85,8 +85,8 @@ class BlobCache:
 class ContentStore:
     """The blobs of an instance.
 
-    SQLite and LZ4 are imported, and the file is created, only when a blob must be written, or when a requested blob
-    is not in memory. Short-lived instances never need them. ``volatile`` says that the statedir is removed with the
+    SQLite is imported, and the file is created, only when a blob must be written, or when a requested blob
+    is not in memory. Short-lived instances never need it. ``volatile`` says that the statedir is removed with the
     broker. ``failure`` is the reason why the last attempt to write blobs failed, for example a full disk; the blobs
     then stay in memory. Blobs of more than ``blob_max`` bytes are not read from disk. For ``tentative``, see
     SqliteBacking.
@@ -221,6 +221,8 @@ class ContentStore:
                 blob_max=self._blob_max,
                 options=self._options,
                 tentative=self._opens_tentatively,
+                # A temporary file is not worth the time and memory for loading LZ4.
+                compress=not self.volatile,
             )
             self._opens_tentatively = False
         return self._backing
@@ -331,9 +333,17 @@ class ContentStore:
                 return source.encode()
             if not self.has_file:
                 raise FluxError(errno.ENOENT)
-            blob = self.backing.load(digest)
+            blob = self.load_from_file(digest)
             self.clean.add(digest, blob)
         return blob
+
+    def load_from_file(self, digest: bytes) -> bytes:
+        """Read a blob from the database. Damage is described in the log: clients get only flux-core's errno."""
+        try:
+            return self.backing.load(digest)
+        except DamagedBlob as error:
+            self._report_error(f"content store: {error.text}")
+            raise FluxError(error.errnum) from None
 
     def flush(self) -> None:
         """Write the blobs that are not on disk yet. If that raises FluxError, they are kept for the next attempt."""

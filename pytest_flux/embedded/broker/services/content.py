@@ -194,7 +194,7 @@ class ContentBackingService(Service):
         """Digest → blob, as it is on disk."""
         digest = self._digest(request)
         self._settle()
-        return self._store.backing.load(digest) or None
+        return self._store.load_from_file(digest) or None
 
     @method("store")
     def store(self, request: Request) -> bytes:

@@ -20,7 +20,6 @@ from pytest_flux.embedded.broker.kvs.content_store import BlobCache, ContentStor
 from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol.blobref import decode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.storage import content_sqlite
 from pytest_flux.storage.content_sqlite import SqliteBacking
 from pytest_flux.storage.lz4 import decompress_block
 
@@ -54,7 +53,6 @@ def rows(path: Path) -> dict[bytes, tuple[str, int, bytes]]:
 
 
 def test_rows_are_those_of_flux_core(store: ContentStore, tmp_path: Path) -> None:
-    pytest.importorskip("lz4", reason="the extra `lz4`, without which nothing is compressed, is not installed")
     small, large = store.store(SMALL), store.store(LARGE)
     store.close()
     found = rows(tmp_path)
@@ -65,11 +63,36 @@ def test_rows_are_those_of_flux_core(store: ContentStore, tmp_path: Path) -> Non
     assert decompress_block(data, 256) == LARGE
 
 
-def test_without_the_package_lz4(store: ContentStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(content_sqlite, "fast_lz4", None)
+def test_a_temporary_file_is_not_compressed(reactor: Reactor, tmp_path: Path) -> None:
+    store = open_store(reactor, tmp_path, volatile=True)
     digest = store.store(LARGE)
+    store.flush()
     store.close()
     assert rows(tmp_path)[digest] == ("text", -1, LARGE)
+
+
+@pytest.mark.parametrize(
+    ("damage", "errnum"),
+    [
+        ("object = X'1f7a01004b507979797979'", errno.ENOENT),
+        ("object = substr(object, 1, 4)", errno.EINVAL),
+        ("size = size + 1", errno.EINVAL),
+    ],
+)
+def test_a_damaged_blob_is_named_in_the_log(reactor: Reactor, tmp_path: Path, damage: str, errnum: int) -> None:
+    store = open_store(reactor, tmp_path)
+    digest = store.store(b"y" * 100)
+    store.close()
+    with contextlib.closing(sqlite3.connect(tmp_path / "content.sqlite")) as db, db:
+        db.execute("UPDATE objects SET size = 100, object = ?", (b"\x1fy\x01\x00\x4b\x50yyyyy",))
+        db.execute(f"UPDATE objects SET {damage}")
+    log: list[str] = []
+    store = ContentStore(reactor, str(tmp_path), "sha1", volatile=False, report_error=log.append)
+    with pytest.raises(FluxError) as error:
+        store.load(digest)
+    store.close()
+    assert (error.value.errnum, error.value.text) == (errnum, None)
+    assert f"blob sha1-{digest.hex()} is damaged" in log[0]
 
 
 def test_without_sqlite_a_volatile_store_uses_memory_and_a_statedir_is_rejected(
