@@ -275,3 +275,15 @@ def test_a_dump_has_the_time_of_the_instance(instance: FluxInstance, tmp_path: P
     with pytest_flux.start(broker="embedded", clock="manual", recovery=tmp_path / "dump.tar") as later:
         assert timedelta(0) < later.clock.now() - end <= timedelta(seconds=2)
         assert later.job(job.id).info()["t_run"] < end.timestamp()
+
+
+def test_the_clock_starts_in_2000(instance):
+    assert instance.clock.now() == datetime(2000, 1, 1, tzinfo=timezone.utc)
+
+
+@pytest.mark.slow
+def test_advance_waits_for_the_function_of_a_stand_in(instance):
+    instance.program("solver", lambda call: {"takes": "1h"})
+    job = instance.submit(["solver"], time_limit="2h")
+    instance.clock.advance("3h")
+    assert (job.status, list(instance.clock.holds)) == ("COMPLETED", [])

@@ -684,3 +684,10 @@ def test_find_keeps_the_environment(instance, tmp_path, processes, tests):
     script = f"{function}; touch new; find new {tests} -exec bash -c f ';'"
     with instance.clock.follow(processes=processes):
         assert instance.run(["bash", "-c", script], cwd=tmp_path, check=True).stdout == "clock\n"
+
+
+@pytest.mark.slow
+def test_without_the_option_date_shows_real_time(instance):
+    with instance.environ(), instance.clock.follow():
+        assert time.gmtime().tm_year == 2000
+        assert int(subprocess.check_output(["date", "+%Y"])) > 2020

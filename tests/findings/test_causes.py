@@ -198,3 +198,21 @@ def test_an_exception_that_python_cannot_format_is_named():
             raise KeyError(name)
 
     assert "Odd" in describe(Odd())
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(pytest.version_tuple < (8, 4), reason="pytest itself replaces the hook in each phase")
+def test_a_fixture_keeps_its_own_hook_for_threads(pytester, run_pytest):
+    pytester.makepyfile("""
+        import threading
+        from unittest import mock
+        import pytest
+
+        @pytest.fixture
+        def hook(flux_instance, monkeypatch):
+            monkeypatch.setattr(threading, "excepthook", mock.Mock())
+
+        def test_it(hook):
+            threading.excepthook.assert_not_called()
+    """)
+    run_pytest("--flux-broker=embedded").assert_outcomes(passed=1)

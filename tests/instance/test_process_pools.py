@@ -5,13 +5,16 @@ Fork servers and joblib's workers last as long as their interpreter, so each sce
 
 from __future__ import annotations
 
+import multiprocessing.pool
 import subprocess
 import sys
 from importlib.util import find_spec
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+import pytest_flux
 from tests.findings.support import avoids, produces
 
 pytestmark = pytest.mark.slow
@@ -126,3 +129,32 @@ def test_the_remedy_for_joblib_works(run):
         assert take()
         assert (uri_of_worker(), found) == (second.uri, [])
     """)
+
+
+PRELOADING = """
+import multiprocessing, os, pytest_flux
+context = multiprocessing.get_context("forkserver")
+context.set_forkserver_preload(["library"])
+with pytest_flux.start(broker="embedded") as flux, flux.environ(), context.Pool(1) as pool:
+    assert pool.apply(os.getenv, ["LIBRARY_THREADS"]) == "1"
+"""
+
+
+def test_workers_keep_a_variable_that_a_preloaded_module_has_set(tmp_path):
+    (tmp_path / "library.py").write_text("import os; os.environ['LIBRARY_THREADS'] = '1'")
+    subprocess.run([sys.executable, "-c", PRELOADING], cwd=tmp_path, check=True, timeout=100)
+
+
+def test_a_mock_of_multiprocessing_gets_the_arguments_of_the_call():
+    with pytest_flux.start(broker="embedded") as flux:
+        with mock.patch("multiprocessing.process.BaseProcess.start") as start, flux.environ():
+            multiprocessing.Process().start()
+        start.assert_called_once_with()
+
+
+def test_a_patch_of_a_pool_outlasts_environ(monkeypatch):
+    # Record the original now: inside the block, monkeypatch would save our wrapper.
+    monkeypatch.setattr(multiprocessing.pool.Pool, "imap", multiprocessing.pool.Pool.imap)
+    with pytest_flux.start(broker="embedded") as flux, flux.environ():
+        monkeypatch.setattr(multiprocessing.pool.Pool, "imap", mock.sentinel.imap)
+    assert multiprocessing.pool.Pool.imap is mock.sentinel.imap

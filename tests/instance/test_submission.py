@@ -176,3 +176,10 @@ def test_attributes_replace_the_environment() -> None:
 def test_dependencies_of_both_keywords() -> None:
     first, second = {"scheme": "afterok", "value": "1"}, {"scheme": "afterany", "value": "2"}
     assert system(attributes={"dependencies": [first]}, dependency="afterany:2")["dependencies"] == [first, second]
+
+
+def test_aliases_of_keywords_and_results(flux: pytest_flux.FluxInstance) -> None:
+    job = flux.submit("exit 3", ntasks=2, num_nodes=2, duration=300, job_name="mine")
+    result, info = job.result(), job.info()
+    assert (result.success, result.succeeded, result.return_code, result.exit_code) == (False, False, 3, 3)
+    assert (info["ntasks"], info["nnodes"], info["duration"], info["name"]) == (2, 2, 300, "mine")

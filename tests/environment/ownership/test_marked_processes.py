@@ -127,3 +127,13 @@ def test_the_programs_of_a_session_end_with_pytest_but_not_with_its_fork(outlive
 def test_the_programs_of_an_attached_session_outlive_pytest(outlives_session):
     with pytest_flux.start(broker="embedded") as flux:
         assert outlives_session(f"--flux-uri={flux.uri}")
+
+
+@pytest.mark.slow
+def test_a_timeout_ends_a_program_that_imitates_a_job(tmp_path):
+    script, environ = "(sleep 30; echo survived) & wait", {"FLUX_JOB_TMPDIR": str(tmp_path)}
+    reader, writer = os.pipe()
+    with pytest_flux.start(broker="embedded") as flux, open(reader, "rb", buffering=0) as pipe:
+        with open(writer, "wb"), pytest.raises(pytest_flux.ProgramTimeout):
+            flux.run(script, env=environ, stdout=writer, timeout=0.3)
+        assert pipe.read() == b""

@@ -1,6 +1,7 @@
 """Job.check() and the record of rejected submissions."""
 
 import ast
+import os
 import pickle
 
 import pytest
@@ -208,3 +209,49 @@ def test_identical_failures_are_listed_once(site):
         f"step {job.jobs[0]} (sh) failed with exit code 3 (likewise 2 more steps)",
         f"step {job.jobs[3]} (sh) failed with exit code 4",
     ]
+
+
+PROBES = """
+declare -p UNSET >/dev/null || typeset -p UNSET || UNSET=1
+type absent || hash absent || command -v absent
+source absent 2>/dev/null
+export -f module
+true
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("english")
+def test_a_script_may_probe_for_variables_and_programs():
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.program("module")
+        flux.submit(["bash", "-c", PROBES]).check()
+
+
+APPLICATION_MESSAGES = """\
+restart.chk: No such file or directory.
+cache: File exists.
+search: No match.
+Division by 0.
+model.py:12: division by zero
+finder: no matches found: x
+mesh.in: line 3: read: 40 values
+deck.in: line 3: syntax error near X, ignored
+step 1/3: 2: test: passed
+pool: fork: 4 workers
+INFO:test:12: starting
+"""
+
+
+@pytest.mark.slow
+def test_the_messages_of_an_application_are_not_errors_of_a_shell(tmp_path):
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.submit(["echo", APPLICATION_MESSAGES], output=tmp_path / "out").check()
+
+
+@pytest.mark.slow
+def test_a_job_that_touches_its_log_is_not_blamed_for_old_errors(tmp_path):
+    (tmp_path / "log").write_text("old.sh: line 1: solver: command not found\n")
+    os.utime(tmp_path / "log", (0, 0))
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.submit("touch log", cwd=tmp_path, output="log", shell_options={"output.mode": "append"}).check()

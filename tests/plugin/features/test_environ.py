@@ -176,3 +176,19 @@ def test_start_in_a_conftest_counts_for_the_requirement(run, pytester):
     result = run("def test(): pass", "--flux-require=system")
     assert result.ret == pytest.ExitCode.TESTS_FAILED
     result.stdout.fnmatch_lines(["*--flux-require=system failed*", "*start() ignores*--flux-environ=session"])
+
+
+@pytest.mark.slow
+def test_a_filter_applies_to_tests_that_use_only_the_instance_of_the_session(run):
+    source = """
+        import subprocess
+
+        def test_size():
+            assert subprocess.check_output(["flux", "getattr", "size"], text=True).strip() == "2"
+
+        def test_ignores_a_rejection():
+            subprocess.run(["flux", "submit", "--queue=missing", "true"])
+    """
+    result = run(source, "--flux-size=2", "--flux-environ=session", "--flux-findings=error:rejected-submission")
+    result.assert_outcomes(passed=1, failed=1)
+    result.stdout.fnmatch_lines(["FAILED *::test_ignores_a_rejection*"])

@@ -115,3 +115,18 @@ def test_a_program_that_calls_pytest_main_is_left_alone(pytester):
     result = pytester.run(sys.executable, "-c", f"import pytest; pytest.main({OPTIONS})", timeout=90)
     assert result.ret == 0
     result.stdout.fnmatch_lines(["*1 failed*", "finished late"])
+
+
+def test_the_workers_of_a_stalled_test_do_not_block_the_exit(pytester):
+    pytester.makepyfile("""
+        import multiprocessing, subprocess, threading, time
+        from concurrent.futures import ProcessPoolExecutor
+
+        def test_tool(flux_instance):
+            multiprocessing.Process(target=time.sleep, args=[90]).start()
+            ProcessPoolExecutor(1).submit(time.sleep, 90)
+            threading.Thread(target=subprocess.run, args=[["sleep", "90"]]).start()
+            threading.Event().wait()
+    """)
+    result = pytester.runpytest_subprocess("--flux-broker=embedded", "--flux-stall-timeout=2", timeout=60)
+    result.assert_outcomes(failed=1)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
 from tests.plugin.conftest import Run
@@ -110,3 +112,26 @@ def test_personalities(run: Run, personality: str) -> None:
         f"--flux-personality={personality}",
     )
     result.assert_outcomes(passed=1)
+
+
+@pytest.mark.slow
+def test_a_suite_may_expect_the_limits_of_real_brokers(pytester, system_flux, monkeypatch):
+    monkeypatch.setenv("PATH", os.path.dirname(system_flux), prepend=os.pathsep)
+    pytester.makepyfile("""
+        import shutil, pytest
+
+        @pytest.mark.xfail(shutil.which("flux") is not None, reason="real brokers", strict=True)
+        def test_condition(flux_instance):
+            flux_instance.program("./solver")
+
+        @pytest.mark.xfail(raises=RuntimeError, strict=True)
+        def test_raises(flux_instance):
+            assert flux_instance.rejections == []
+
+        def test_skip(flux_instance):
+            try:
+                assert flux_instance.rejections == []
+            except RuntimeError:
+                pytest.skip("real brokers")
+    """)
+    pytester.runpytest_subprocess("--flux-scope=module").assert_outcomes(xfailed=2, skipped=1)

@@ -1,9 +1,11 @@
 """The fixture has the options of `flux-start`, and the forms that people try first lead to the right one."""
 
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
+from pathlib import Path
 
 import pytest
 
@@ -168,3 +170,9 @@ def test_package_runs_flux_start(tmp_path):
     argv = [sys.executable, "-m", "pytest_flux", "--broker=embedded", "-s2", "flux getattr size; exit 3"]
     done = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stdout) == (3, "2\n")
+
+
+@pytest.mark.slow
+def test_a_word_of_a_wrapper_may_be_a_path():
+    with pytest_flux.start(broker="embedded", wrap=[Path(shutil.which("env")), "WRAPPED=yes"]) as flux:
+        assert flux.rpc("broker.getenv", {"names": ["WRAPPED"]})["env"] == {"WRAPPED": "yes"}

@@ -133,3 +133,10 @@ def test_two_objects_for_the_job_of_another_user_are_equal():
     with pytest_flux.start(broker="embedded", role="guest", cores=1) as flux:
         first, second = (int(flux.other_users.submit(runtime="1h")) for _ in range(2))
         assert flux.job(first) == flux.job(first) != flux.job(second)
+
+
+def test_the_user_owns_a_site_that_admits_guests(tmp_path):
+    with pytest_flux.start(broker="embedded", cluster=write_site(tmp_path)) as flux:
+        assert flux.env["FLUX_URI"] == flux.uri
+        assert flux.run("flux getattr security.owner", check=True).stdout == f"{os.getuid()}\n"
+        flux.run("flux kvs put key=1 && flux submit --flags=waitable --urgency=31 true", check=True)

@@ -78,3 +78,30 @@ def test_a_fixture_keeps_a_change_that_it_has_repeated(run, argument, command, c
         def test_second(flux_instance, prepared): flux_instance.run("flux {check}", check=True)
     """
     run(source, *OPTIONS).assert_outcomes(passed=2)
+
+
+def test_a_wide_fixture_keeps_the_instance_that_a_class_overrides(run):
+    source = """
+        import pytest, pytest_flux
+
+        flux = pytest_flux.flux_instance(scope="module")
+
+        @pytest.fixture(scope="module")
+        def tool(request):
+            return request.getfixturevalue("flux")
+
+        def test_first(tool):
+            assert tool.getattr("size") == "1"
+
+        class TestOverride:
+            @pytest.fixture
+            def flux(self):
+                return "a fake"
+
+            def test_the_wide_fixture_keeps_its_instance(self, tool):
+                assert tool.getattr("size") == "1"
+
+            def test_the_test_gets_the_override(self, tool, flux):
+                assert (tool.size, flux) == (1, "a fake")
+    """
+    run(source).assert_outcomes(passed=3)
