@@ -40,6 +40,11 @@ _CLOCK_MODULES = (
     "pytest_flux.storage.content_sqlite",
     "shutil",
 )
+# The folders from which `flux` commands import, apart from the top of `embedded`.
+_OF_COMMANDS = (
+    *("embedded/commands", "embedded/pedantic", "embedded/reactor"),
+    *("client", "findings", "environment", "system", "protocol"),
+)
 
 
 def command(module: str, function: str, *arguments: object) -> list[str]:
@@ -67,7 +72,8 @@ def compile_commands() -> None:
     import compileall
 
     if not sys.dont_write_bytecode and os.access(f"{_PACKAGE}/__pycache__", os.W_OK):
-        for folder in ("embedded/commands", "client", "environment", "system", "protocol"):
+        compileall.compile_dir(f"{_PACKAGE}/embedded", maxlevels=0, quiet=2)
+        for folder in _OF_COMMANDS:
             compileall.compile_dir(f"{_PACKAGE}/{folder}", quiet=2)
 
 
