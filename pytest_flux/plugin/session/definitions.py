@@ -32,9 +32,9 @@ def with_dependencies(item: pytest.Item, names: Iterable[str]) -> set[str]:
 
 
 def has_flux_fixture(item: pytest.Item) -> bool:
-    """Whether a test declares a fixture that this package has defined."""
-    modules = (pytest_private.module_of(each) for each in pytest_private.fixture_definitions(item))
-    return any(name.startswith("pytest_flux.") for name in modules)
+    """Whether a test gets a fixture of this package. A suite's own fixture with the same name does not count."""
+    used = (each for name in pytest_private.requested_fixtures(item) for each in in_effect(item, name))
+    return any(pytest_private.module_of(each).startswith("pytest_flux.") for each in used)
 
 
 def instance_keywords(definition: pytest.FixtureDef[object]) -> dict[str, Any] | None:

@@ -15,12 +15,6 @@ from pytest_flux.plugin.settings import interface, options
 __tracebackhide__ = True
 
 
-def _gets_our_fixture(item: pytest.Item) -> bool:
-    """A suite's own fixture may have the name of one of ours, which then does not count."""
-    used = (each for name in pytest_private.requested_fixtures(item) for each in definitions.in_effect(item, name))
-    return any(pytest_private.module_of(each).startswith("pytest_flux.") for each in used)
-
-
 class LateUse:
     """The plugin of a run that can reach the user's Flux, and seems not to use us."""
 
@@ -36,7 +30,7 @@ class LateUse:
 
     def pytest_collection_finish(self, session: pytest.Session) -> None:
         """Find the uses that another plugin has added, before the first test runs."""
-        self._is_used |= interface.is_any_given(self._config) or any(map(_gets_our_fixture, session.items))
+        self._is_used |= interface.is_any_given(self._config) or any(map(definitions.has_flux_fixture, session.items))
 
     def pytest_flux_before_setup(self) -> None:
         """Fail the first test, because pytest looks for a reason to stop only after each test."""
