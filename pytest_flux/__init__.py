@@ -11,13 +11,19 @@ A test requests the fixture ``flux_instance``, and can call it to start more ins
 Outside pytest, use ``with pytest_flux.start(size=4) as flux:``. See ``FluxInstance``, ``Settings`` and ``Job``.
 
 The public modules are ``pytest_flux``, ``pytest_flux.faults`` and ``pytest_flux.bindings``. All others are internal,
-and may change between releases. The main ones are:
+and may change between releases. Each of these folders imports only from later ones:
 
-* ``plugin``: the fixtures, markers, options and reports.
-* ``instance``: the object that a test receives, and its jobs.
+* ``plugin``: everything that needs pytest.
+* ``instance``: ``FluxInstance``, with its settings, jobs, stand-ins and faults.
 * ``launcher``: ``flux-start``, with the broker spawner, the PMI server and the exit timeout.
-* ``client``: the connection to a broker.
-* ``embedded``: the broker and the ``flux`` command for machines without Flux.
+* ``embedded``: our own broker, ``flux`` command and bindings, the reader of dumps, and replay.
+* ``clock``: virtual time.
+* ``client``: connections to any Flux.
+* ``sandbox``: the private view of the file system.
+* ``storage``: databases and dump archives.
+* ``findings``: the mistakes and notices that users are told about.
+* ``environment``: what programs inherit, and whose they are.
+* ``system``: services of the operating system.
 * ``protocol``: Flux's messages and formats, without I/O.
 
 PYTEST_DONT_REWRITE

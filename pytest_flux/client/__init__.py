@@ -1,4 +1,7 @@
-"""A Flux handle in pure Python, for real and embedded instances alike."""
+"""Connections to any Flux, real or embedded, and the requests for its jobs, keys and resources, in pure Python.
+
+``report/`` collects what has happened in an instance, and draws it as an HTML page.
+"""
 
 from pytest_flux.client.connection import Rpc
 from pytest_flux.client.handle import Flux

@@ -1,4 +1,5 @@
 """Virtual time as programs see it: the instance's clock, and ``follow()`` with its patches.
 
-Processes that join the clock import this package when they start, so the modules that they need import little.
+The broker's side is in ``embedded/broker/clock/``. Processes that join the clock import this package when they start,
+so the modules that they need import little.
 """

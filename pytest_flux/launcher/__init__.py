@@ -1,1 +1,4 @@
-"""``flux-start``: start the brokers of an instance, supervise them, and clean up."""
+"""``flux-start``: start the brokers of an instance, supervise them, and clean up.
+
+The instances of tests use the same code, through ``detached.py`` and ``forkserver.py``.
+"""

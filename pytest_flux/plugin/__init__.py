@@ -1,8 +1,9 @@
-"""The module that pytest loads: options, fixtures, and the hooks that follow the progress of a session.
+"""Everything that needs pytest: options, markers, fixtures, the outcome of a test, and reports.
 
-Most pytest runs do not use Flux, so the other parts are plugins that ``activation.py`` registers on first use. That
-may be in the middle of a test, too late for them to wrap the hooks in progress. So the wrappers are here, and pass on
-what happens as the events of ``events.py``. ``docs/architecture/test.rst`` follows a test through the folders.
+pytest loads this module. Most runs do not use Flux, so the other parts are plugins that ``activation.py`` registers
+on first use. That may be in the middle of a test, too late for them to wrap the hooks in progress. So the wrappers
+are here, and pass on what happens, mostly as the events of ``events.py``. ``docs/architecture/test.rst`` follows a
+test through the folders.
 
 PYTEST_DONT_REWRITE
 """

@@ -1,1 +1,1 @@
-"""``--flux-environ``: put tests inside an instance, so that code that knows nothing of the plugin finds it."""
+"""Decide which Flux the code of a test finds by itself: the test's instance, and never the user's own."""

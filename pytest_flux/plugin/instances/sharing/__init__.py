@@ -1,1 +1,1 @@
-"""Instances that outlive one test: the pool, state restoration, and the registry of kept instances."""
+"""The pool of a process's instances, their restoration between tests, and the registry of kept instances."""
