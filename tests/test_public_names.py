@@ -1,8 +1,7 @@
-"""The manual and the record of public names (``tests/surface.py``) agree, apart from ``older_names.txt``."""
+"""The manual and the public names (``tests/surface.py``) agree."""
 
 import inspect
 import re
-from pathlib import Path
 from typing import Protocol
 
 import pytest
@@ -14,37 +13,25 @@ from tests.signatures import classes_of_function, classes_of_member
 from tests.surface import (
     DOCS,
     MODULES,
+    attributes,
     classes,
-    documented_surface,
-    names_in,
+    documented_names,
+    interface,
+    is_marked_internal,
     names_on_api_page,
-    of_classes,
-    of_help,
     of_package,
-    released_names,
-    surface,
-    undocumented,
 )
-
-TESTS = Path(__file__).parent
 
 PAGES = {
     "finding": "findings.rst",
     "flux-start": "flux-start.rst",
     **dict.fromkeys(("fixture", "hook", "pytest", "pytest.mark.flux"), "reference.rst"),
 }
-"""The page for each kind of line in the record. Ini keys follow from options, and keywords from SubmitKeywords."""
-
-OLDER_OPTIONS = {"flux-start --killer-timeout"}
+"""The page for each kind of name. Ini keys follow from options."""
 
 
 def read(path):
     return path.read_text(encoding="utf-8")
-
-
-def older_names():
-    rows = re.findall(r"(?m)^(\w+): (.*)", read(TESTS / "older_names.txt"))
-    return {f"{owner}.{name}" for owner, names in rows for name in names.split()}
 
 
 def test_the_api_page_has_the_names_of_the_public_modules():
@@ -53,7 +40,7 @@ def test_the_api_page_has_the_names_of_the_public_modules():
     for module in MODULES:
         if f".. automodule:: {module.__name__}\n" in page:
             listed |= {f"{module.__name__}.{name}" for name in module.__all__}
-    assert listed == names_in(of_package())
+    assert listed == of_package()
 
 
 def test_guides_and_examples_use_only_public_names():
@@ -63,37 +50,35 @@ def test_guides_and_examples_use_only_public_names():
     used = set(re.findall(rf"\b(?:{'|'.join(map(re.escape, modules))})\.[A-Za-z]\w*", text))
     for module, names in re.findall(r"from (pytest_flux[\w.]*) import (\w+(?:, \w+)*)", text):
         used |= {f"{module}.{name}" for name in names.split(", ")}
-    assert used - names_in(of_package()) - set(modules) == set()
+    assert used - of_package() - set(modules) == set()
 
 
 @pytest.mark.slow
 def test_options_fixtures_hooks_and_codes_are_on_their_pages(run_pytest):
     words = {kind: set(re.findall(r"[\w-]+", read(DOCS / page))) for kind, page in PAGES.items()}
-    lines = names_in([*surface(), *of_help(str(run_pytest("--help").stdout))])
-    entries = (line.removesuffix("=").partition(" ") for line in sorted(lines - OLDER_OPTIONS))
-    assert [f"{kind} {name}" for kind, _, name in entries if kind in words and name not in words[kind]] == []
+    options = re.findall(r"(?m)^ +(--flux-[\w-]+)", str(run_pytest("--help").stdout))
+    entries = [*interface(), *(("pytest", option) for option in options)]
+    assert [(kind, name) for kind, name in entries if name not in words[kind]] == []
 
 
 @pytest.fixture(scope="module")
-def shown():
+def documented():
     pytest.importorskip("sphinx")
-    return names_on_api_page()
+    return documented_names(names_on_api_page())
 
 
 @pytest.mark.slow
-def test_each_attribute_is_on_the_api_page_or_is_an_older_name(shown):
-    assert undocumented(shown) - older_names() == set(), "document these, or start their names with an underscore"
+def test_each_attribute_is_documented_or_internal(documented):
+    unmarked = {
+        f"{kind.__name__}.{name}"
+        for kind in classes()
+        for name in attributes(kind)
+        if not is_marked_internal(kind, name)
+    }
+    assert unmarked - documented == set(), "document these, or start their names with an underscore"
 
 
-@pytest.mark.slow
-def test_a_release_records_no_internal_name(shown, monkeypatch):
-    """The recorded public API omits undocumented attributes, and new parameters of undocumented methods."""
-    for name in ("helper", "close", "add"):
-        monkeypatch.setattr(pytest_flux.Faults, name, lambda self, novelty: None, raising=False)
-    assert {line for line in documented_surface(shown) if "novelty" in line} == {"Faults.add(novelty)"}
-
-
-def classes_in_signatures():
+def classes_in_signatures(documented):
     """Yield the name of each documented function or attribute, with the classes that its annotations name."""
     public = [getattr(module, name) for module, names in MODULES.items() for name in names]
     fixtures = [inspect.unwrap(getattr(plugin, name)) for name in plugin.__all__]
@@ -103,7 +88,7 @@ def classes_in_signatures():
     # The manual hides the constructor of a class by giving it parentheses.
     constructed = re.findall(r"(?m)^\.\. auto(?:class|exception):: pytest_flux\.(\w+)$", read(DOCS / "api.rst"))
     for kind in classes():
-        members = {name.partition(".")[2] for name in names_in(of_classes([kind])) - older_names()} - {""}
+        members = {name for name in attributes(kind) if f"{kind.__name__}.{name}" in documented}
         members |= {name for name in dir(kind) if name.endswith("__") and name != "__init__"}
         for name in members | ({"__init__"} if kind.__name__ in constructed else set()):
             yield f"{kind.__name__}.{name}", classes_of_member(kind, name)
@@ -113,13 +98,26 @@ def classes_in_signatures():
 
 
 @pytest.mark.slow
-def test_each_class_in_a_public_signature_has_a_public_name():
+def test_each_class_in_a_public_signature_has_a_public_name(documented):
     public = [getattr(module, name) for module, names in MODULES.items() for name in names]
-    used = {(place, kind) for place, kinds in classes_in_signatures() for kind in kinds}
+    used = {(place, kind) for place, kinds in classes_in_signatures(documented) for kind in kinds}
     assert {("Events.next", pytest_flux.Message), ("start", pytest_flux.SettingsKeywords)} <= used
     # A protocol stands for any object with its attributes, so nobody needs to import it.
     assert {(place, kind) for place, kind in used if kind not in public and Protocol not in kind.__bases__} == set()
 
 
-def test_the_older_names_are_not_new():
-    assert older_names() - names_in(released_names(before="0.6.0")) == set()
+def test_public_named_tuples_keep_their_fields():
+    """A new field would break the programs that unpack such a tuple."""
+    assert {kind.__name__: " ".join(kind._fields) for kind in classes() if issubclass(kind, tuple)} == {
+        "Hold": "kind pid thread cpu root in_job owner reason remedy",
+        "Rejection": "command reason jobid",
+        "ReplayedJob": "name user processors limit submit start end",
+        "Root": "ref sequence",
+        "StreamData": "stream rank data eof",
+        "TraceJob": "name submit runtime processors limit user nodes after think queue",
+    }
+
+
+def test_the_classes_of_faults_import_from_the_package():
+    for name in faults.__all__:
+        assert name.islower() or getattr(pytest_flux, name) is getattr(faults, name)

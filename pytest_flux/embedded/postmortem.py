@@ -61,6 +61,7 @@ class DumpJob:
 
     * ``id``; ``f58``, the id in the form that users see; ``name``, ``ntasks``, ``ncores``, ``nnodes``, ``nodelist``,
       ``ranks``, ``queue``, ``cwd``, ``duration``: None if unknown.
+    * ``userid`` and ``urgency``.
     * ``state`` (RUN, INACTIVE and so on), ``result`` (COMPLETED, FAILED, CANCELED, TIMEOUT; None if the job has not
       ended) and ``status``, which is the result of an ended job, and the state of any other job.
     * ``succeeded``: whether every task exited with 0, and no fatal exception ended the job.
@@ -217,6 +218,8 @@ class DumpKvs:
     Errors are FluxError: ENOENT for a key that is missing or whose data is lost, EISDIR for the value of a
     directory, ENOTDIR for the list of a key that is not a directory, and ENOTSUP for a link to another namespace,
     because dumps contain only the primary namespace.
+
+    Attributes that are not described here are internal.
     """
 
     def __init__(self, backing: SqliteBacking) -> None:
