@@ -19,14 +19,14 @@ UNUSED_ANYWHERE = {"argparse", "asyncio", "dataclasses", "logging", "pathlib", "
 
 UNUSED_BY_THE_FRONT = {
     *UNUSED_ANYWHERE,
-    *("pytest", "_pytest", "pluggy", "psutil", "filelock"),
+    *("pytest", "_pytest", "pluggy", "psutil", "filelock", "cramjam"),
     *("inspect", "pty", "shutil", "tempfile", "threading"),
 }
 
 UNUSED_BY_BROKERS = {
     *UNUSED_ANYWHERE,
     *("datetime", "difflib", "inspect", "platform", "random"),
-    *("shutil", "tempfile", "threading", "traceback", "uuid"),
+    *("shutil", "tempfile", "threading", "traceback", "uuid", "cramjam"),
 }
 """They make an instance larger: brokers write to some pages of memory of each module. Services may import them."""
 
@@ -99,6 +99,19 @@ def test_run_and_batch_import_nothing_slow(tmp_path: Path) -> None:
     with pytest_flux.start(broker="embedded") as flux:
         for words in (["run", "true"], ["batch", "--urgency=0", str(tmp_path / "job.sh")]):
             assert sorted(modules_of_command(flux, words) & slow) == [], words
+
+
+@pytest.mark.slow
+def test_no_standard_module_is_imported_from_the_users_path(tmp_path: Path) -> None:
+    """The modules that our programs import before ``prefer_installed()`` must avoid even ``typing``."""
+    for name in sys.stdlib_module_names - modules_after("import __future__"):
+        (tmp_path / f"{name}.py").write_text(f"raise SystemExit('imported the {name}.py of the user')")
+    program = "import sys; sys.argv[0] = 'flux-start'; from pytest_flux.launcher.flux_start import main; main()"
+    script = "flux run true && flux jobs -ano {status}"
+    command = [sys.executable, "-c", program, "--broker=embedded", "sh", "-c", script]
+    environ = {**_environment(), "PYTHONPATH": f"{tmp_path}:{ROOT}"}
+    done = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=60)
+    assert (done.stdout, done.stderr) == ("COMPLETED\n", "")
 
 
 def modules_of_command(flux: pytest_flux.FluxInstance, words: list[str]) -> set[str]:

@@ -1,13 +1,14 @@
 """The functions that `flux` scripts call. A script imports one of them, and nothing else of this package.
 
 The scripts of ``flux-start --link`` outlive upgrades, so do not move or rename :func:`run_linked`.
+
+Further imports must follow ``prefer_installed()``, or modules of the user's project could hide standard ones.
 """
 
 from __future__ import annotations
 
 import sys
 
-from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.environment.python_path import prefer_installed
 from pytest_flux.system.unpatched import os
 
@@ -26,6 +27,8 @@ def run_linked(uri: str | None) -> int:
 def run_in_instance(system_uri: str | None) -> int:
     """Run the command of one instance. Like an installed `flux`, it knows ``system_uri`` in an empty environment."""
     prefer_installed()
+    from pytest_flux.environment.login_node import SYSTEM_URI
+
     if system_uri:
         os.environ[SYSTEM_URI] = system_uri
     return _run_command()
@@ -41,7 +44,6 @@ def run_in_session(link: str) -> int:
 
 
 def _run_command() -> int:
-    # This import must follow prefer_installed(), or modules of the user's project could hide standard ones.
     from pytest_flux.embedded.commands.flux import main
 
     return main()

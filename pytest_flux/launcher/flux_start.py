@@ -7,14 +7,12 @@ import sys
 
 from pytest_flux.environment.python_path import prefer_installed
 from pytest_flux.environment.user_coverage import stop_measuring
-from pytest_flux.system.direct_import import DirectFinder
 from pytest_flux.system.unpatched import os
 
 if __name__ == "__main__" or os.path.basename(sys.argv[0]) == "flux-start":
     # Call this before the imports below: they must not find modules of the user's project.
     prefer_installed()
     stop_measuring()
-    sys.meta_path.insert(0, DirectFinder)
     # Imports create many objects and no garbage. Supervisor and brokers enable the collector before their loops run.
     gc.disable()
 

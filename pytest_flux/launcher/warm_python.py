@@ -17,8 +17,6 @@ from importlib.util import module_from_spec, spec_from_file_location
 spec = spec_from_file_location("pytest_flux", {package!r} + "/__init__.py", submodule_search_locations=[{package!r}])
 sys.modules["pytest_flux"] = package = module_from_spec(spec)
 spec.loader.exec_module(package)
-from pytest_flux.system.direct_import import DirectFinder
-sys.meta_path.insert(0, DirectFinder)
 from {module} import {function}
 {function}(*{arguments!r})
 """

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import copy
+from typing import Any
 
 from pytest_flux.protocol.config_tables import has_own_plugins
 from pytest_flux.protocol.jobtap import is_library
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.site_model import SCRIPTS
 from pytest_flux.system.unpatched import os
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 TABLES = ("access", "bootstrap", "pam", "sdexec", "systemd", "tbon")
 """Tables about the site's users, network and services."""

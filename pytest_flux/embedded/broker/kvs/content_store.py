@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from collections import OrderedDict
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.boot.recovery import is_in_place, is_recovery, place
 from pytest_flux.findings.pitfalls import explain
@@ -13,7 +14,6 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.stdlog import LOG_CRIT
 from pytest_flux.system.file_locks import has_locks
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any, Protocol

@@ -24,16 +24,14 @@ from __future__ import annotations
 
 import hashlib
 from bisect import bisect_right
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.kvs.long_value import LONG, LongValue
 from pytest_flux.protocol.treeobj import DIR, VALREF, TreeObject, encode_name
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
     from hashlib import _Hash
-    from typing import Any
 
 _SMALL = 256
 """The most entries of a directory that is encoded again for each version, because that is faster than sharing."""

@@ -36,8 +36,10 @@ import errno
 import json
 import os
 from collections import deque
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import count
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.kvs.namespace import (
     PRIMARY,
@@ -58,19 +60,16 @@ from pytest_flux.protocol.message import ROLE_OWNER, encode_json
 from pytest_flux.protocol.stdlog import LOG_ERR
 from pytest_flux.protocol.treeobj import TreeObject, normalize_key
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from typing import Any
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.kvs.content_store import ContentStore
     from pytest_flux.embedded.reactor.clock import Timer
     from pytest_flux.embedded.reactor.reactor import Reactor
 
-    Publish = Callable[[str, bytes], None]
-    Json = Any
+
+Publish = Callable[[str, bytes], None]
+Json = Any
 
 # Limits for appending. The broker's services often append small pieces to event logs and output. Each piece costs a
 # commit and a blob, so many small pieces are expensive.

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import errno
 import math
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded.broker.kvs.directory import changed
 from pytest_flux.embedded.broker.kvs.long_value import extended
@@ -16,14 +18,9 @@ from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import MAX_STRING_SIZE
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.limits import MAX_TREE_DEPTH, TOO_DEEP
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.treeobj import DIR, DIRREF, ROOT, SYMLINK, VAL, TreeObject, decode_treeobj, normalize_key
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any
-
     from pytest_flux.embedded.broker.kvs.tree import Tree
 
 NO_MERGE, COMPACT, SYNC = 1, 2, 4

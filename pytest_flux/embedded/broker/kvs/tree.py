@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import errno
 from collections import OrderedDict
+from collections.abc import Callable
+from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.embedded.broker.kvs.directory import Directory, directory_of, weight
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import decode_blobref, encode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import ROLE_OWNER, ROLE_USER
-from pytest_flux.protocol.record import NamedTuple
 from pytest_flux.protocol.treeobj import DIR, DIRREF, ROOT, SYMLINK, VAL, VALREF, TreeObject, normalize_key
 
-TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from pytest_flux.embedded.broker.kvs.content_store import ContentStore
 
 ENOTRECOVERABLE = getattr(errno, "ENOTRECOVERABLE", 131)
