@@ -19,7 +19,7 @@ import re
 import sys
 import warnings
 from collections.abc import Iterator, Mapping, Sequence
-from importlib import import_module
+from importlib import import_module, util
 from types import ModuleType
 
 from pytest_flux.environment import bindings_choice, child_environment, login_node, python_path
@@ -53,8 +53,6 @@ def installed_directories(environ: Mapping[str, str]) -> list[str]:
 
     Flux links its bindings into a directory next to its modules, so that they need not be on Python's own path.
     """
-    from importlib import util
-
     name = f"python{sys.version_info.major}.{sys.version_info.minor}"
     for modules in filter(None, environ.get("FLUX_MODULE_PATH", "").split(":")):
         place = os.path.join(os.path.dirname(modules), name)
@@ -222,8 +220,6 @@ def _put_first_on_path() -> None:
 
 def _has_real_bindings() -> bool:
     """Whether `flux` belongs to an installation of Flux, not to the wheel. Only the wheel has package metadata."""
-    from importlib import util
-
     try:
         spec = util.find_spec("flux")
     except ValueError:

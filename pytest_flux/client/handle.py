@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from binascii import b2a_base64
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
@@ -99,8 +100,6 @@ class Flux(Hinting, Connection):
 
         Only the instance's owner receives ``private`` events.
         """
-        from binascii import b2a_base64
-
         request: dict[str, Any] = {"topic": topic, "flags": FLAG_PRIVATE if private else 0}
         data = encode_payload(payload)
         if data is not None:

@@ -11,6 +11,7 @@ from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.escaping import escape
 from pytest_flux.protocol.eventlog import decode_events
+from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import (
     CANCELED,
     INACTIVE,
@@ -142,8 +143,6 @@ class JobResult(Hinting):
     @property
     def f58(self) -> str:
         """The job id in F58, as `flux jobs` shows it."""
-        from pytest_flux.protocol.fluid import f58
-
         return self._f58 or f58(self.id)
 
     @property

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import pwd
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -248,8 +250,6 @@ class JobRecord:
 
 
 def _shown(value: Any) -> Any:  # noqa: ANN401
-    import json
-
     if value is None or value == {}:
         return ""
     return json.dumps(value) if isinstance(value, dict) else value
@@ -281,8 +281,6 @@ def _describe_exit(code: int | str) -> str:
 
 def user_name(userid: int) -> str:
     """The login name of a user, or the number if the system does not know the user."""
-    import pwd
-
     try:
         return pwd.getpwuid(userid).pw_name
     except KeyError:

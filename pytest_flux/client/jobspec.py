@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from binascii import b2a_base64
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -250,8 +251,6 @@ def add_path(jobspec: Jobspec, name: str, path: str) -> None:
     try:
         text, encoding = data.decode(), "utf-8"
     except UnicodeDecodeError:
-        from binascii import b2a_base64
-
         text, encoding = b2a_base64(data, newline=False).decode(), "base64"
     files = jobspec["attributes"]["system"].setdefault("files", {})
     files[name] = {"mode": mode, "size": len(data), "data": text, "encoding": encoding}

@@ -9,6 +9,7 @@ namespace.
 from __future__ import annotations
 
 import errno
+import json
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -132,8 +133,6 @@ class Kvs(Hinting):
 
     def get_json(self, key: str) -> Json:
         """Return a key's value decoded from JSON. Raises ValueError."""
-        import json
-
         return json.loads(self.get(key))
 
     def ls(self, key: str = ".") -> dict[str, TreeObject]:

@@ -11,8 +11,10 @@ import errno
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.client.hints import EMBEDDED_MARKER
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
+from pytest_flux.protocol.release import parse_release
 
 if TYPE_CHECKING:
     from pytest_flux.client.connection import Connection, Payload, Rpc
@@ -46,8 +48,6 @@ def ask(
 
 def version_without(flux: Connection, feature: Feature) -> str:
     """The version of a real broker that is too old for a feature; otherwise ''. Raises OSError."""
-    from pytest_flux.protocol.release import parse_release
-
     version: str = flux.rpc("attr.get", {"name": "version"}).get()["value"]
     # An embedded broker reports the version of the site that it models.
     if feature.is_in(parse_release(version)) or not is_real_broker(flux):
@@ -67,7 +67,6 @@ def is_real_broker(flux: Connection, timeout: float | None = None) -> bool:
 
 def require_journal(flux: Connection) -> None:
     """Raise FluxError if the job manager's journal has the old format, which never says where its backlog ends."""
-    from pytest_flux.client.hints import EMBEDDED_MARKER
     from pytest_flux.protocol.release_features import JOURNAL
 
     if version := version_without(flux, JOURNAL):

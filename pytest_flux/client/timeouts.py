@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING
+
+from pytest_flux.protocol.errors import ProtocolError
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -34,7 +37,6 @@ def to_seconds(timeout: Timeout) -> float:
     from datetime import timedelta
 
     from pytest_flux.protocol.duration import parse_duration
-    from pytest_flux.protocol.errors import ProtocolError
 
     if isinstance(timeout, timedelta):
         return timeout.total_seconds()
@@ -56,8 +58,6 @@ def to_seconds(timeout: Timeout) -> float:
 
 def suggest_duration(value: object) -> str:
     """The end of an error message: Flux's form of a duration such as Slurm's ``"1-03:00:00"``, or else nothing."""
-    import re
-
     match = re.fullmatch(r"(?:(\d{1,9})-)?(\d{1,9}):(\d\d?)(?::(\d\d?))?", value) if isinstance(value, str) else None
     if match is None:
         return ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import glob
 from collections.abc import Mapping
 
 COMMANDS = ("alloc", "batch", "bulksubmit", "run", "submit")
@@ -13,8 +14,6 @@ def find_cli_plugins(environ: Mapping[str, str]) -> list[str]:
     path = environ.get("FLUX_CLI_PLUGINPATH_OVERRIDE", environ.get("FLUX_CLI_PLUGINPATH", ""))
     if not path:
         return []
-    import glob
-
     return [file for place in path.split(":") if place.strip() for file in glob.glob(f"{place}/*.py")]
 
 

@@ -19,6 +19,7 @@ from pytest_flux.protocol.eventlog import Event, decode_eventlog
 from pytest_flux.protocol.fluid import encode_fluid, kvs_key, parse_fluid
 from pytest_flux.protocol.ioencode import StreamData, decode_io
 from pytest_flux.protocol.job_state import INACTIVE, result_name, state_name
+from pytest_flux.protocol.kvs_tree import walk
 from pytest_flux.protocol.treeobj import DIR, DIRREF, SYMLINK, directory
 from pytest_flux.protocol.wait_status import exit_code
 from pytest_flux.system.directories import discard_tree, find_statedir
@@ -273,8 +274,6 @@ class DumpKvs:
 
     def keys(self) -> Iterator[str]:
         """All keys that have a value or are links, in the order of `flux dump`."""
-        from pytest_flux.protocol.kvs_tree import walk
-
         for found in walk(self.load, self.root, load_values=lambda _: b""):
             if found.entry.type not in (DIR, DIRREF):
                 yield ".".join(found.path)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from typing import Any
 
@@ -33,8 +34,6 @@ def note(name: str, text: str) -> None:
 
 def parse_json(text: str, name: str) -> Any:  # noqa: ANN401 - JSON
     """Decode a JSON file. Raises ProtocolError, with the name of the file and the line."""
-    import json
-
     try:
         return json.loads(text)
     except (ValueError, RecursionError) as error:

@@ -10,6 +10,7 @@ file, which calls ``unalias``. So we export a function of that name, which makes
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, MutableMapping, Sequence
 
 from pytest_flux.environment.child_environment import CLOCK_COMMANDS, NODE_COMMANDS, is_in_any_installation
@@ -72,8 +73,6 @@ def lmod_hook(argv: Sequence[str], cwd: str) -> dict[str, str]:
     """
     if not _profile_sets_bash_env():
         return {}
-    import re
-
     texts = [" ".join(argv), *(_start_of(os.path.join(cwd, word)) for word in argv)]
     return _LMOD_HOOK if any(re.search(LOGIN_SHELL, text) for text in texts) else {}
 

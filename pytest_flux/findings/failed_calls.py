@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import errno
 import posix
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
@@ -74,8 +75,6 @@ class FailedCall(NamedTuple):
     """Whether some of the repeats concerned other jobs."""
 
     def _identity(self) -> tuple[object, ...]:
-        import re
-
         # Dates and names can look like ids, so the call must be about a job.
         pattern = _LIKELY_JOB_ID if "job" in f"{self.name} {self.message}".lower() else _CERTAIN_JOB_ID
         # The program may have mocked any public function of re.

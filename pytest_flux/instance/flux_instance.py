@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, get_args, ov
 from pytest_flux import _host, bindings, findings
 from pytest_flux.client.control_connection import connect, find_spared_uri
 from pytest_flux.client.hints import EMBEDDED_MARKER, Hinting, nearest
+from pytest_flux.client.jobs import job_id
 from pytest_flux.client.kvs import PRIMARY
 from pytest_flux.client.own_requests import own_requests
 from pytest_flux.client.timeouts import optional_seconds, time_for_response
@@ -684,8 +685,6 @@ class FluxInstance(Hinting):
 
         For a Job of another instance, such as the one that has written a dump, return the job with its id here.
         """
-        from pytest_flux.client.jobs import job_id
-
         if isinstance(jobid, Job):
             if jobid._enclosing is not None:
                 assert isinstance(jobid._enclosing, Job)

@@ -40,6 +40,7 @@ from pytest_flux.instance.recovery import recovery_advice
 from pytest_flux.instance.settings import Settings
 from pytest_flux.instance.stand_ins_and_faults import StandInsAndFaults
 from pytest_flux.launcher.saved_state import is_restart
+from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.fluid import write_ascii
 from pytest_flux.system.unpatched import os
@@ -475,8 +476,6 @@ class Lifecycle:
         if result.get(SYSTEM_URI) != self.uri:
             log_out(result)
         if self.settings.scheduler or (self.run.preparation is not None and self.run.preparation.spec.scheduler):
-            from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
-
             inside = self.run.variables()
             result.update({name: inside[name] for name in SCHEDULER_VARIABLES if name in inside})
         result[STARTED_BY] = str(os.getpid()) if self.started_by is None else self.started_by().value

@@ -19,6 +19,7 @@ from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.statedir import StatedirWatch
 from pytest_flux.launcher.stopping import ExitReaper, Stopping
 from pytest_flux.launcher.witness import Witness
+from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.system.sockets import socket, socketpair
 from pytest_flux.system.stderr import report, write_error
 from pytest_flux.system.unpatched import os, signal
@@ -310,8 +311,6 @@ class Brokers:
             self._ended()
 
     def _expire(self) -> None:
-        from pytest_flux.protocol.idset import encode_idset
-
         killed = self.signal(signal.SIGKILL)
         report(f"Exit timeout: killed rank {encode_idset(killed)}")
 

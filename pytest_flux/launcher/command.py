@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import stat
+import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from pytest_flux.environment import scratch
+from pytest_flux.environment import python_path, scratch
 from pytest_flux.environment.login_node import unblock
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.launcher.spec import LaunchError, hostnames
@@ -96,15 +98,11 @@ def with_conf_file(spec: LaunchSpec, engine: Engine, rundir: str | None) -> Laun
 
         spec = with_named_resources(spec, engine)
     if spec.resources is not None and rundir is not None:
-        import json
-
         # A configuration cannot list the same host for several ranks, so R must be in a file.
         path = json.dumps(_write_scratch(spec, rundir, _RESOURCE_FILE, spec.resources))
         spec = spec._replace(conf=("resource.noverify=true", f"resource.path={path}", *spec.conf))
     if not spec.conf or engine.kind == "embedded":
         return spec
-    import json
-
     from pytest_flux.launcher.requirements import conf_as_tables
     from pytest_flux.protocol.release_features import CONF
 
@@ -134,8 +132,6 @@ def broker_environ(
     environ = engine.apply(base)
     unblock(environ)
     if engine.kind == "embedded":
-        import sys
-
         # embedded/libexec/flux-broker is a script, which must find the Python that has this package.
         environ["PYTEST_FLUX_PYTHON"] = sys.executable
         if spec.pedantic:
@@ -143,8 +139,6 @@ def broker_environ(
 
             environ[pedantic.VARIABLE] = "1"
     elif "PYTHONPATH" in environ:
-        from pytest_flux.environment import python_path
-
         # The brokers of an installed Flux have their own bindings.
         python_path.remove_bindings(environ)
     if spec.recovery and engine.kind != "embedded":

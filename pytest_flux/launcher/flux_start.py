@@ -16,11 +16,13 @@ if __name__ == "__main__" or os.path.basename(sys.argv[0]) == "flux-start":
     # Imports create many objects and no garbage. Supervisor and brokers enable the collector before their loops run.
     gc.disable()
 
+import shlex
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NoReturn
 
 from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, copy_notice, with_conf_file
-from pytest_flux.launcher.engine import EMBEDDED_BROKER, Engine, find_engine
+from pytest_flux.launcher.engine import EMBEDDED_BROKER, Engine, find_engine, installed_flux
+from pytest_flux.launcher.rundir import prepare_rundir
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, validate
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 from pytest_flux.system.directories import SYSTEM_STATEDIR
@@ -316,8 +318,6 @@ def _option_meant_by(word: str) -> Option | None:
 
 def _warn_of_detached_target(word: str) -> None:
     """Point out the missing "=" in ``--recovery dump.tar``, unless ``word`` looks like a command."""
-    import shlex
-
     from pytest_flux.system.unpatched import shutil
 
     is_command_line = " " in word and not os.path.exists(word)
@@ -364,7 +364,6 @@ def _with_installed_broker(spec: LaunchSpec) -> LaunchSpec:
     """Keep ``auto`` from finding the embedded broker of a test's instance, which the test has not asked to enter."""
     # The name of the variable is in environment/environ_changes.py, which is too slow to import here.
     if spec.broker == "auto" and "PYTEST_FLUX_IMPLICIT" in os.environ and "FLUX_JOB_ID" not in os.environ:
-        from pytest_flux.launcher.engine import installed_flux
         from pytest_flux.launcher.requirements import falls_back
 
         if installed_flux(os.environ) and not falls_back(spec, find_engine("system", os.environ), os.environ):
@@ -564,8 +563,6 @@ def _exclude_others(options: Options, name: str, *companions: str) -> None:
 
 def _print_session(spec: LaunchSpec, engine: Engine) -> int:
     """Make all checks of test mode, for ``--noexec``. With ``-v``, print the command lines."""
-    from pytest_flux.launcher.rundir import prepare_rundir
-
     rundir = prepare_rundir(spec)
     if spec.rundir is not None and rundir.cleanup and rundir.is_served():
         report(f"Warning: {rundir.path} is not removed, because another instance is running in it")

@@ -40,6 +40,7 @@ import threading
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from pytest_flux.environment.ownership.process import end_all
 from pytest_flux.environment.user_debugger import through_shell
 from pytest_flux.launcher import warm_python
 from pytest_flux.launcher.descendants import kill_marked, signal_each
@@ -324,7 +325,6 @@ def _watch(descriptor: int, guardian: str) -> select.poll:
 def _end_sessions() -> None:
     """Kill the fronts of all sessions, and the programs of tests. The supervisors then kill everything else."""
     from pytest_flux.environment.ownership.of_instance import find_programs
-    from pytest_flux.environment.ownership.process import end_all
 
     signal_each(list(_sessions), signal.SIGKILL)
     end_all(lambda: find_programs(_rundirs, f"{os.getppid()}-"))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.system.stderr import report
 
 if TYPE_CHECKING:
@@ -93,8 +94,6 @@ class LateRanks:
             self._report("in PMI", remedy)
 
     def _report(self, how: str, remedy: str) -> None:
-        from pytest_flux.protocol.idset import encode_idset
-
         report(
             f"rank 0 is waiting {how}, and nobody has started rank {encode_idset(self._unstarted)}: "
             f"send start.run to local://{self._rundir}/start, or {remedy}"

@@ -12,6 +12,7 @@ It is removed last, so that the next session can finish a cleanup that was inter
 
 from __future__ import annotations
 
+import re
 import stat
 from collections.abc import Collection
 
@@ -163,8 +164,6 @@ def _is_private_directory(status: os.stat_result) -> bool:
 
 
 def _matches(pattern: str, name: str) -> bool:
-    import re
-
     # In an ASCII locale, the name of a job's directory has surrogates.
     return re.fullmatch(pattern, os.fsencode(name).decode(errors="replace"), re.ASCII) is not None
 

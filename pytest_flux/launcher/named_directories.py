@@ -5,6 +5,9 @@ A broker removes a ``rundir`` or ``statedir`` that it had to create, with everyt
 
 from __future__ import annotations
 
+import pwd
+import stat
+
 from pytest_flux.launcher.broker_options import all_attributes
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.system.unpatched import os
@@ -34,8 +37,6 @@ def with_kept_directories(spec: LaunchSpec) -> LaunchSpec:
 
 def _is_sticky(path: str) -> bool:
     """Whether a broker creates its own directory inside ``path``, as in /tmp."""
-    import stat
-
     return os.path.isdir(path) and bool(os.stat(path).st_mode & stat.S_ISVTX)
 
 
@@ -54,8 +55,6 @@ def check_removable(path: str, option: str, recovered: str | None = None) -> Non
 
 def _home_of_account() -> str:
     """The home directory in the user database, which may differ from HOME; '' if the user has no entry."""
-    import pwd
-
     try:
         return pwd.getpwuid(os.getuid()).pw_dir
     except KeyError:

@@ -9,6 +9,7 @@ Nested embedded brokers need none of this: see ``environment/temporary_rundir.py
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from pytest_flux.embedded.reactor.reactor import Reactor
@@ -63,8 +64,6 @@ def _sockets_of(pid: int) -> set[str]:
 
 
 def _is_generated(pid: int, path: str) -> bool:
-    import re
-
     return bool(re.fullmatch(GENERATED_NAME, os.path.basename(path))) and _is_same_for(pid, path)
 
 

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -88,8 +89,6 @@ def unmet_requirement(spec: LaunchSpec, engine: Engine, environ: Mapping[str, st
 
 def conf_as_tables(spec: LaunchSpec, engine: Engine, *, has_rundir: bool = True) -> dict[str, Any]:
     """The content of a file that replaces ``--conf``. Raises LaunchError if no file can."""
-    import json
-
     needs = f"--conf={spec.conf[0]}: {engine.broker} has no --conf, which requires flux-core {CONF.since}"
     if not has_rundir or spec.config_path is not None or spec.sysconfig or spec.recovery:
         raise LaunchError(f"{needs}: write a TOML file, and pass its directory as --config-path")

@@ -21,7 +21,7 @@ from pytest_flux.launcher import leftovers
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.system.directories import make_directory, remove_tree
 from pytest_flux.system.stderr import report
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import fcntl, os
 
 LINK = "flux-long-rundir"
 """The name of the link. The prefix lets nested instances move up into its directory (see temporary_parent)."""
@@ -99,8 +99,6 @@ class Rundir(NamedTuple):
             leftovers.make_scratch(self.location, self.token)
 
     def _lock(self, sockets: Iterable[str] = ()) -> bool:
-        from pytest_flux.system.unpatched import fcntl
-
         descriptor = os.open(self.location, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         is_locked = False
         try:

@@ -23,6 +23,7 @@ from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
 from pytest_flux.launcher.signal_pipe import Debounce, Links
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec
+from pytest_flux.launcher.statedir import ask_for_statedir
 from pytest_flux.launcher.sweeper import Sweeper
 from pytest_flux.launcher.terminal import Terminal, TerminalInterrupt
 from pytest_flux.system.current_process import keep_to_ourselves, open_standard_descriptors
@@ -167,8 +168,6 @@ class _Front:
         # brokers notice that the supervisor is dead, and remove their directories themselves.
         directories = self._read_notes()
         if self._engine.kind == "system" and len(directories) == 1:
-            from pytest_flux.launcher.statedir import ask_for_statedir
-
             directories += ask_for_statedir(f"{directories[0].path}/local-0")
         if self._owns_descendants:
             # As in Brokers.find_nested_directories.

@@ -10,6 +10,7 @@ Embedded brokers keep a temporary statedir in the run directory.
 
 from __future__ import annotations
 
+import re
 import stat
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -150,8 +151,6 @@ def remove_untold_statedir(since: float) -> None:
 
 
 def _candidates(place: str, since: float) -> list[str]:
-    import re
-
     found = []
     try:
         for name in filter(re.compile(GENERATED_NAME).fullmatch, os.listdir(place)):

@@ -9,16 +9,18 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.embedded.reactor.clock import Timer
 from pytest_flux.embedded.reactor.reactor import Reactor
+from pytest_flux.environment.login_node import owner_uri
 from pytest_flux.launcher.descendants import kill_job_shells, kill_jobs
 from pytest_flux.launcher.leader_signal import LeaderSignal
 from pytest_flux.launcher.signal_pipe import COPY_INTERVAL
+from pytest_flux.protocol.idset import encode_idset
+from pytest_flux.protocol.message import FLAG_NORESPONSE, NODEID_ANY, REQUEST, RESPONSE, Message, encode_json
 from pytest_flux.system.stderr import report
 from pytest_flux.system.unpatched import os, signal
 
 if TYPE_CHECKING:
     from pytest_flux.launcher.query import BrokerQuery
     from pytest_flux.launcher.witness import Witness
-    from pytest_flux.protocol.message import Message
 
 
 class Brokers(Protocol):
@@ -239,7 +241,6 @@ class Stopping:
 
     def _kill_initial_program(self) -> None:
         """Rank 0 shuts down, and writes the dump, only after this program has ended. It may have survived SIGHUP."""
-        from pytest_flux.environment.login_node import owner_uri
         from pytest_flux.launcher.query import BrokerQuery
 
         path = f"{self._rundir}/local-0"
@@ -303,8 +304,6 @@ class ExitReaper:
 
 def _goodbyes() -> tuple[Message, ...]:
     """The messages that end a broker's wait for its parent. Each release ignores the one that it does not know."""
-    from pytest_flux.protocol.message import FLAG_NORESPONSE, NODEID_ANY, REQUEST, RESPONSE, Message, encode_json
-
     event = encode_json({"event": "goodbye"})
     return (
         Message(REQUEST, "state-machine.post", event, flags=FLAG_NORESPONSE, aux1=NODEID_ANY, routes=[]),
@@ -314,6 +313,4 @@ def _goodbyes() -> tuple[Message, ...]:
 
 
 def _encode(ranks: Collection[int]) -> str:
-    from pytest_flux.protocol.idset import encode_idset
-
     return encode_idset(ranks)

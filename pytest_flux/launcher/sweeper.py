@@ -34,7 +34,7 @@ from pytest_flux.launcher.leftovers import is_superseded
 from pytest_flux.launcher.rundir import Rundir, remove_leftovers
 from pytest_flux.system import pipes
 from pytest_flux.system.posix_spawn import posix_spawn
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import os, time
 
 _SHELL = "/bin/sh"
 _DISMISSAL = b"end\n"
@@ -148,7 +148,6 @@ def _run_shell_without_fork(argv: list[str], environ: Mapping[str, str], stdin: 
 def main(instructions: Sequence[str]) -> None:
     """Carry out the lines that `mark` and `remove` have written."""
     from pytest_flux.launcher.descendants import kill_marked
-    from pytest_flux.system.unpatched import time
 
     time.sleep(_GRACE_PERIOD)
     shared = [each.split(" ", 2)[1:] for each in instructions if each.startswith("clear ")]

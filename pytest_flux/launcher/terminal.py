@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from pytest_flux.system.process_table import has_only_zombies
 from pytest_flux.system.unpatched import os, signal
 
 
@@ -76,7 +77,5 @@ def _exists(group: int | None) -> bool:
         return False
     except PermissionError:
         return True
-    from pytest_flux.system.process_table import has_only_zombies
-
     # Ignore zombies: if we are not a subreaper, process 1 must reap them, which may take long.
     return not has_only_zombies(group)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import sys
+from contextlib import suppress
+from importlib import import_module
 
 from pytest_flux.environment.user_coverage import unwanted_variables
 from pytest_flux.system.unpatched import os
@@ -87,10 +90,6 @@ def preload_clock() -> None:
 
 def preload() -> None:
     """Import the modules that sessions and brokers use, so that all of them share the memory."""
-    import gc
-    from contextlib import suppress
-    from importlib import import_module
-
     from pytest_flux.embedded.broker import main
 
     try:

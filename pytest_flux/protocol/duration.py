@@ -8,9 +8,9 @@ strtod() returns 0 if there is no number.
 
 from __future__ import annotations
 
+import re
 import sys
 from math import inf, isinf, isnan
-from re import Match
 
 from pytest_flux.protocol.errors import ProtocolError
 
@@ -47,8 +47,6 @@ def parse_duration(text: str) -> float:
         return float(digits) * _SECONDS[unit]
     if text == "inf":
         return inf
-    import re
-
     match = re.fullmatch(_DURATION, text)
     if match is None:
         number, unit = 0.0, text
@@ -61,14 +59,12 @@ def parse_duration(text: str) -> float:
 
 def parse_timestamp(text: str) -> float:
     """Read seconds since the epoch as strtod(3) does, in decimal. Raises ProtocolError for other text."""
-    import re
-
     if not re.fullmatch(_TIMESTAMP, text):
         raise ProtocolError("not a timestamp", repr(text[:80]))
     return float(text)
 
 
-def _number(match: Match[str]) -> float:
+def _number(match: re.Match[str]) -> float:
     if match["infinite"]:
         number = inf
     elif match["decimal"]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 
 def escape(text: str) -> str:
     """Write surrogates as ``repr`` does."""
@@ -21,7 +23,5 @@ def escape_within(data: object) -> object:
 
 def without_colors(output: str) -> str:
     """Prepare a program's output for quoting. Its last line may be only the code that resets a colour."""
-    import re
-
     # A control sequence of ECMA-48, or the choice of a character set in `tput sgr0`: ESC ( B, or 0x0f in tmux.
     return re.sub(r"\x1b(\[[0-?]*[ -/]*[@-~]|\(B)|\x0f", "", output)

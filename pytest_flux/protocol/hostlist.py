@@ -18,6 +18,7 @@ flux-core drops the name ``"a99999999999999999999"``. Here it is an ordinary nam
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import chain, groupby, islice
 from typing import NamedTuple
@@ -51,8 +52,6 @@ def decode_host_lines(text: str) -> list[str]:
 
     flux-core accepts quotes and ``#`` as parts of names; here they are refused.
     """
-    import re
-
     from pytest_flux.protocol.text import find_look_alike, numbered_lines
 
     hosts: list[str] = []

@@ -12,6 +12,7 @@ keeps ranges, and functions that return single ids refuse more than ``limit`` of
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable
 
 from pytest_flux.protocol.errors import ProtocolError
@@ -80,9 +81,6 @@ def merge_ranges(ranges: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
 
 def in_ranges(number: int, ranges: list[tuple[int, int]]) -> bool:
     """Whether ``ranges``, in the form that :func:`decode_ranges` returns, contain a number."""
-    # Import late: the import takes longer than all work with sets of ids in a short session.
-    from bisect import bisect_right
-
     place = bisect_right(ranges, number, key=lambda pair: pair[0]) - 1
     return place >= 0 and number <= ranges[place][1]
 

@@ -6,6 +6,7 @@ output of a job's terminal is a message of flux-core's libterminus.
 
 from __future__ import annotations
 
+import base64
 from typing import Any, NamedTuple
 
 from pytest_flux.protocol.errors import ProtocolError
@@ -77,12 +78,8 @@ def decode_data(message: dict[str, Any]) -> bytes:
 
 
 def _encode_base64(data: bytes) -> str:
-    import base64
-
     return base64.b64encode(data).decode()
 
 
 def _decode_base64(text: str) -> bytes:
-    import base64
-
     return base64.b64decode(text, validate=True)

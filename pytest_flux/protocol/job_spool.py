@@ -13,6 +13,7 @@ import json
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.job_archive import LOST_OUTPUT, MAX_OUTPUT, OUTPUT, TRUNCATED, Record
+from pytest_flux.protocol.signed_jobspec import sign_none
 
 DIRECTORY = "nested-jobs"
 """The directory for spools among the scratch files. Nested instances write spools only if a test has created it."""
@@ -56,8 +57,6 @@ class SpoolEncoder:
 
 def decode_spool(spool: bytes) -> dict[int, Record]:
     """Return the records by job id. An incomplete last line is ignored. Raises ProtocolError."""
-    from pytest_flux.protocol.signed_jobspec import sign_none
-
     records: dict[int, Record] = {}
     # Only the environment is read from the signed jobspec.
     signed = sign_none(b'{"attributes": {}}', 0)

@@ -7,6 +7,7 @@ import os
 from typing import Any
 
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.size import parse_size
 
 FLAG_STDOUT, FLAG_STDERR, FLAG_CHANNEL, FLAG_WRITE_CREDIT, FLAG_WAITABLE = 1, 2, 4, 8, 16
 FLAGS_OUTPUT = FLAG_STDOUT | FLAG_STDERR
@@ -59,8 +60,6 @@ class Command:
         option = self.opts.get(f"{stream}_BUFSIZE")
         if option is None:
             return _BUFFER_SIZE
-        from pytest_flux.protocol.size import parse_size
-
         size = parse_size(option)
         if not size:
             raise FluxError(errno.EINVAL, f"error launching process: {os.strerror(errno.EINVAL)}")

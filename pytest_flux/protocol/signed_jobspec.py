@@ -9,6 +9,7 @@ letter of a value is its type, ``i`` for an integer or ``s`` for a string: ``ver
 from __future__ import annotations
 
 import binascii
+import re
 
 from pytest_flux.protocol.errors import ProtocolError
 
@@ -39,8 +40,6 @@ def _encode(data: bytes) -> str:
 
 
 def _decode(text: str) -> bytes:
-    import re
-
     # Refuse characters that are not base64, as flux-core does: binascii would skip them.
     if len(text) % 4 or not re.fullmatch(_BASE64, text):
         raise ProtocolError("signed jobspec is not base64")
@@ -51,8 +50,6 @@ def _decode(text: str) -> bytes:
 
 
 def _userid(header: bytes) -> int:
-    import re
-
     fields = header.removesuffix(b"\0").split(b"\0")
     if len(fields) % 2:
         raise ProtocolError("signature header has a name without value")

@@ -18,6 +18,8 @@ Errors have the messages of flux-core, because users see them (``flux start --te
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
@@ -228,8 +230,6 @@ def decode_taskmap(text: str) -> Taskmap:
 
 
 def _decode_pmi(text: str) -> list[Block]:
-    import re
-
     # As flux-core, read one block after each opening parenthesis. Ignore the text between a block and the next
     # opening parenthesis.
     blocks: list[Block] = []
@@ -296,9 +296,6 @@ def _decode_json(text: str) -> list[Block]:
 
 
 def _load_json(text: str) -> object:
-    import json
-    import re
-
     try:
         return json.loads(text)
     except json.JSONDecodeError as error:

@@ -10,6 +10,8 @@ Word processors replace quotes, spaces and dashes by similar characters, which p
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Iterator
 
 from pytest_flux.protocol.errors import ProtocolError
@@ -85,12 +87,6 @@ def split_words(line: str) -> list[str]:
     flux-core lets ``#`` begin a comment even within a word, and reads a typographic quote as a letter. No author
     wants that, so both are refused outside of quotes.
     """
-    if line.isascii() and line.isprintable() and set(line).isdisjoint("#\"'\\();<>|&"):
-        # Most lines have no syntax but spaces, and the imports below would slow down `flux batch`.
-        return line.split()
-    import re
-    import shlex
-
     unquoted = re.sub(r"""\\.|"(\\.|[^"])*"|'[^']*'""", "x", line)
     text, mark, _ = unquoted.partition("#")
     if mark and text[-1:].strip():

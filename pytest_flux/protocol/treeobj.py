@@ -6,8 +6,9 @@ sorted keys. Control characters are escaped with capital hexadecimal digits, and
 
 from __future__ import annotations
 
+import base64
 import binascii
-import sys
+import re
 from collections.abc import Sequence
 from functools import lru_cache
 from json import JSONEncoder
@@ -220,11 +221,6 @@ def load_treeobj(data: bytes) -> TreeObject:
 def decode_base64(text: str) -> bytes:
     """Decode base64, which must have its padding, as in flux-core. Raises ProtocolError for other text."""
     try:
-        if sys.version_info >= (3, 11):
-            # This is all that b64decode() does, and its module is slow to import.
-            return binascii.a2b_base64(text, strict_mode=True)
-        import base64
-
         return base64.b64decode(text, validate=True)
     except ValueError:
         raise ProtocolError("not base64", text[:80]) from None
@@ -257,8 +253,6 @@ _CHECKS = {VAL: _check_text, VALREF: _check_refs, DIRREF: _check_refs, SYMLINK: 
 
 def _canonical(text: str) -> bytes:
     if "\\u" in text:
-        import re
-
         text = re.sub(_ESCAPE, lambda match: match[1] + match[2].upper(), text)
     try:
         return text.encode()

@@ -6,6 +6,7 @@ Launcher and brokers both use this module, because each of them removes the dire
 from __future__ import annotations
 
 import errno
+import pwd
 import stat
 from collections.abc import Callable
 
@@ -107,8 +108,6 @@ def check_private(path: str) -> None:
 
 
 def _name_of(uid: int) -> str:
-    import pwd
-
     try:
         return f"{pwd.getpwuid(uid).pw_name} (uid {uid})"
     except KeyError:

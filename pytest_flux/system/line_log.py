@@ -14,6 +14,7 @@ lost nevertheless.
 
 from __future__ import annotations
 
+import base64
 import errno
 import stat
 from contextlib import suppress
@@ -45,7 +46,6 @@ def append(path: str, line: bytes, *, create: bool) -> None:
 
 
 def _store_in_names(path: str, line: bytes) -> None:
-    import base64
     import zlib
 
     text = base64.urlsafe_b64encode(zlib.compress(line)).decode()
@@ -126,7 +126,6 @@ class LineReader:
 
 
 def _decode(text: str) -> bytes:
-    import base64
     import zlib
 
     try:

@@ -17,7 +17,7 @@ import sys
 from collections.abc import Callable, Iterable, Set
 from typing import Any
 
-from pytest_flux.system.unpatched import open, os, select
+from pytest_flux.system.unpatched import fcntl, open, os, select
 
 epoll: Any = getattr(select, "epoll", None)
 """epoll on Linux, None elsewhere."""
@@ -107,8 +107,6 @@ def room_for_writing(descriptor: int) -> int:
     for a single byte.
     """
     import termios
-
-    from pytest_flux.system.unpatched import fcntl
 
     try:
         size = fcntl.fcntl(descriptor, fcntl.F_GETPIPE_SZ)

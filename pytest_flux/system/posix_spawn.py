@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]  # `signal` converts each number to an enum, which is slow
 import errno
+import resource
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NoReturn
 
-from pytest_flux.system.unpatched import open, os, signal
+from pytest_flux.system.unpatched import fcntl, open, os, signal
 
 Actions = Sequence[tuple[Any, ...]]
 
@@ -106,8 +107,6 @@ def _fork(path: str, execute: Callable[[], None], free: int) -> int:
 
 
 def _become(execute: Callable[[], None], report: int, free: int) -> NoReturn:
-    from pytest_flux.system.unpatched import fcntl
-
     failure = errno.EINVAL
     try:
         report = fcntl.fcntl(report, fcntl.F_DUPFD_CLOEXEC, free)
@@ -140,8 +139,6 @@ def _act(kind: int, descriptor: int, *arguments: Any) -> None:  # noqa: ANN401 -
 
 def _limit(limits: Sequence[tuple[int, int]]) -> None:
     if limits:
-        import resource
-
         for kind, soft in limits:
             resource.setrlimit(kind, (soft, resource.getrlimit(kind)[1]))
 

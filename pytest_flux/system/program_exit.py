@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NoReturn
 
 from pytest_flux.system.unpatched import os
@@ -46,10 +47,8 @@ def end_by_signal(name: str, flush: Callable[[], None] | None = None) -> NoRetur
 
     signum = signal.Signals[name]
     signal.signal(signum, signal.SIG_DFL)
-    try:
+    with suppress(OSError):
         (flush or flush_output)()
-    except OSError:
-        pass
     os.kill(os.getpid(), signum)
     # The signal is blocked, or this is the first process of a container.
     os._exit(128 + signum)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -77,10 +79,8 @@ def test_what_is_no_response(line: str) -> None:
 
 @given(st.one_of(st.binary(), st.text(), st.binary().map(lambda tail: b"cmd=x rc=" + tail)))
 def test_garbage_for_a_response(line: bytes | str) -> None:
-    try:
+    with suppress(ProtocolError):
         pmi.decode_response(line)
-    except ProtocolError:
-        pass
 
 
 def test_a_key_is_found_at_a_word_boundary_only() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -166,10 +167,8 @@ _json = st.recursive(
 @settings(max_examples=300)
 @given(_json)
 def test_garbage_is_refused_in_our_terms(value: object) -> None:
-    try:
+    with suppress(ProtocolError):
         ResourceSet.decode(value)
-    except ProtocolError:
-        pass
 
 
 def test_configuration() -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import syslog
+from contextlib import suppress
 
 import pytest
 from hypothesis import given, settings
@@ -116,10 +117,8 @@ def test_a_cut_header_is_never_read(entry: LogEntry, data: st.DataObject) -> Non
 
 @given(st.binary(max_size=80))
 def test_garbage_gives_an_entry_or_a_protocol_error(raw: bytes) -> None:
-    try:
+    with suppress(ProtocolError):
         decode_entry(b"<48>1 " + raw)
-    except ProtocolError:
-        pass
 
 
 def test_hostile_header_fields_cannot_shift_the_others() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import tarfile
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -121,10 +122,8 @@ def test_flipped_bits(data: st.DataObject) -> None:
     damaged = bytearray(encode([("a/b", b"x" * 300, 1), ("é" * 120, b"", 2)]))
     for position in data.draw(st.lists(st.integers(0, len(damaged) - 1), min_size=1, max_size=4)):
         damaged[position] ^= 1 << data.draw(st.integers(0, 7))
-    try:
+    with suppress(ProtocolError):
         decode(bytes(damaged), 100)
-    except ProtocolError:
-        pass
 
 
 def _extended(data: bytes) -> bytes:

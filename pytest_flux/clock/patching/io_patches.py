@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import warnings
 from collections.abc import Callable, Collection, Iterator
 from types import BuiltinFunctionType, FunctionType
 from typing import TYPE_CHECKING, Any
@@ -199,8 +200,6 @@ def _is_guard(argv: object) -> bool:
 
 
 def _warn_of_guard(limit: str) -> None:
-    import warnings
-
     text = (
         f"`timeout {limit} python` is taken for a guard against a hang, so its limit is in real time and the clock "
         f"may jump past it; write `timeout {limit}s` for virtual time, or /usr/bin/timeout for real time"

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import math
 import threading
+from collections.abc import Callable, Iterator
 from types import FunctionType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client import waiting
 from pytest_flux.clock.following.current import active_follower, caller, current, here
@@ -17,9 +18,6 @@ from pytest_flux.clock.thresholds import SHORTEST_PAUSE
 from pytest_flux.system.unpatched import _thread, time
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from typing import Any
-
     from pytest_flux.clock.following.follower import Follower
     from pytest_flux.clock.patching.replacements import Place, Places
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.boot.recovery import is_in_place, place, restore
@@ -178,10 +179,8 @@ class SavedState:
 
     def drop_kvs(self) -> None:
         """Write a checkpoint: commands such as `flux dump --checkpoint` read the root of the KVS from it."""
-        try:
+        with suppress(FluxError):
             self._subsystems.kvs.namespaces()
-        except FluxError:
-            pass
         self._is_whole = self._subsystems.kvs.end() and self._is_whole
 
     # -- the end

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from collections.abc import Sequence
@@ -9,6 +10,8 @@ from typing import Any
 
 from pytest_flux.embedded.commands.arguments import ArgumentParser
 from pytest_flux.embedded.commands.command import CommandError, Context
+from pytest_flux.protocol.fluid import parse_fluid
+from pytest_flux.protocol.json_value import decode_json
 from pytest_flux.protocol.options import OptionExit, Options
 
 
@@ -40,8 +43,6 @@ def positional(options: Options, context: Context, *names: str) -> list[str]:
 
 def job_ids(words: Sequence[str], context: Context, name: str = "JOBID") -> list[int]:
     """Parse words as job ids. Raises OptionExit."""
-    from pytest_flux.protocol.fluid import parse_fluid
-
     ids = []
     for word in words:
         try:
@@ -62,10 +63,6 @@ def json_or_text(text: str, *, strict: bool = False) -> Any:  # noqa: ANN401 - J
     With ``strict``, NaN and numbers that are too large for the broker count as text, as in Flux's C programs. Flux's
     Python programs send these values as numbers, and the broker refuses them.
     """
-    import json
-
-    from pytest_flux.protocol.json_value import decode_json
-
     try:
         return decode_json(text, strict=True) if strict else json.loads(text)
     except ValueError:

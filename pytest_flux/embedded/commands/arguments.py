@@ -15,13 +15,13 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from pytest_flux.client import Flux
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
 from pytest_flux.embedded.pedantic import site_version
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 
 if TYPE_CHECKING:
-    from pytest_flux.client import Flux
     from pytest_flux.embedded.commands.command import Run
 
 
@@ -272,8 +272,6 @@ def _refusing(run: Run) -> Run:
 
 def connect() -> Flux:
     """Connect to the instance. Raises CommandError with the error message that Flux's Python programs print."""
-    from pytest_flux.client import Flux
-
     try:
         return Flux()
     except OSError as error:

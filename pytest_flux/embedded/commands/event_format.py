@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import json
 import sys
 import time
 from typing import TYPE_CHECKING, Any
@@ -188,8 +189,6 @@ def _describe(message: dict[str, Any], width: int) -> str:
 
 
 def _payload(message: dict[str, Any]) -> list[str]:
-    import json
-
     if message.get("errnum"):
         return [message["errstr"]] if message.get("errstr") else []
     payload = message.get("payload")

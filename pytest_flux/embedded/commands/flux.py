@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 from collections.abc import Sequence
@@ -95,8 +96,6 @@ def _dispatch(argv: Sequence[str]) -> int:
 
 def _behave_as_program() -> None:
     """Write UTF-8 in any locale, and put the directory of this `flux` into PATH for programs that it starts."""
-    import io
-
     # If stdin, stdout or stderr is closed, open /dev/null in its place. Otherwise, the connection to the broker would
     # get the descriptor number of that stream. Open /dev/null for writing, so that reading from stdin still fails.
     while (spare := os.open(os.devnull, os.O_WRONLY)) <= 2:

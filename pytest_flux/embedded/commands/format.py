@@ -13,6 +13,7 @@ This module does the same.
 from __future__ import annotations
 
 import os
+import re
 import sys
 import time
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
@@ -162,12 +163,9 @@ class Format:
     def __init__(self, text: str, headings: Mapping[str, str]) -> None:
         self.headings = headings
         self.sort_keys: list[tuple[str, bool]] = []
-        if text.startswith("sort:"):
-            import re
-
-            if match := re.match(r"sort:([^{\s]+) ?", text):
-                self.set_sort_keys(match[1])
-                text = text[match.end() :]
+        if match := re.match(r"sort:([^{\s]+) ?", text):
+            self.set_sort_keys(match[1])
+            text = text[match.end() :]
         self.parts = _parse(text, headings)
         self._loses_braces = any("{" in part.text or "}" in part.text for part in self.parts)
         if self._loses_braces:
@@ -404,8 +402,6 @@ def find_format(text: str, builtin: Formats, tool: str, table: str = "") -> str:
         if "{" in text:
             return text
     if text not in formats:
-        import re
-
         meant = re.sub(r"\w+", r"{\g<0>}", text)
         raise ValueError(f"--format: No such format {text} (Did you mean '{meant}'?)")
     return formats[text]["format"]

@@ -8,9 +8,12 @@ flux-core does.
 from __future__ import annotations
 
 import errno
+import fcntl
 import io
 import os
+import select
 import sys
+import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TextIO
 
@@ -90,8 +93,6 @@ class Stdin:
         """
         if self._ended or os.isatty(self._fd):
             return 0
-        import fcntl
-        import select
         import termios
 
         try:
@@ -104,9 +105,6 @@ class Stdin:
 
     def _discard(self, limit: int) -> int:
         """Read until the limit, the end of the input, or a pause of the writer. Return the number of bytes."""
-        import select
-        import time
-
         readable = select.poll()
         readable.register(self._fd, select.POLLIN)
         count, deadline = 0, time.monotonic() + _DISCARD_TIME
@@ -192,8 +190,6 @@ class _WaitingOutput(io.FileIO):
                 # Ignore a failed write to stderr, because there is no other place to report it.
                 return len(data)
             if written is None:
-                import select
-
                 select.select((), (self,), ())
             else:
                 left = left[written:]

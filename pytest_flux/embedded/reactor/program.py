@@ -30,6 +30,7 @@ import errno
 import resource
 import stat
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import cache, partial
 from typing import Any, NamedTuple, NoReturn
 
@@ -321,10 +322,8 @@ class Process:
         """Kill the child and its group, and close the streams. There are no further callbacks."""
         self._on_exit = self._ended = lambda _: None
         # Ignore errors: the group may be gone, or may belong to another user by now.
-        try:
+        with suppress(ProcessLookupError, PermissionError):
             self.kill(signal.SIGKILL)
-        except (ProcessLookupError, PermissionError):
-            pass
         for reader in self._readers:
             reader.close()
         if self.stdin is not None:

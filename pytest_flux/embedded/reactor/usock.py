@@ -9,6 +9,7 @@ import errno
 import resource
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from operator import itemgetter
 
 from pytest_flux.embedded.reactor.listener import listen
@@ -206,10 +207,8 @@ class UsockServer:
         if self._listener.fileno() >= 0:
             self.reactor.on_readable(self._listener.fileno(), None)
             self._listener.close()
-            try:
+            with suppress(OSError):
                 os.unlink(self.path)
-            except OSError:
-                pass
 
     def forget(self, connection: Connection) -> None:
         """Call ``on_disconnect`` for a client that has gone, once."""

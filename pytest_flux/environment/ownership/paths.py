@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from pytest_flux.environment import scratch
 from pytest_flux.system.unpatched import os
 
@@ -17,8 +19,6 @@ def belongs_to(path: str, rundir: str) -> bool:
 
 def _is_nested(rundir: str, name: str) -> bool:
     """Whether a subdirectory was created for a nested instance (``environment/temporary_rundir.py``)."""
-    import re
-
     if not re.fullmatch(r"flux-(fake-)?[0-9A-Za-z]{6}", name):
         return False
     if os.path.basename(rundir).startswith("flux-") and scratch.directory_of(rundir) == rundir:

@@ -19,12 +19,12 @@ from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.hidden_values import Environment
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, set_path, system_attributes
+from pytest_flux.protocol.resource_set import ResourceSet
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
     from pytest_flux.instance.history.sources import JobSource
-    from pytest_flux.protocol.resource_set import ResourceSet
 
 _J = TypeVar("_J")
 _D = TypeVar("_D", bound="JobDetails")
@@ -142,8 +142,6 @@ class JobDetails(Hinting):
         return system_attributes(self._current().jobspec)
 
     def _allocation(self) -> ResourceSet | None:
-        from pytest_flux.protocol.resource_set import ResourceSet
-
         return None if self._current().t_run is None else ResourceSet.decode(json.loads(self._lookup("R")["R"]))
 
     @property

@@ -12,6 +12,7 @@ A stand-in for a path is started by the job shell instead (``embedded/broker/exe
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Callable, Mapping, MutableMapping
 from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Any, Protocol
@@ -395,8 +396,6 @@ class Program(Hinting):
 
     def _fail(self, error: BaseException) -> Outcome:
         """Keep an error for :meth:`check`, and return the outcome of a process that reports it."""
-        import traceback
-
         self._errors.append(_safe_for_teardown(self.name, error))
         text = "".join(traceback.format_exception(error))
         return Outcome(status=stand_in.CANNOT_RUN, stderr=text.encode(errors="backslashreplace"))

@@ -11,6 +11,7 @@ import functools
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from traceback import walk_stack
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -107,8 +108,6 @@ def _copies_of(item: pytest.Item) -> list[str] | None:
 
 def _is_called_by_run() -> bool:
     """``run()`` confines its program, unless the test has chosen an instance without a sandbox."""
-    from traceback import walk_stack
-
     from pytest_flux.instance.flux_instance import FluxInstance
 
     return any(frame.f_code is FluxInstance._run_program.__code__ for frame, _ in walk_stack(None))

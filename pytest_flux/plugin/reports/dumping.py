@@ -254,10 +254,8 @@ def _places(config: pytest.Config, chosen: str) -> Iterator[str]:
         yield os.path.join(config.invocation_params.dir, chosen)
         return
     if config.pluginmanager.hasplugin("cacheprovider") and config.cache is not None:
-        try:
+        with contextlib.suppress(OSError):
             yield str(config.cache.mkdir("flux-dump"))
-        except OSError:
-            pass
     yield str(config.rootpath / ".flux-dump")
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 from hypothesis import Phase, given, seed, settings
 
@@ -21,10 +23,8 @@ def explore(strategy, count, fails=lambda _: False):
         if fails(day):
             raise ZeroDivisionError
 
-    try:
+    with suppress(ZeroDivisionError):
         run()
-    except ZeroDivisionError:
-        pass
     return days
 
 

@@ -31,7 +31,7 @@ from pytest_flux.system.sockets import gethostname
 
 _SOCKET_PATH_MAX = 107
 
-Cleanups: TypeAlias = "list[Callable[[], object]]"
+Cleanups: TypeAlias = list[Callable[[], object]]
 
 
 class StartError(Exception):

@@ -8,6 +8,7 @@ arrays of mixed types are refused, as in flux-core.
 from __future__ import annotations
 
 import errno
+import json
 import os
 import re
 import sys
@@ -163,8 +164,6 @@ def _as_json(value: object, where: str) -> object:
 
 
 def _parse_json(text: str) -> object:
-    import json
-
     try:
         value: object = json.loads(text, parse_int=json_integer, parse_float=json_real, parse_constant=json_real)
     except json.JSONDecodeError as error:

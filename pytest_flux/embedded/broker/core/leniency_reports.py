@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.embedded import pedantic
@@ -63,8 +64,6 @@ class Reporter:
             if ask(self._outer_uri, text, is_forwarded=True, code=code):
                 return
         record(self._attributes, Finding(code, text))
-        try:
+        # A closed stderr must not fail the operation that is being reported.
+        with suppress(OSError):
             os.write(2, f"{pedantic.PREFIX}{text}\n".encode(errors="backslashreplace"))
-        except OSError:
-            # A closed stderr must not fail the operation that is being reported.
-            pass

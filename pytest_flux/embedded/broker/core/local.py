@@ -36,6 +36,7 @@ from pytest_flux.protocol.message import (
     USERID_UNKNOWN,
     Message,
 )
+from pytest_flux.system.process_table import ancestors_of
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.node_socket import NodeSocket
@@ -437,8 +438,6 @@ class LocalConnector:
 
     def _is_own_process(self, pid: int) -> bool:
         """Whether a process works for the instance, as jobs and prologs do. The initial program is the user's."""
-        from pytest_flux.system.process_table import ancestors_of
-
         lineage = {pid, *ancestors_of(pid)}
         return os.getpid() in lineage and self._initial_program() not in lineage
 

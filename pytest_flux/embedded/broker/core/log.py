@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import errno
 import os
+import pwd
 import sys
 from collections import deque
 from collections.abc import Callable
@@ -229,7 +230,6 @@ class SystemLog:
     """The system's log. Each line begins with ``user@jobid-path``, because many instances may share one syslog."""
 
     def __init__(self, attributes: Attributes) -> None:
-        import pwd
         import syslog
 
         self._attributes = attributes

@@ -7,14 +7,10 @@ one of its services. These protocols are for type checkers only.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from typing import Protocol
-
     from pytest_flux.protocol.message import Message
-else:
-    Protocol = object
 
 
 class Life(Protocol):

@@ -33,7 +33,7 @@ H = TypeVar("H", bound="Handler")
 
 ALL = ROLE_OWNER | ROLE_USER
 OWNER = ROLE_OWNER
-Answer: TypeAlias = "dict[str, Any] | None"
+Answer: TypeAlias = dict[str, Any] | None
 
 
 class Later:
@@ -81,15 +81,12 @@ class Request:
         """Free the decoded payload, to save memory while the request waits. It is decoded again on demand."""
         self._json = None
 
-    if TYPE_CHECKING:
-
-        @overload
-        def field(self, name: str, kind: type[T]) -> T: ...
-        @overload
-        def field(self, name: str, kind: type[T], default: None) -> T | None: ...
-        @overload
-        def field(self, name: str, kind: type[T], default: T) -> T: ...
-
+    @overload
+    def field(self, name: str, kind: type[T]) -> T: ...
+    @overload
+    def field(self, name: str, kind: type[T], default: None) -> T | None: ...
+    @overload
+    def field(self, name: str, kind: type[T], default: T) -> T: ...
     def field(self, name: str, kind: type[T], default: Any = _REQUIRED) -> Any:
         """A member of the payload, checked for its JSON type; ProtocolError if it is wrong or missing.
 
@@ -145,7 +142,7 @@ class Request:
             self._respond(response)
 
 
-Handler: TypeAlias = "Callable[[Any, Request], Answer | bytes | Later]"
+Handler: TypeAlias = Callable[[Any, Request], Answer | bytes | Later]
 _OF_MODULES = frozenset(("ping", "rusage", "stats_clear", "config_reload", "debug"))
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import signal
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -226,8 +227,6 @@ def _seconds(value: object) -> float | None:
 
 def signal_options(options: dict[str, Any]) -> SignalOptions | None:
     """The option ``signal``. The default is USR1, one minute before the time limit."""
-    import signal
-
     value = options.get("signal", 0)
     if value == 0:
         return None

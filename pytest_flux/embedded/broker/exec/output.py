@@ -7,6 +7,7 @@ left, it stops reading from its tasks until new credits arrive (flux-core's shel
 
 from __future__ import annotations
 
+import base64
 import errno
 import json
 import os
@@ -49,8 +50,6 @@ def data_lines(now: float, stream: str, rank: int, pieces: Sequence[bytes]) -> s
         try:
             lines.append(f'{head}"data":{compact(piece.decode())}}}}}\n')
         except UnicodeDecodeError:
-            import base64
-
             lines.append(f'{head}"encoding":"base64","data":"{base64.b64encode(piece).decode()}"}}}}\n')
     return "".join(lines)
 

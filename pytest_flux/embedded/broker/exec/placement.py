@@ -13,6 +13,7 @@ from pytest_flux.embedded.broker.exec.options import ERROR, ShellFailure
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import HostRange, decode_host_ranges
+from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.jobspec import jobspec_counts
 from pytest_flux.protocol.limits import MAX_TASKS, check_limit
 from pytest_flux.protocol.resource_set import ResourceSet, lowest, text_of
@@ -52,8 +53,6 @@ class Placement(NamedTuple):
 
     def describe(self, shell: int, hostname: str) -> dict[str, Any]:
         """Describe a shell's node, as flux-core's flux_shell_get_rank_info(3) does."""
-        from pytest_flux.protocol.idset import encode_idset
-
         node = self.resources.nodes[self.ranks[shell]]
         tasks = self.tasks(shell)
         return {

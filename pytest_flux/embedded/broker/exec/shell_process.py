@@ -368,10 +368,8 @@ class _Server:
             self._reactor.on_signal(signum, self._kill)
         for signum in (signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
             self._reactor.on_signal(signum, self._die)
-        try:
+        with contextlib.suppress(BrokenPipeError, ConnectionResetError):
             self._reactor.run()
-        except (BrokenPipeError, ConnectionResetError):
-            pass
         self._kill(signal.SIGKILL)
 
     def _kill(self, signum: int) -> None:

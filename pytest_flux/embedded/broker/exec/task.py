@@ -7,7 +7,7 @@ import errno
 import os
 import signal
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 
 from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker.exec.mustache import TagsOfTask
@@ -22,11 +22,6 @@ from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.wait_status import exit_code
 from pytest_flux.system.current_process import signal_leaderless_group
-
-if TYPE_CHECKING:
-    from typing import Any, Protocol
-else:
-    Protocol = object
 
 _LONGEST_LINE = 1 << 22
 """Longer lines, in bytes, are passed on in pieces. This is the size of the buffer in flux-core's libsubprocess."""

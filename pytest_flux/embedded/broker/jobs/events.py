@@ -34,7 +34,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.protocol import job_state
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -57,15 +57,11 @@ from pytest_flux.protocol.job_state import (
 from pytest_flux.protocol.message import encode_json
 
 if TYPE_CHECKING:
-    from typing import Any, Protocol
-
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
     from pytest_flux.embedded.broker.jobs.store import Batch
     from pytest_flux.embedded.reactor.reactor import Reactor
-else:
-    Protocol = object
 
 Listener = Callable[["Job", Event, bool], None]
 """Called with each event after it was applied. The last argument says whether the event is written to the KVS."""

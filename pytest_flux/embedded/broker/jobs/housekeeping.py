@@ -11,7 +11,7 @@ import os
 import signal
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.embedded.broker.jobs.node_command import IdleCommand, NodeCommand, command_type, nodes_of
 from pytest_flux.protocol.duration import finite, parse_duration
@@ -21,14 +21,10 @@ from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
 
 if TYPE_CHECKING:
-    from typing import Any, Protocol
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.reactor.clock import Clock, Timer
-else:
-    Protocol = object
 
 _NEVER = -1.0
 

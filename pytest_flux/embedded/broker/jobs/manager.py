@@ -10,7 +10,7 @@ import errno
 import json
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.embedded.broker.jobs.alloc import Alloc
 from pytest_flux.embedded.broker.jobs.dependencies import Dependencies
@@ -32,15 +32,11 @@ from pytest_flux.protocol.jobtap import PERILOG, Jobtap
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 
 if TYPE_CHECKING:
-    from typing import Any, Protocol
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.perilog import Perilog
     from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.banks import Accounts
-else:
-    Protocol = object
 
 _CHECKPOINT = "checkpoint.job-manager"
 _CHECKPOINT_VERSION = 1

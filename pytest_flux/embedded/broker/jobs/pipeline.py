@@ -11,6 +11,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Collection, Mapping
+from copy import deepcopy
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded import pedantic
@@ -213,8 +214,6 @@ def apply_defaults(config: dict[str, Any], jobspec: dict[str, Any]) -> None:
             if not system.get("duration"):
                 system["duration"] = parse_duration(value) if isinstance(value, str) else value
         elif name not in system:
-            from copy import deepcopy
-
             system[name] = deepcopy(value)
 
 

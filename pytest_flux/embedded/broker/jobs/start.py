@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.protocol.job_state import FLAG_DEBUG
@@ -15,8 +15,6 @@ from pytest_flux.protocol.signed_jobspec import unwrap_none
 from pytest_flux.protocol.stdlog import LOG_ERR
 
 if TYPE_CHECKING:
-    from typing import Any, Protocol
-
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.jobs.alloc import Alloc
     from pytest_flux.embedded.broker.jobs.events import Events
@@ -25,8 +23,6 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.reactor.clock import Timer
     from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.eventlog import Event
-else:
-    Protocol = object
 
 TIMEOUT_NOTE = "resource allocation expired"
 

@@ -5,20 +5,18 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
+from pytest_flux.embedded.broker.kvs.transaction import Op
+from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import kvs_key
 from pytest_flux.protocol.json_value import compact
 
 if TYPE_CHECKING:
-    from typing import Protocol
-
     from pytest_flux.embedded.broker.core.service import Answer, Request
     from pytest_flux.embedded.broker.kvs import Kvs
     from pytest_flux.embedded.reactor.reactor import Reactor
-else:
-    Protocol = object
 
 PUT, APPEND, UNLINK = "put", "append", "unlink"
 Operation = tuple[str, str, bytes]
@@ -76,8 +74,6 @@ class KvsClient:
         """See Store."""
         # Import late: postmortem uses this module without a KVS.
         from pytest_flux.embedded.broker.kvs.transaction import APPEND as APPEND_FLAG
-        from pytest_flux.embedded.broker.kvs.transaction import Op
-        from pytest_flux.protocol import treeobj
 
         ops = []
         for kind, key, value in operations:

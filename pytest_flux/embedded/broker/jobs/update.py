@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable
+from copy import deepcopy
 from math import inf
 from typing import TYPE_CHECKING, Any
 
@@ -116,8 +117,6 @@ class Update:
             elif path != _BANK or self.check_banks is None:
                 raise _refuse(f"update of {path} not supported")
         updates = {**updates, **additional}
-        from copy import deepcopy
-
         jobspec = deepcopy(job.jobspec)
         for path, value in updates.items():
             set_path(jobspec, path, value)

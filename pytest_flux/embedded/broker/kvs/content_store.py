@@ -5,7 +5,8 @@ from __future__ import annotations
 import errno
 import os
 from collections import OrderedDict
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.embedded.broker.boot.recovery import is_in_place, is_recovery, place
 from pytest_flux.findings.pitfalls import explain
@@ -15,16 +16,11 @@ from pytest_flux.protocol.stdlog import LOG_CRIT
 from pytest_flux.system.file_locks import has_locks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Any, Protocol
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.reactor.clock import Timer
     from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.storage.content_sqlite import SqliteBacking
-else:
-    Protocol = object
 
 _FLUSH_DELAY = 1.0
 # Limits for unwritten data, in bytes. Above the first limit, the data is written in the next rounds of the reactor.

@@ -6,6 +6,8 @@ import errno
 import os
 import signal
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.initial_program import shell
@@ -78,8 +80,6 @@ def load_crontabs(directory: str) -> list[str]:
     """Return command lines that load the crontabs in ``directory`` (cron.directory), as flux-core's rc1 does."""
     if not os.path.isdir(directory):
         return []
-    from shlex import quote
-
     paths = (os.path.join(os.path.abspath(directory), name) for name in sorted(os.listdir(directory)))
     error_message = "echo could not load crontab: {0} >&2; exit 1"
     command = f"flux cron tab <{{0}} >/dev/null || {{{{ {error_message}; }}}}"
@@ -178,10 +178,8 @@ class Runat:
 
     def _kill(self, phase: _Phase, signum: int) -> None:
         if phase.process is not None:
-            try:
+            with suppress(ProcessLookupError):
                 phase.process.kill(signum)
-            except ProcessLookupError:
-                pass
 
     def _next(self, name: str, phase: _Phase) -> None:
         if phase.aborted:

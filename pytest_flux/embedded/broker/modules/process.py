@@ -22,6 +22,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
@@ -286,10 +287,9 @@ class ModuleProcesses:
         if not cancel:
             self._router.rpc(f"{module.name}.shutdown")
             return
-        try:
+        # If the process has ended, its exit will be handled soon.
+        with suppress(ProcessLookupError):
             os.killpg(module.pid, signal.SIGKILL)
-        except ProcessLookupError:
-            pass  # the process has ended: its exit will be handled soon
 
     def status_reported(self, sender: str, status: int, errnum: int) -> None:
         """Process a status report of a module. Ignore reports from unknown senders, such as modules under test."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from pytest_flux.embedded.broker.core.flow import HIGH, LOW
 from pytest_flux.embedded.broker.overlay.peers import DISCONNECT, HEARTBEAT, STATUS_CHANGE, Peer
@@ -29,14 +29,10 @@ from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, peer_credentials, socket
 
 if TYPE_CHECKING:
-    from typing import Protocol
-
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.overlay.peers import Tracers
     from pytest_flux.embedded.reactor.reactor import Reactor
-else:
-    Protocol = object
 
 # A secret that a parent writes for its children into a file next to its socket, if brokers boot without PMI.
 

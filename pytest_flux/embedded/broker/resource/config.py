@@ -27,6 +27,7 @@ from pytest_flux.protocol.limits import (
     check_limit,
 )
 from pytest_flux.protocol.resource_set import Node, ResourceSet, is_property, resources_from_config
+from pytest_flux.protocol.text import decode_plain_text
 from pytest_flux.protocol.verification import Verification
 from pytest_flux.system.sockets import gethostname
 
@@ -197,8 +198,6 @@ def load_topologies(path: str) -> ResourceSet:
 
 
 def _load_text(path: str) -> str:
-    from pytest_flux.protocol.text import decode_plain_text
-
     return decode_plain_text(read_regular(path, MAX_CONFIG_FILE), path)
 
 

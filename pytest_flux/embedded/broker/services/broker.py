@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import errno
 import os
 from collections.abc import Callable
@@ -274,8 +275,6 @@ class EventService(Service):
             raise FluxError(errno.EPROTO, "this service is only available on rank 0")
         if flags & ~FLAG_PRIVATE:
             raise FluxError(errno.EPROTO)
-        import base64
-
         try:
             payload = None if encoded is None else base64.b64decode(encoded, validate=True)
         except ValueError:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import errno
+import json
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.core.rejected_tables import check_tables
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
+from pytest_flux.embedded.broker.modules.table import BUILTINS
 from pytest_flux.embedded.pedantic.ignored import check_config
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR
@@ -104,11 +106,6 @@ class ConfigService(Service):
 
     def _is_known(self, config: dict[str, Any]) -> bool:
         """Whether a configuration equals the current one. Compare the JSON, because 1 equals True in Python."""
-        if not config or not self._config:
-            # Most instances have no configuration, and start faster without importing json.
-            return config == self._config
-        import json
-
         return json.dumps(config, sort_keys=True) == json.dumps(self._config, sort_keys=True)
 
     def _take(self, config: dict[str, Any], done: Callable[[FluxError | None], None]) -> None:
@@ -119,7 +116,6 @@ class ConfigService(Service):
         """
         from pytest_flux.embedded.broker.modules.config_check import TableError, check_tables
         from pytest_flux.embedded.broker.modules.recovery_config import restrict_config
-        from pytest_flux.embedded.broker.modules.table import BUILTINS
 
         if is_recovery(self._attributes):
             restrict_config(config, lambda text: self.log(LOG_DEBUG, text))

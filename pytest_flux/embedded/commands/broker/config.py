@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 import re
 from collections.abc import Callable
@@ -144,8 +145,6 @@ SET_OPTIONS = (
 
 
 def _parse_object(text: str, kind: type) -> object:
-    import json
-
     value = json.loads(text)
     if not isinstance(value, kind):
         raise ValueError  # noqa: TRY004, an error of the user
@@ -272,8 +271,6 @@ def load(options: Options, context: Context) -> int:
 
 def _read_stdin() -> dict[str, Any]:
     """Return the JSON or TOML object on stdin. Raises CommandError."""
-    import json
-
     from pytest_flux.embedded.commands.format import load_toml
 
     text = read_stdin()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import calendar
 import errno
 import os
 import sys
@@ -84,8 +85,6 @@ class Printer:
 
 def parse_stamp(stamp: str) -> tuple[int, float] | None:
     """Parse ``2026-11-22T11:53:07.508577Z``. Return whole seconds since the epoch and the fraction, or None."""
-    import calendar
-
     whole, _, fraction = stamp.removesuffix("Z").partition(".")
     try:
         seconds = calendar.timegm(time.strptime(whole, "%Y-%m-%dT%H:%M:%S"))

@@ -8,10 +8,14 @@ key ``archive.NAME_blobs`` also refers to these blobs, so that garbage collectio
 from __future__ import annotations
 
 import errno
+import json
 import os
+import re
 import stat
 import sys
+from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator
+from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.kvs import PRIMARY, WAITCREATE, Kvs, value_of
@@ -20,6 +24,7 @@ from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.content.content import BlobClient
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import blobref_of
+from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.json_value import compact
 from pytest_flux.protocol.options import Option
@@ -74,8 +79,6 @@ def _describe_data(path: str, size: int, chunk_size: int, small: int, store: Sto
     try:
         return {"encoding": "utf-8", "data": data.decode()}
     except UnicodeDecodeError:
-        from base64 import b64encode
-
         return {"encoding": "base64", "data": b64encode(data).decode()}
 
 
@@ -143,8 +146,6 @@ class Extraction:
         elif encoding == "utf-8":
             raise ValueError(f"{path}: unexpected data type for utf8")
         elif encoding == "base64":
-            from base64 import b64decode
-
             try:
                 yield 0, b64decode(data, validate=True)
             except (TypeError, ValueError):
@@ -195,8 +196,6 @@ class _Archive:
     def load(self, flags: int = 0, timeout: float | None = None) -> list[FileObject]:
         """Return the files. Raises CommandError."""
         try:
-            import json
-
             return list(json.loads(value_of(self.kvs.lookup(self.key, flags).get(timeout)).value()))
         except TimeoutError:
             raise CommandError(f"{self.key}: key was not created within timeout window") from None
@@ -362,8 +361,6 @@ def _walk(paths: list[str]) -> Iterator[str]:
 
 def matches(path: str, pattern: str) -> bool:
     """Match as fnmatch(3) does. Python's function knows neither ``[^...]`` nor the backslash."""
-    import re
-    from fnmatch import fnmatchcase
 
     def translate(found: re.Match[str]) -> str:
         escaped, negation, members = found.groups()
@@ -389,8 +386,6 @@ def extract(options: Options, context: Context) -> int:
     flags = WAITCREATE if options.has("waitcreate") else 0
     timeout = None
     if options.get("waitcreate") is not None:
-        from pytest_flux.protocol.duration import parse_duration
-
         try:
             timeout = parse_duration(options.get("waitcreate") or "")
         except ValueError:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from typing import IO, TYPE_CHECKING
 
 from pytest_flux.client.handle import instance_time
@@ -169,8 +169,6 @@ def restore(options: Options, context: Context) -> int:
 
 def _open(path: str) -> AbstractContextManager[IO[bytes]]:
     if path == "-":
-        from contextlib import nullcontext
-
         return nullcontext(sys.stdin.buffer)
     try:
         return open(path, "rb")

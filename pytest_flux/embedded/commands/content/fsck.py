@@ -14,6 +14,7 @@ from pytest_flux.embedded.commands.content.content import BlobClient, choose_che
 from pytest_flux.embedded.commands.content.repair import Repair, commit_to_kvs
 from pytest_flux.protocol.blobref import decode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.fluid import encode_fluid, parse_fluid
 from pytest_flux.protocol.kvs_tree import walk
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.treeobj import VALREF
@@ -111,8 +112,6 @@ class Check:
         if self._repair is None:
             return
         if self._verbose:
-            from pytest_flux.protocol.fluid import encode_fluid, parse_fluid
-
             for job in self._repair.jobs:
                 self.warn(f"job {encode_fluid(parse_fluid(job), 'f58plain')} moved to lost+found")
         if self._repair.commit():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]  # `signal` imports `enum`, which is slow
 import errno
+import json
 import os
 import sys
 import time
@@ -484,8 +485,6 @@ class AttachSession:
 
     def _close_other_stdins(self, context: dict[str, Any]) -> None:
         """Close the stdin of all tasks that are not in --stdin-ranks."""
-        import json
-
         from pytest_flux.protocol.taskmap import decode_taskmap
 
         every = range(decode_taskmap(json.dumps(context["taskmap"])).ntasks)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pwd
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -34,8 +35,6 @@ def parse_user(text: str) -> int:
     """Parse the name or number of a user, or "all". Raises CommandError."""
     if text == "all":
         return ANY_USER
-    import pwd
-
     try:
         return pwd.getpwnam(text).pw_uid
     except KeyError:

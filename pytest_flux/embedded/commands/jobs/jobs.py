@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import os
+import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from string import Formatter
@@ -204,8 +206,6 @@ def jobs(options: Options, context: Context) -> int:
 
 
 def _read_records() -> Iterator[JobRecord]:
-    import json
-
     from pytest_flux.embedded.text_file import read_stdin
     from pytest_flux.protocol.text import numbered_lines
 
@@ -386,8 +386,6 @@ class _Expression:
     """A pattern for the names of jobs, a range of job ids, or both. Raises ValueError."""
 
     def __init__(self, words: Sequence[str]) -> None:
-        import re
-
         self._pattern: re.Pattern[str] | None = None
         self._range: tuple[int, int] | None = None
         for word in words:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 import sys
 from typing import TYPE_CHECKING, Any
@@ -15,6 +16,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import FORMS, encode_fluid, f58, parse_fluid
 from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, PENDING, RUN, RUNNING, parse_state
 from pytest_flux.protocol.options import Option
+from pytest_flux.protocol.signed_jobspec import unwrap_none
 from pytest_flux.protocol.text import numbered_lines
 
 if TYPE_CHECKING:
@@ -61,8 +63,6 @@ def list_inactive(options: Options, context: Context) -> int:
 
 def list_ids(options: Options, context: Context) -> int:
     """Print the jobs with these ids."""
-    import json
-
     _begin(context, right_number=bool(options.arguments))
     try:
         state = parse_state(options.text("wait-state", "depend"))
@@ -92,8 +92,6 @@ def _begin(context: Context, *, right_number: bool) -> None:
 
 
 def _print_jobs(context: Context, constraint: dict[str, Any], count: int, since: float) -> int:
-    import json
-
     with context.open() as flux, explaining("flux job-list.list"):
         jobs = flux.jobs.list(constraint=constraint, max_entries=count, since=since)
     sys.stdout.writelines(json.dumps(job, ensure_ascii=False) + "\n" for job in jobs)
@@ -149,8 +147,6 @@ def info(options: Options, context: Context) -> int:
 
 def _lookup(flux: Flux, jobid: int, key: str, options: Options) -> str:
     if options.has("original") and key == "jobspec":
-        from pytest_flux.protocol.signed_jobspec import unwrap_none
-
         try:
             return unwrap_none(flux.jobs.lookup(jobid, "J")["J"])[0].decode("utf-8", "surrogateescape")
         except ValueError as error:

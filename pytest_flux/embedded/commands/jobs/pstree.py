@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -224,8 +225,6 @@ def pstree(options: Options, context: Context) -> int:
 
 
 def _width() -> int:
-    import shutil
-
     return shutil.get_terminal_size((_DEFAULT_WIDTH, 25)).columns
 
 

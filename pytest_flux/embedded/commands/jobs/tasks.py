@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -53,8 +54,6 @@ def print_taskmap(options: Options, context: Context) -> int:
 
 
 def _taskmap_of(flux: Flux, jobid: int) -> Taskmap:
-    import json
-
     try:
         for event in flux.jobs.watch(jobid, EXEC):
             if event["name"] == "shell.start":
@@ -67,8 +66,6 @@ def _taskmap_of(flux: Flux, jobid: int) -> Taskmap:
 
 
 def _hosts_of(flux: Flux, jobid: int) -> list[str]:
-    import json
-
     R = json.loads(flux.jobs.lookup(jobid, "R")["R"])  # noqa: N806, the name it has
     return [host for text in R["execution"]["nodelist"] for host in decode_hostlist(text)]
 

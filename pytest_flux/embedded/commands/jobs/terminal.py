@@ -6,6 +6,8 @@ import contextlib
 import errno
 import os
 import signal
+import termios
+import tty
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -59,8 +61,6 @@ class PtyClient:
             self._timer.cancel()
             self._timer = None
         if self._terminal is not None:
-            import termios
-
             termios.tcsetattr(_STDIN, termios.TCSADRAIN, self._terminal)
             self._terminal = None
             # Show the cursor, which a full-screen program may have hidden.
@@ -94,9 +94,6 @@ class PtyClient:
     def _begin(self) -> None:
         self.attached = True
         if os.isatty(_STDIN):
-            import termios
-            import tty
-
             self._terminal = termios.tcgetattr(_STDIN)
             tty.setraw(_STDIN, termios.TCSANOW)
         self._reactor.on_signal(signal.SIGWINCH, lambda _: self._resize())

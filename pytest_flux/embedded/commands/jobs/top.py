@@ -6,6 +6,7 @@ changes. Streams would not be faster here, because there is so little data.
 
 from __future__ import annotations
 
+import locale
 import math
 import os
 import select
@@ -299,8 +300,6 @@ def _run(view: View, options: Options, *, color: bool) -> int:
             screen.draw(view)
         else:
             _Top(view, screen).run(window)
-
-    import locale
 
     locale.setlocale(locale.LC_ALL, "")
     try:

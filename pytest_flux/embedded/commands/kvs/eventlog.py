@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 from typing import TYPE_CHECKING, Any
 
@@ -73,8 +74,6 @@ def append(options: Options, context: Context) -> int:
 
 
 def _make(name: str, words: list[str], timestamp: float) -> dict[str, Any]:
-    import json
-
     found = json.loads(" ".join(words)) if words else None
     if not name or timestamp < 0 or (words and not isinstance(found, dict)):
         raise ValueError

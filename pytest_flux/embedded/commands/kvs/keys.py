@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 import sys
 from collections.abc import Iterable
@@ -61,8 +62,6 @@ def snapshot(kvs: Kvs, options: Options, key: str) -> Kvs:
     """Return the KVS, or the snapshot in ``--at``. Raises CommandError, with a message that begins with ``key``."""
     if not options.has("at"):
         return kvs
-    import json
-
     try:
         return Kvs(kvs.flux, kvs.namespace, at=json.loads(options.get("at") or ""))
     except ValueError:

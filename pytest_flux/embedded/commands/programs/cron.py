@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import errno
 import os
+import shlex
+import subprocess
+import tempfile
 import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -152,8 +155,6 @@ def at(options: Options, context: Context) -> int:
 
 def _parse_date(text: str, context: Context) -> float:
     """Parse a date with date(1), like flux-core, and return the time. Raises CommandError."""
-    import subprocess
-
     done = subprocess.run(["date", "+%s", f"--date={text}"], stdout=subprocess.PIPE, check=False)
     if done.returncode:
         raise CommandError("Failed to parse datetime arg")
@@ -168,9 +169,6 @@ def _date_from(text: str, present: float) -> float:
     Use touch(1), because it counts "tomorrow" from the time of a file, which can be set to ``present``. date(1)
     understands the same texts, but counts from the system's time.
     """
-    import subprocess
-    import tempfile
-
     # Prefer the system's program: a test may have put a stand-in on PATH.
     environ = {**os.environ, "PATH": os.pathsep.join([os.defpath, *os.get_exec_path()])}
     with tempfile.NamedTemporaryFile() as file:
@@ -238,8 +236,6 @@ def _split_lines(text: str) -> list[str]:
 
 
 def _is_whole(command: str) -> bool:
-    import shlex
-
     try:
         shlex.split(command)
     except ValueError:

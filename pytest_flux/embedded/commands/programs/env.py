@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from pytest_flux.client import Flux
 from pytest_flux.embedded.commands.broker.attr import find_attribute
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.environment import child_environment, fake_node, python_path
@@ -112,9 +114,6 @@ def enter_parent(options: Options, context: Context) -> int:
 
 def _renumber_fake_node(uri: str) -> None:
     """Set the rank that the fake node of this task has in another instance."""
-    from contextlib import suppress
-
-    from pytest_flux.client import Flux
     from pytest_flux.protocol.resource_set import ResourceSet
 
     # If the instance does not answer, that is for the command to report, which may not even need it.

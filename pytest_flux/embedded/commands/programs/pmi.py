@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import sys
 import time
 from collections.abc import Callable
@@ -119,7 +120,6 @@ def _open_store(method: str) -> Store:
 
 
 def _set_alarm(timeout: float, context: Context, *, verbose: bool) -> None:
-    import signal
 
     def expire(*_: object) -> None:
         context.log("timeout expired before PMI operation completed")

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import errno
 import os
+import select
 import signal
+import socket
+import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from threading import Thread
 from typing import TYPE_CHECKING
 
 from pytest_flux.client import Flux
@@ -20,10 +25,9 @@ from pytest_flux.embedded.pedantic.reporter import is_pedantic
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
 from pytest_flux.system.directories import discard_tree, socket_parent
+from pytest_flux.system.sockets import bind
 
 if TYPE_CHECKING:
-    import subprocess
-
     from pytest_flux.protocol.options import Options
     from pytest_flux.system.sockets import socket
 
@@ -76,10 +80,6 @@ def proxy(options: Options, context: Context) -> int:
 
 
 def _run(flux: Flux, words: list[str], context: Context, *, stays: bool) -> int:
-    import subprocess
-    import tempfile
-    from threading import Thread
-
     command = [os.environ.get("SHELL") or "/bin/sh"]
     if words:
         command += ["-c", " ".join(words)]
@@ -131,8 +131,6 @@ def _cleaning(clean: Callable[[], None]) -> Iterator[None]:
 
 def _hang_up(connection: int, process: subprocess.Popen[bytes], context: Context) -> None:
     """Wait until the connection ends, then send SIGHUP to the command, as a closed terminal does."""
-    import select
-
     poll = select.poll()
     # No request is pending, so the connection becomes readable only when it ends.
     poll.register(connection, select.POLLIN)
@@ -150,11 +148,6 @@ def _hang_up(connection: int, process: subprocess.Popen[bytes], context: Context
 
 def _listen(path: str, uri: str) -> None:
     """Accept programs on the socket ``path``, and connect each of them to the instance."""
-    import socket
-    from threading import Thread
-
-    from pytest_flux.system.sockets import bind
-
     listener = socket.socket(socket.AF_UNIX)
     bind(listener, path, "TMPDIR")
     os.chmod(path, 0o600)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import select
 import sys
 from itertools import groupby
 from typing import TYPE_CHECKING
@@ -135,8 +136,6 @@ def _wait_for_stdin() -> None:
 
     The timeout helps users who expect the hosts of the current job, and do not know that the command reads stdin.
     """
-    import select
-
     timeout = float(os.environ.get("FLUX_HOSTLIST_STDIN_TIMEOUT", "15"))
     try:
         descriptor = sys.stdin.fileno()

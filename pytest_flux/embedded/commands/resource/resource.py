@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 import sys
 import time
@@ -535,8 +536,6 @@ def info(options: Options, context: Context) -> int:
 
 def emit(options: Options, context: Context) -> int:
     """Print the selected resources as a resource set (RFC 20)."""
-    import json
-
     states = (options.get("states", "all") or "").split(",")
     resources, _ = query_resources(options, states)
     result = resources.of(states[0])

@@ -14,6 +14,7 @@ from pytest_flux.protocol.constraint import Node as ConstraintNode
 from pytest_flux.protocol.constraint import compile_constraint
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_hostlist
+from pytest_flux.protocol.hwloc import Topology
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.limits import MAX_NODES, limit_note
 from pytest_flux.protocol.options import Option
@@ -51,8 +52,6 @@ def encode(options: Options, context: Context) -> int:
         raise CommandError("do not specify --cores or --gpus with --local or --xml")
     ranks, hosts = _ranks_and_hosts(options)
     if xml is not None:
-        from pytest_flux.protocol.hwloc import Topology
-
         _, core_mask, gpu_mask = Topology(read_input(xml)).node("")
     elif is_local:
         from pytest_flux.embedded.broker.resource.discovery import core_count, gpu_count

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterable, Mapping
+from fnmatch import translate
 
 from pytest_flux.embedded.text_file import read_text
 from pytest_flux.protocol.text import find_look_alike, numbered_lines
@@ -46,13 +48,9 @@ def _matcher(pattern: str) -> Callable[[str], object]:
     """Make a function that matches names with a shell pattern, or with a regular expression between slashes."""
     if pattern == "*" or pattern.isidentifier():
         return lambda name: pattern in ("*", name)
-    import re
-
     if pattern.startswith("/"):
         pattern = pattern[1:].rstrip("/")
     else:
-        from fnmatch import translate
-
         pattern = translate(pattern)
     try:
         return re.compile(pattern).match

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import sys
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple
@@ -102,8 +103,6 @@ def _ranks(options: Options, context: Context) -> Iterable[int] | None:
 
 
 def _print(configuration: Configuration, ranks: Iterable[int]) -> None:
-    import shlex
-
     for rank in ranks:
         sys.stdout.write(f"{rank}: {shlex.join(configuration.command(rank))}\n")
 

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import os
+import re
+import shlex
 import sys
 import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from pytest_flux.client import Flux
 from pytest_flux.client import jobspec as make
 from pytest_flux.embedded.commands.argument_values import integer, json_or_text, set_dotted
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
@@ -31,7 +35,6 @@ from pytest_flux.protocol.options import Option, OptionExit
 from pytest_flux.protocol.text import split_words, with_newlines
 
 if TYPE_CHECKING:
-    from pytest_flux.client import Flux
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options
 
@@ -120,8 +123,6 @@ def _config(request: Request) -> dict[str, Any] | None:
 
 
 def _parse_text(text: str) -> dict[str, Any]:
-    import json
-
     from pytest_flux.embedded.commands.format import load_toml
 
     for parse in (json.loads, load_toml):
@@ -304,7 +305,6 @@ def _finishes_successfully(flux: Flux, jobid: int) -> bool:
 
 
 def _wait_for_instance(uri: str, name: str) -> None:
-    from pytest_flux.client import Flux
     from pytest_flux.client.uri import local_uri
 
     if os.environ.get("FLUX_URI_RESOLVE_LOCAL"):
@@ -348,7 +348,6 @@ COMMANDS = (
 
 
 # Batch scripts can contain options: the directives of RFC 36, lines such as ``# flux: -N4 --queue=debug``.
-# Only unusual lines need `re` and `shlex`, whose import would take a fifth of the time of the command.
 
 _TAGS = ("flux:", "FLUX:")
 _MISSPELT = r"\s*[^\w\s]+\s*((?i:flux):\s*|FLUX\s+)--?\w"
@@ -436,8 +435,6 @@ class _Parser:
         self._quoted = [value[:-3].lstrip()]
 
     def _continue_quote(self, value: str) -> None:
-        import shlex
-
         closes = value.endswith(self._quote)
         self._quoted.append((value[:-3] if closes else value).removeprefix(self._indent))
         if closes:
@@ -457,16 +454,11 @@ class _Parser:
 
 def _prefix_of_flux(line: str) -> str | None:
     """The text before the first word of a line, if that word starts with "flux" in any case."""
-    if "flux" in line.lower():
-        for start, character in enumerate(line):
-            if character.isalnum() or character == "_":
-                return line[:start] if line[start : start + 4].lower() == "flux" else None
-    return None
+    match = re.match(r"(\W*)flux", line, re.IGNORECASE)
+    return match[1] if match else None
 
 
 def _reject_misspelt(number: int, line: str) -> None:
-    import re
-
     if re.match(_MISSPELT, line):
         raise ValueError(f"line {number}: not a directive, which begins with 'flux:' or 'FLUX:': {line.strip()}")
 
@@ -475,9 +467,6 @@ def _escape_quotes(number: int, value: str) -> str:
     """Replace triple-quoted texts by the same texts in shell quotes. Raises ValueError if a quote is not closed."""
     if value.count('"') + value.count("'") < 3:
         return value
-    import re
-    import shlex
-
     if any((count := value.count(quote)) and count % 2 == 0 for quote in _TRIPLE):
         return re.sub(r"([\"']{3})(.*)\1", lambda match: shlex.quote(match[2]), value)
     if re.search(r"[\"']{3}.", value):

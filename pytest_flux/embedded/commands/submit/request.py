@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from pytest_flux.client import jobspec as make
+from pytest_flux.client.handle import present_time
 from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.commands.argument_values import json_or_text
 from pytest_flux.embedded.commands.command import CommandError
@@ -110,7 +111,6 @@ NEST = (
 
 
 def _begin_time(text: str) -> str:
-    from pytest_flux.client.handle import present_time
     from pytest_flux.embedded.commands.dates import parse_date
 
     return f"begin-time:{parse_date(text, present_time())}"

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import errno
+import json
 import os
 import sys
+from itertools import product
 from typing import TYPE_CHECKING, Any, TextIO
 
 from pytest_flux.client.jobs import signed_request, submit_again
@@ -60,8 +62,6 @@ def urgency_of(request: Request) -> int:
 
 def print_jobspec(jobspec: dict[str, Any]) -> None:
     """Print a jobspec, for ``--dry-run``."""
-    import json
-
     print(json.dumps(jobspec, ensure_ascii=False))
 
 
@@ -342,8 +342,6 @@ def _read_inputs(path: str, separator: str | None) -> list[str]:
 
 def combine(lists: list[list[str]], links: list[tuple[int, list[str]]]) -> list[list[str]]:
     """Return all combinations of the inputs. Inputs of linked lists are repeated as needed."""
-    from itertools import product
-
     combinations = [list(each) for each in product(*lists)]
     for place, inputs in links:
         for number, combination in enumerate(combinations):

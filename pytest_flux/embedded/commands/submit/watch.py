@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 import time
@@ -271,8 +272,6 @@ class _WatchedJob:
 
     def _log_event(self, event: Event, prefix: str) -> None:
         if self._session._log_events:
-            import json
-
             context = (
                 json.dumps(event["context"], separators=(",", ":"), sort_keys=True) if "context" in event else ""
             )

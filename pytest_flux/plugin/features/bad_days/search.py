@@ -28,7 +28,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from pytest_flux.client.hints import nearest
 from pytest_flux.clock.driving.patches import find_time_machine, leave
+from pytest_flux.findings.codes import OF_CALLS
 from pytest_flux.plugin.features.bad_days import attempt
 from pytest_flux.plugin.features.bad_days.attempt import Attempt
 from pytest_flux.plugin.features.planned_faults import read_marker
@@ -91,7 +93,6 @@ def leave_clock(config: pytest.Config, lifecycle: Lifecycle) -> None:
 
 def _kinds(names: str) -> list[type[Fault]]:
     """The kinds of faults with these names. Raises UsageError."""
-    from pytest_flux.client.hints import nearest
     from pytest_flux.instance.fault_injection.kinds import KINDS
 
     known = {kind.__name__: kind for kind in KINDS}
@@ -214,7 +215,6 @@ class BadDays:
         """Faults make jobs fail on purpose, so the search does not apply filters for causes."""
         is_shown = self._attempt is not None and self._attempt.has_instance and not self._attempt.is_hidden
         if is_shown and phase.is_test_call and phase.outcome == "passed":
-            from pytest_flux.findings.codes import OF_CALLS
             from pytest_flux.plugin.features.causes.unknown import OF_JOBS, Unknown, resolve
 
             reason = "--flux-bad-days does not examine the {} of a day with faults"

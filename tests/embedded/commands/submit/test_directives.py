@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -55,7 +57,5 @@ def test_mistakes(lines: str, message: str) -> None:
 
 @given(st.text(alphabet="# flux:-n'\"\n", max_size=80))
 def test_hostile_scripts(text: str) -> None:
-    try:
+    with suppress(ValueError):
         parse_directives(text)
-    except ValueError:
-        pass
