@@ -1,7 +1,4 @@
-"""The values of ``flux_preset``.
-
-A released preset never changes, because that would change the results of its users' tests. Add a new one instead.
-"""
+"""The values of ``flux_preset``."""
 
 PRESETS: dict[str, dict[str, object]] = {
     "recommended": {
