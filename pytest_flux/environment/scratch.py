@@ -2,7 +2,7 @@
 
 A run directory that the user has chosen is shared with tests and jobs, so no name in it is safe from them. The
 launcher therefore creates a *scratch directory* in it, and every file whose place we may choose goes there. Any other
-run directory is ours alone, and is its own scratch directory. ``launcher/leftovers.py`` does the cleanup.
+run directory is ours alone, and is its own scratch directory. ``launcher/directories/leftovers.py`` does the cleanup.
 """
 
 from __future__ import annotations

@@ -22,8 +22,8 @@ from pytest_flux.instance.ownership import mark
 from pytest_flux.instance.recovery import check_restored, report_damage
 from pytest_flux.launcher.broker_options import parse_attributes
 from pytest_flux.launcher.detached import DetachedSession
+from pytest_flux.launcher.directories.rundir import link_target
 from pytest_flux.launcher.engine import find_engine
-from pytest_flux.launcher.rundir import link_target
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.current_process import is_readable

@@ -39,7 +39,7 @@ from pytest_flux.instance.preparation import Preparation, prepare
 from pytest_flux.instance.recovery import recovery_advice
 from pytest_flux.instance.settings import Settings
 from pytest_flux.instance.stand_ins_and_faults import StandInsAndFaults
-from pytest_flux.launcher.saved_state import is_restart
+from pytest_flux.launcher.recovery.saved_state import is_restart
 from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.fluid import write_ascii

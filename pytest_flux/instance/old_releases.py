@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 from pytest_flux import findings
 from pytest_flux.client.releases import version_without
 from pytest_flux.launcher.engine import find_engine
-from pytest_flux.launcher.old_broker import find_reused_database
-from pytest_flux.launcher.recovery_risk import find_recovery_risk
+from pytest_flux.launcher.recovery.old_broker import find_reused_database
+from pytest_flux.launcher.recovery.recovery_risk import find_recovery_risk
 from pytest_flux.protocol.release_features import SUPPORT
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.client.releases import ask
 from pytest_flux.instance.old_releases import report_or_print
-from pytest_flux.launcher.saved_state import check_state, judge_damage
+from pytest_flux.launcher.recovery.saved_state import check_state, judge_damage
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
 from pytest_flux.system.unpatched import os

@@ -21,7 +21,7 @@ from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
 from pytest_flux.instance.ownership import mark
 from pytest_flux.launcher import forkserver
-from pytest_flux.launcher.rundir import Rundir, remove_leftovers
+from pytest_flux.launcher.directories.rundir import Rundir, remove_leftovers
 from pytest_flux.launcher.sweeper import Sweeper
 from pytest_flux.system.unpatched import _thread, os, tempfile
 

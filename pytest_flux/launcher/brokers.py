@@ -10,13 +10,13 @@ from pytest_flux.embedded.reactor.listener import listen
 from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, copy_notice, with_conf_file
 from pytest_flux.launcher.descendants import signal_descendants
+from pytest_flux.launcher.directories.rundir import Rundir
+from pytest_flux.launcher.directories.statedir import StatedirWatch
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.late_ranks import LateRanks
 from pytest_flux.launcher.lifeline import Lifeline
-from pytest_flux.launcher.rundir import Rundir
 from pytest_flux.launcher.spawn import Launch, Spawner
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
-from pytest_flux.launcher.statedir import StatedirWatch
 from pytest_flux.launcher.stopping import ExitReaper, Stopping
 from pytest_flux.launcher.witness import Witness
 from pytest_flux.protocol.idset import encode_idset
@@ -69,7 +69,7 @@ class Brokers:
     ) -> None:
         spec = with_conf_file(spec, engine, rundir)
         if spec.recovery:
-            from pytest_flux.launcher.recovery_copy import with_copied_statedir
+            from pytest_flux.launcher.recovery.recovery_copy import with_copied_statedir
 
             spec = with_copied_statedir(spec, engine, found)
         if spec.has_counts:
@@ -377,7 +377,7 @@ class Brokers:
         """Report the directories that the brokers of batch jobs would leave behind if they were killed now."""
         # A sandbox has temporary directories of its own, and its jobs must not make us remove anything outside.
         if self._engine.kind == "system" and not self._spec.sandbox:
-            from pytest_flux.launcher.nested_directories import ask_nested_brokers
+            from pytest_flux.launcher.directories.nested_directories import ask_nested_brokers
 
             for directory in ask_nested_brokers():
                 self._found(directory)

@@ -63,7 +63,7 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
         argv.append(f"-c{config_path}")
     argv += (f"--conf={value}" for value in spec.conf)
     if spec.recovery:
-        from pytest_flux.launcher.recovery_risk import options_against_scripts
+        from pytest_flux.launcher.recovery.recovery_risk import options_against_scripts
 
         argv += options_against_scripts(spec, engine, os.environ)
     if rank is not None:
@@ -90,7 +90,7 @@ def with_conf_file(spec: LaunchSpec, engine: Engine, rundir: str | None) -> Laun
 
         spec = with_generated_table(spec, engine, rundir)
     if spec.wants_saved_nodes:
-        from pytest_flux.launcher.saved_nodes import with_saved_nodes
+        from pytest_flux.launcher.recovery.saved_nodes import with_saved_nodes
 
         spec = with_saved_nodes(spec, engine)
     if spec.wants_named_nodes:
@@ -160,7 +160,7 @@ def broker_environ(
         scripts = os.path.join(os.path.dirname(EMBEDDED_BROKER), "cluster")
         environ["FLUX_RC_EXTRA"] = ":".join(filter(None, (environ.get("FLUX_RC_EXTRA"), scripts)))
     if engine.kind != "embedded" and not rank and (spec.setattrs or spec.broker_opts):
-        from pytest_flux.launcher.private_files import protect_files
+        from pytest_flux.launcher.recovery.private_files import protect_files
 
         protect_files(spec, environ)
     if spec.recovery or any(setting.startswith("fake-resources") for setting in spec.conf):
@@ -221,7 +221,7 @@ def copy_notice(spec: LaunchSpec, engine: Engine) -> str:
     """The line that says that a recovery works on a copy; '' for any other launch."""
     if not spec.recovery:
         return ""
-    from pytest_flux.launcher.recovery_copy import protected_statedir
+    from pytest_flux.launcher.recovery.recovery_copy import protected_statedir
 
     statedir = protected_statedir(spec, engine)
     if statedir is None:
@@ -244,7 +244,7 @@ def _recovers_system(spec: LaunchSpec) -> bool:
 
 
 def _recovery_options(spec: LaunchSpec, engine: Engine) -> list[str]:
-    from pytest_flux.launcher.recovery_copy import check_dump_directory, options_for_copy, protected_statedir
+    from pytest_flux.launcher.recovery.recovery_copy import check_dump_directory, options_for_copy, protected_statedir
 
     options = [
         "-Sbroker.recovery-mode=1",

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from pytest_flux.launcher import forkserver
-from pytest_flux.launcher.rundir import link_target
+from pytest_flux.launcher.directories.rundir import link_target
 from pytest_flux.launcher.signal_pipe import OWNER_HAS_DEADLINE
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.system import pipes

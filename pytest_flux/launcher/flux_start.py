@@ -21,8 +21,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, NoReturn
 
 from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, copy_notice, with_conf_file
+from pytest_flux.launcher.directories.rundir import prepare_rundir
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, Engine, find_engine, installed_flux
-from pytest_flux.launcher.rundir import prepare_rundir
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, validate
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 from pytest_flux.system.directories import SYSTEM_STATEDIR
@@ -30,7 +30,7 @@ from pytest_flux.system.program_exit import end_by_signal, end_program
 from pytest_flux.system.stderr import report, write_error
 
 if TYPE_CHECKING:
-    from pytest_flux.launcher.rundir import Rundir
+    from pytest_flux.launcher.directories.rundir import Rundir
 
 _INTRODUCTION = (
     "Start a Flux instance, run the command (or a shell) in it, and shut the instance down when the command exits.",
@@ -259,7 +259,7 @@ def run(argv: Sequence[str], *, is_lenient: bool = False) -> int:
         if is_lenient:
             spec = _with_installed_broker(spec)
         if is_lenient and (spec.setattrs or spec.broker_opts):
-            from pytest_flux.launcher.named_directories import with_kept_directories
+            from pytest_flux.launcher.directories.named_directories import with_kept_directories
 
             spec = with_kept_directories(spec)
         if spec.has_counts:
@@ -267,7 +267,7 @@ def run(argv: Sequence[str], *, is_lenient: bool = False) -> int:
 
             check_counts(spec, os.environ)
         if is_lenient and spec.size is not None and spec.setattrs + spec.broker_opts:
-            from pytest_flux.launcher.saved_state import is_restart
+            from pytest_flux.launcher.recovery.saved_state import is_restart
 
             spec = spec._replace(wants_saved_nodes=is_restart(spec))
         engine = _choose_engine(spec)
@@ -327,7 +327,7 @@ def _warn_of_detached_target(word: str) -> None:
 
 
 def _warn_of_real_brokers(spec: LaunchSpec, engine: Engine) -> None:
-    from pytest_flux.launcher.old_broker import find_reused_database
+    from pytest_flux.launcher.recovery.old_broker import find_reused_database
 
     if spec.caliper_profile is not None:
         report(
@@ -341,7 +341,7 @@ def _warn_of_real_brokers(spec: LaunchSpec, engine: Engine) -> None:
 
 
 def _warn_of_scripts(spec: LaunchSpec, engine: Engine) -> None:
-    from pytest_flux.launcher.recovery_risk import find_recovery_risk
+    from pytest_flux.launcher.recovery.recovery_risk import find_recovery_risk
 
     risk = find_recovery_risk(spec, engine, os.environ)
     # A missing target is an error, so nothing will start.
@@ -354,7 +354,7 @@ def _check_saved_state(spec: LaunchSpec, *, is_lenient: bool) -> None:
     if not is_lenient:
         spec = spec._replace(allow_damaged=True)
     if spec.recovery or (is_lenient and spec.setattrs + spec.broker_opts):
-        from pytest_flux.launcher.saved_state import check_state
+        from pytest_flux.launcher.recovery.saved_state import check_state
 
         if finding := check_state(spec):
             report(f"Warning: {finding}")
@@ -515,7 +515,7 @@ def _become_broker(spec: LaunchSpec, engine: Engine) -> int:
 
     spec = with_conf_file(spec, engine, None)
     if spec.recovery and not spec.noexec:
-        from pytest_flux.launcher.recovery_copy import with_copied_statedir
+        from pytest_flux.launcher.recovery.recovery_copy import with_copied_statedir
 
         spec = with_copied_statedir(spec, engine, _remove_after_broker)
     argv = broker_argv(spec, engine, None, "")

@@ -44,7 +44,7 @@ from pytest_flux.environment.ownership.process import end_all
 from pytest_flux.environment.user_debugger import through_shell
 from pytest_flux.launcher import warm_python
 from pytest_flux.launcher.descendants import kill_marked, signal_each
-from pytest_flux.launcher.rundir import Rundir, remove_leftovers
+from pytest_flux.launcher.directories.rundir import Rundir, remove_leftovers
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec, validate
 from pytest_flux.system import process_table
 from pytest_flux.system.current_process import surroundings, take_surroundings

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from pytest_flux.launcher.descendants import kill_descendants, kill_marked
-from pytest_flux.launcher.rundir import Rundir, remove_leftovers
+from pytest_flux.launcher.directories.rundir import Rundir, remove_leftovers
 from pytest_flux.system.current_process import is_readable
 from pytest_flux.system.optional_features import become_subreaper, wake_with_parent
 from pytest_flux.system.unpatched import os, signal

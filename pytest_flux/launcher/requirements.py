@@ -9,7 +9,7 @@ import json
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.launcher.old_broker import unreadable_statedir
+from pytest_flux.launcher.recovery.old_broker import unreadable_statedir
 from pytest_flux.launcher.role import risk_to_cluster
 from pytest_flux.launcher.scheduler import has_fluxion
 from pytest_flux.launcher.spec import LaunchError

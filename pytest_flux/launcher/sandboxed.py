@@ -15,9 +15,9 @@ from collections.abc import Callable, Sequence
 from typing import NoReturn
 
 from pytest_flux.launcher import warm_python
+from pytest_flux.launcher.directories.rundir import Rundir
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
-from pytest_flux.launcher.rundir import Rundir
 from pytest_flux.launcher.spawn import Launch, Spawner
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.sandbox import SandboxError, is_inside

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
-from pytest_flux.launcher.saved_state import is_restart
+from pytest_flux.launcher.recovery.saved_state import is_restart
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER, VARIABLE
 from pytest_flux.system.unpatched import os
 

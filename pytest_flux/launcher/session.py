@@ -19,11 +19,11 @@ import gc
 import marshal
 
 from pytest_flux.launcher.descendants import end_descendants, kill_marked
+from pytest_flux.launcher.directories.rundir import Rundir, remove_leftovers
+from pytest_flux.launcher.directories.statedir import ask_for_statedir
 from pytest_flux.launcher.engine import Engine
-from pytest_flux.launcher.rundir import Rundir, remove_leftovers
 from pytest_flux.launcher.signal_pipe import Debounce, Links
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec
-from pytest_flux.launcher.statedir import ask_for_statedir
 from pytest_flux.launcher.sweeper import Sweeper
 from pytest_flux.launcher.terminal import Terminal, TerminalInterrupt
 from pytest_flux.system.current_process import keep_to_ourselves, open_standard_descriptors
@@ -172,7 +172,7 @@ class _Front:
         if self._owns_descendants:
             # As in Brokers.find_nested_directories.
             if self._engine.kind == "system" and not self._spec.sandbox:
-                from pytest_flux.launcher.nested_directories import ask_nested_brokers
+                from pytest_flux.launcher.directories.nested_directories import ask_nested_brokers
 
                 directories += ask_nested_brokers()
             end_descendants(_GRACE)

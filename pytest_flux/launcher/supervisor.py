@@ -37,9 +37,15 @@ from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.environment.command_link import link_commands
 from pytest_flux.launcher.brokers import Brokers
 from pytest_flux.launcher.descendants import end_descendants, end_orphans, kill_descendants, kill_marked, reap
+from pytest_flux.launcher.directories.rundir import (
+    Rundir,
+    prepare_rundir,
+    remove_leftovers,
+    required_sockets,
+    with_short_path,
+)
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
-from pytest_flux.launcher.rundir import Rundir, prepare_rundir, remove_leftovers, required_sockets, with_short_path
 from pytest_flux.launcher.signal_pipe import OWNER_HAS_DEADLINE, STOP_SIGNALS, Debounce, Links
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.system.current_process import is_readable

@@ -30,8 +30,8 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from pytest_flux.launcher.leftovers import is_superseded
-from pytest_flux.launcher.rundir import Rundir, remove_leftovers
+from pytest_flux.launcher.directories.leftovers import is_superseded
+from pytest_flux.launcher.directories.rundir import Rundir, remove_leftovers
 from pytest_flux.system import pipes
 from pytest_flux.system.posix_spawn import posix_spawn
 from pytest_flux.system.unpatched import os, time

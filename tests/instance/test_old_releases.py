@@ -15,8 +15,8 @@ from pytest_flux.client.connection import Connection
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, find_engine
-from pytest_flux.launcher.old_broker import find_reused_database
-from pytest_flux.launcher.recovery_risk import find_recovery_risk
+from pytest_flux.launcher.recovery.old_broker import find_reused_database
+from pytest_flux.launcher.recovery.recovery_risk import find_recovery_risk
 from pytest_flux.launcher.spec import LaunchSpec
 from tests.findings.support import avoids, produces, recorded
 from tests.releases.check import StepFailed, find_installations

@@ -6,8 +6,8 @@ from typing import Any
 
 from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.embedded.reactor.usock import Connection, UsockServer
+from pytest_flux.launcher.directories.statedir import QUESTIONS
 from pytest_flux.launcher.query import BrokerQuery
-from pytest_flux.launcher.statedir import QUESTIONS
 from pytest_flux.protocol.message import Message, encode_json
 from tests.launcher.sessions import DEADLINE
 

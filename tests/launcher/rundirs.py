@@ -2,8 +2,8 @@
 
 import os
 
-from pytest_flux.launcher import leftovers
-from pytest_flux.launcher.rundir import prepare_rundir
+from pytest_flux.launcher.directories import leftovers
+from pytest_flux.launcher.directories.rundir import prepare_rundir
 from pytest_flux.launcher.spec import LaunchSpec
 
 # Names that an instance uses, or once used, in its run directory, and names that resemble them.

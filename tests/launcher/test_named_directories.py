@@ -8,7 +8,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.launcher import sweeper
-from pytest_flux.launcher.rundir import prepare_rundir
+from pytest_flux.launcher.directories.rundir import prepare_rundir
 from pytest_flux.launcher.spec import LaunchSpec
 
 WRITE_RESULT = ("flux", "run", "sh", "-c", "echo 42 >new/result")

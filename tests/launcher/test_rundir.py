@@ -11,7 +11,7 @@ import pytest
 
 from pytest_flux.environment.site_environ import HOSTS_FILE, RUNDIR_PREFIX
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
-from pytest_flux.launcher.rundir import Rundir, prepare_rundir
+from pytest_flux.launcher.directories.rundir import Rundir, prepare_rundir
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 
 AS_ROOT = os.geteuid() == 0

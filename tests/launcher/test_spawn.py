@@ -22,7 +22,7 @@ sys.modules["pytest_flux.embedded.broker.main"] = module
 module.prepare = lambda: None
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
-from pytest_flux.launcher.rundir import Rundir
+from pytest_flux.launcher.directories.rundir import Rundir
 from pytest_flux.launcher.spawn import Launch, Spawner
 
 os.environ["LAUNCHER"] = "1"

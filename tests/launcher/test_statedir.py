@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from pytest_flux.embedded.reactor.listener import listen
-from pytest_flux.launcher.statedir import remove_untold_statedir, temporary_statedir
+from pytest_flux.launcher.directories.statedir import remove_untold_statedir, temporary_statedir
 from pytest_flux.system.sockets import accept
 from tests.launcher.attribute_broker import Broker
 from tests.launcher.sessions import DEADLINE, PROMPT, Session, Start, start
@@ -77,7 +77,8 @@ def test_only_a_temporary_statedir_is_removed(tmp_path: Path) -> None:
 
 # With the usual timeout, a loaded machine could miss the answer.
 PATIENT_FLUX_START = f"""
-from pytest_flux.launcher import flux_start, statedir
+from pytest_flux.launcher import flux_start
+from pytest_flux.launcher.directories import statedir
 statedir._ANSWER_TIMEOUT = {DEADLINE}
 raise SystemExit(flux_start.main())
 """
@@ -119,7 +120,7 @@ def make(place: Path, name: str, mode: int = 0o700) -> None:
 
 
 def test_an_unreported_statedir_must_match_all_criteria(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pytest_flux.launcher.statedir._others", lambda since: [])
+    monkeypatch.setattr("pytest_flux.launcher.directories.statedir._others", lambda since: [])
     make(place, "flux-tooOld")
     since = before_all = os.stat(place / "flux-tooOld").st_ctime
     while since == before_all:
@@ -142,7 +143,7 @@ def test_an_unreported_statedir_stays_if_another_instance_may_own_it(place: Path
     session = start("-s1", broker="echo ready; exec tail -f /dev/null")
     session.stdout.line()
     # That session descends from this test. To see it as another's, look from a process beside it.
-    code = f"from pytest_flux.launcher.statedir import *; remove_untold_statedir({time.time() - 60})"
+    code = f"from pytest_flux.launcher.directories.statedir import *; remove_untold_statedir({time.time() - 60})"
     looker = start.command([sys.executable, "-c", code], {"TMPDIR": str(place)})
     assert looker.end() == (0, "", "")
     assert (place / "flux-abcDE6").exists()

@@ -15,7 +15,7 @@ from tests.launcher.sessions import DEADLINE
 # Tells a sweeper about the directories that it gets as arguments, and ends as the code says.
 PRELUDE = """
 import os, sys
-from pytest_flux.launcher.rundir import Rundir
+from pytest_flux.launcher.directories.rundir import Rundir
 from pytest_flux.launcher.sweeper import Sweeper
 def directory(path, cleanup=True, wrong=0):
     status = os.stat(path)

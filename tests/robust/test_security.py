@@ -16,7 +16,7 @@ import pytest
 import pytest_flux
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.settings import Settings
-from pytest_flux.launcher.rundir import prepare_rundir
+from pytest_flux.launcher.directories.rundir import prepare_rundir
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.plugin.features.sweep import sweep
 from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry

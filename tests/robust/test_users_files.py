@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from pytest_flux.client.report import page
-from pytest_flux.launcher.statedir import remove_untold_statedir
+from pytest_flux.launcher.directories.statedir import remove_untold_statedir
 
 
 def test_a_report_replaces_no_link_or_pipe(tmp_path):
@@ -20,7 +20,7 @@ def test_a_report_replaces_no_link_or_pipe(tmp_path):
 
 def test_neither_of_two_possible_statedirs_is_removed(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
-    monkeypatch.setattr("pytest_flux.launcher.statedir._others", lambda _: [])
+    monkeypatch.setattr("pytest_flux.launcher.directories.statedir._others", lambda _: [])
     for name in ("flux-aaaaaa", "flux-bbbbbb"):
         (tmp_path / name).mkdir(0o700)
     remove_untold_statedir(0)

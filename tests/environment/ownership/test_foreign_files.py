@@ -10,7 +10,7 @@ import pytest
 
 from pytest_flux.environment import scratch
 from pytest_flux.instance.run_command import RunCommand
-from pytest_flux.launcher.rundir import prepare_rundir
+from pytest_flux.launcher.directories.rundir import prepare_rundir
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.plugin.features.xdist import transport
 from pytest_flux.system.directories import remove_tree

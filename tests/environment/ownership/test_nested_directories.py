@@ -7,8 +7,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from pytest_flux.launcher import nested_directories
-from pytest_flux.launcher.rundir import remove_leftovers
+from pytest_flux.launcher.directories import nested_directories
+from pytest_flux.launcher.directories.rundir import remove_leftovers
 from pytest_flux.system.process_table import has_proc
 
 pytestmark = [
@@ -37,8 +37,8 @@ print("ready", flush=True)
 reactor.run()
 """
 CLEAN_UP = """
-from pytest_flux.launcher.nested_directories import ask_nested_brokers
-from pytest_flux.launcher.rundir import remove_leftovers
+from pytest_flux.launcher.directories.nested_directories import ask_nested_brokers
+from pytest_flux.launcher.directories.rundir import remove_leftovers
 
 remove_leftovers(ask_nested_brokers())
 """

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from pytest_flux.launcher import statedir
+from pytest_flux.launcher.directories import statedir
 from pytest_flux.system.process_table import start_time
 from tests.environment.ownership.files import give_away
 from tests.launcher.attribute_broker import Broker
@@ -19,7 +19,7 @@ from tests.launcher.attribute_broker import Broker
 # The test's processes are no relatives of this program, which is in the position of a supervisor.
 SUPERVISOR = """
 import json, os, subprocess, sys
-from pytest_flux.launcher import statedir
+from pytest_flux.launcher.directories import statedir
 
 start = float(sys.argv[1])
 with subprocess.Popen(["sh", "-c", "read line", "flux-broker"], stdin=subprocess.PIPE) as child:

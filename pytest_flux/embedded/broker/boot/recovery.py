@@ -2,7 +2,7 @@
 
 In recovery mode, the instance copies the statedir into its rundir, and uses the copy. So an inspection neither
 changes the original nor needs write permission for it. With `broker.recovery-in-place`, it uses the original, as
-flux-core does. (For real brokers, ``launcher/recovery_copy.py`` makes the copy.)
+flux-core does. (For real brokers, ``launcher/recovery/recovery_copy.py`` makes the copy.)
 
 Even a session that only reads makes the job manager post the events of a restart. In place, such writes are
 *tentative*: they stay in an open SQLite transaction, which is committed with the user's first change, and otherwise

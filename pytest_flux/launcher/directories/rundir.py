@@ -17,7 +17,7 @@ from pytest_flux.environment.temporary_rundir import (
     record_nested,
     temporary_parent,
 )
-from pytest_flux.launcher import leftovers
+from pytest_flux.launcher.directories import leftovers
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.system.directories import make_directory, remove_tree
 from pytest_flux.system.stderr import report
@@ -159,7 +159,7 @@ def prepare_rundir(spec: LaunchSpec) -> Rundir:
         raise LaunchError(f"{path}: symlink owned by another user (uid {link.st_uid})")
     _check(path, status)
     if spec.rundir_cleanup and not spec.rundir_is_ours:
-        from pytest_flux.launcher.named_directories import check_removable
+        from pytest_flux.launcher.directories.named_directories import check_removable
 
         check_removable(path, "--test-rundir-cleanup", spec.recovery_target)
     cleanup = spec.rundir is None or spec.rundir_cleanup

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.launcher.broker_options import all_attributes
-from pytest_flux.launcher.rundir import Rundir
+from pytest_flux.launcher.directories.rundir import Rundir
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir, is_working_in

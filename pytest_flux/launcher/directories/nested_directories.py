@@ -14,9 +14,9 @@ from typing import Any
 
 from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.environment.ownership.rule import variable_of
+from pytest_flux.launcher.directories.rundir import Rundir
+from pytest_flux.launcher.directories.statedir import GENERATED_NAME, temporary_statedir
 from pytest_flux.launcher.query import BrokerQuery
-from pytest_flux.launcher.rundir import Rundir
-from pytest_flux.launcher.statedir import GENERATED_NAME, temporary_statedir
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
 
