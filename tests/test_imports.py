@@ -44,6 +44,9 @@ SLOW_FOR_COMMANDS = {*UNUSED_BY_THE_FRONT, "pytest_flux.plugin"}
         # Whatever a session may need, services of jobs included.
         ("from pytest_flux.launcher import forkserver; forkserver.warm_python.preload()", UNUSED_ANYWHERE),
         ("from pytest_flux.instance import attached, flux_instance", {"pytest", "_pytest", "pluggy"}),
+        # Job scripts may run the virtual `sleep` thousands of times.
+        ("import pytest_flux.clock.commands.common", {"collections", "json", "re", "typing"}),
+        ("import pytest_flux.storage.content_sqlite, pytest_flux.storage.dump_archive", {"cramjam"}),
         ("import pytest_flux.plugin", {"pytest_flux.instance.settings", "pytest_flux.plugin.instances.sharing.pool"}),
         ("import pytest_flux.plugin.features.stuck.hooks", {"pytest_flux.instance.history.shell_errors"}),
     ],

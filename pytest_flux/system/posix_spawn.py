@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]  # `signal` converts each number to an enum, which is slow
 import errno
-import resource
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NoReturn
 
@@ -139,6 +138,9 @@ def _act(kind: int, descriptor: int, *arguments: Any) -> None:  # noqa: ANN401 -
 
 def _limit(limits: Sequence[tuple[int, int]]) -> None:
     if limits:
+        # pytest's process also imports this file, and there a project's resource.py may hide the standard module.
+        import resource
+
         for kind, soft in limits:
             resource.setrlimit(kind, (soft, resource.getrlimit(kind)[1]))
 

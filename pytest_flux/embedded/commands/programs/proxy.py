@@ -29,7 +29,6 @@ from pytest_flux.system.sockets import bind
 
 if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
-    from pytest_flux.system.sockets import socket
 
 URI_OPTIONS = (
     Option("remote", usage="Print a remote URI"),
@@ -161,7 +160,7 @@ def _listen(path: str, uri: str) -> None:
     Thread(target=serve, daemon=True).start()
 
 
-def _serve_client(client: socket, uri: str) -> None:
+def _serve_client(client: socket.socket, uri: str) -> None:
     try:
         broker = connect(uri)
     except (OSError, ValueError):
