@@ -10,7 +10,7 @@ import re
 import shlex
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import cache
+from functools import cache, cached_property
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
@@ -61,6 +61,7 @@ class FailedPrograms:
         self._text_of = text_of
         self._outline_of = outline_of
         self._is_expected = cache(self._find_expectation)
+        self._runners = cache(self._find_runners)
 
     def __iter__(self) -> Iterator[Failure]:
         for run in self._runs:
@@ -122,7 +123,7 @@ class FailedPrograms:
         """The culprit itself, or the commands whose status a subshell may have passed on; empty if we cannot tell."""
         if not culprit.keyword:
             return [culprit]
-        inside = [each for each in self._outline_of(path).commands if culprit in each.lineage()]
+        inside = self._outline_of(path).inside(culprit)
         if any(each.name in ("exit", "exec", "return", "set", *_SOURCE) for each in inside):
             return []
         # The shell reports a failure of these builtins itself.
@@ -143,23 +144,26 @@ class FailedPrograms:
         words = [*self._expand(first, outline), *arguments]
         if not words or words[0] in _BUILTINS or not _PROGRAM.fullmatch(words[0]):
             return []
-        is_function = any(each.function == words[0] for each in outline.commands)
-        return [] if is_function or f"BASH_FUNC_{words[0]}%%" in self._job.env else words
+        return [] if words[0] in outline.functions or f"BASH_FUNC_{words[0]}%%" in self._env else words
+
+    @cached_property
+    def _env(self) -> dict[str, str]:
+        return self._job.env
 
     def _expand(self, word: str, outline: Outline) -> list[str]:
         """Replace a variable such as ``$SOLVER`` by the words of its only value. Leave any other word as it is."""
         if (match := _VARIABLE.fullmatch(word)) is None:
             return [word]
         name = match[1] or match[2]
-        assignments = {word for each in outline.commands for word in each.words if word.startswith(f"{name}=")}
+        assignments = outline.assignments.get(name, set())
         if len(assignments) > 1:
             return [word]
         if assignments:
-            value = _unquote(assignments.pop().partition("=")[2])
+            value = _unquote(next(iter(assignments)))
             # As in `SOLVER=${SOLVER:-./solver}`.
             if (match := _VARIABLE.fullmatch(value)) is None or match[2] != name:
                 return value.split()
-        return (self._job.env.get(name) or match[3] or word).split()
+        return (self._env.get(name) or match[3] or word).split()
 
     # -- whether the status is ordinary, or that of a step
 
@@ -223,25 +227,32 @@ class FailedPrograms:
     def _find_expectation(self, command: Command, path: str) -> bool:
         """Whether the command, or a call that leads to it, is tested, is silenced, or follows ``set +e``."""
         reached = [(command, path)]
+        seen = set(reached)
         for each, each_path in reached:
             outline = self._outline_of(each_path)
             if outline.is_in_test(each) or _is_silenced(each, outline) or _follows_set_plus_e(each, outline):
                 return True
-            reached += [caller for caller in self._callers(each, each_path) if caller not in reached]
+            callers = [caller for caller in self._callers(each, each_path) if caller not in seen]
+            seen.update(callers)
+            reached += callers
         return False
 
     def _callers(self, command: Command, path: str) -> Iterator[tuple[Command, str]]:
         """Yield the commands that call the function around a command, or else those that run or source its file."""
         function = next((each.function for each in command.lineage() if each.function), "")
         for other in dict.fromkeys([path, *(run.path for run in self._runs)]):
-            for each in self._outline_of(other).commands:
-                if function:
-                    is_caller = each.name == function
-                else:
-                    is_runner = each.name in _SOURCE or each.name not in _BUILTINS
-                    is_caller = other != path and is_runner and _names(list(map(_unquote, each.words)), path)
-                if is_caller:
-                    yield each, other
+            if function:
+                yield from ((each, other) for each in self._outline_of(other).named(function))
+            elif other != path:
+                yield from ((each, other) for each in self._runners(other, path))
+
+    def _find_runners(self, script: str, path: str) -> list[Command]:
+        """The commands of ``script`` that run or source the file ``path``."""
+        return [
+            each
+            for each in self._outline_of(script).commands
+            if (each.name in _SOURCE or each.name not in _BUILTINS) and _names(list(map(_unquote, each.words)), path)
+        ]
 
 
 def _unquote(word: str) -> str:
@@ -266,18 +277,17 @@ def _names(words: list[str], path: str) -> bool:
 
 def _may_run_in_trap(outline: Outline, command: Command) -> bool:
     """Whether a command is in a function of a script that sets a trap, and that defines all its functions itself."""
-    names = {each.name for each in outline.commands}
-    return "trap" in names and names.isdisjoint(_SOURCE) and any(each.function for each in command.lineage())
+    if not outline.named("trap") or any(map(outline.named, _SOURCE)):
+        return False
+    return any(each.function for each in command.lineage())
 
 
 def _has_own_record(run: Run, failure: Failure, subshell: Command) -> bool:
     """Whether the failure of a subshell was also recorded inside it, as it is under ``set -E``."""
     return any(
-        each.is_in_subshell
-        and each != failure
-        and (each.path, each.status) == (failure.path, failure.status)
-        and subshell.first <= each.line <= subshell.last
-        for each in run.failures
+        each.is_in_subshell and each != failure and each.status == failure.status
+        for line in range(subshell.first, subshell.last + 1)
+        for each in run.failures_at(failure.path, line)
     )
 
 
@@ -308,19 +318,17 @@ def _is_last(command: Command, *, is_sourced: bool = False) -> bool:
     return not is_sourced
 
 
-def _earlier(command: Command, outline: Outline, name: str) -> list[Command]:
-    return [each for each in outline.commands[: outline.commands.index(command)] if each.name == name]
-
-
 def _follows_set_plus_e(command: Command, outline: Outline) -> bool:
-    signs = [sign for each in _earlier(command, outline, "set") for sign in _SETS_ERREXIT.findall(each.text)]
-    return signs[-1:] == ["+"]
+    for each in reversed(outline.named_before("set", command)):
+        if signs := _SETS_ERREXIT.findall(each.text):
+            return bool(signs[-1] == "+")
+    return False
 
 
 def _is_silenced(command: Command, outline: Outline) -> bool:
     """Whether the stderr of a command is discarded: by itself, by a block around it, or by an earlier ``exec``."""
     discarded: set[str] = set()
-    for each in (*_earlier(command, outline, "exec"), *reversed(list(command.lineage()))):
+    for each in (*outline.named_before("exec", command), *reversed(list(command.lineage()))):
         for number, both, is_copy, target in _REDIRECTION.findall(_unquote(each.text)):
             descriptors = {number or "1"}
             if both or (is_copy and not number and target == os.devnull):

@@ -104,7 +104,7 @@ class JobScripts:
 
     def has_failed_at(self, path: str, line: int) -> bool:
         """Whether bash has recorded a failure on this line."""
-        return any((each.path, each.line) == (path, line) for run in self._runs for each in run.failures)
+        return any(run.failures_at(path, line) for run in self._runs)
 
     def handles(self, error: ShellError) -> bool:
         """Whether the script tests the status of the command that printed an error."""

@@ -7,9 +7,11 @@ outline interprets the evidence about a line. It is never evidence of a failure 
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from functools import cached_property
+from itertools import chain
 
 from pytest_flux.instance.history.scripts.tokens import Token, tokenize
 
@@ -18,6 +20,7 @@ _BLOCKS = {"(": ")", "{": "}", "if": "fi", "case": "esac"} | dict.fromkeys(
 )
 _PIPES = ("|", "|&")
 _STATUS = re.compile(r"\$\{?(?:\?|PIPESTATUS)")
+_SUBSTITUTION = re.compile(r"(?:\$\(|`)(?= ?([^ )`]+)[ )`])")
 _TESTS = ("[", "[[", "test")
 
 
@@ -90,14 +93,44 @@ class Outline:
     def __init__(self, text: str) -> None:
         self.lines = text.split("\n")
         self.commands = _Parser(text).parse()
+        self.functions = {each.function for each in self.commands if each.function}
+        # A generated script can have a failure on each of thousands of lines, so no question may search all commands.
+        self._position = {each: index for index, each in enumerate(self.commands)}
+        self._by_line: dict[int, list[Command]] = {}
+        self._by_name: dict[str, list[Command]] = {}
+        for each in self.commands:
+            self._by_name.setdefault(each.name, []).append(each)
+            for line in {each.first, each.last} if each.keyword else range(each.first, each.last + 1):
+                self._by_line.setdefault(line, []).append(each)
 
     def at(self, line: int) -> list[Command]:
         """The commands on a line. Shells number a command by any of its lines, and a block by its first or last."""
-        return [
-            each
-            for each in self.commands
-            if (line in (each.first, each.last) if each.keyword else each.first <= line <= each.last)
-        ]
+        return self._by_line.get(line, [])
+
+    def named(self, name: str) -> list[Command]:
+        """The commands that run a program, builtin or function of this name."""
+        return self._by_name.get(name, [])
+
+    def named_before(self, name: str, command: Command) -> list[Command]:
+        """Those of :meth:`named` that precede a command in the text."""
+        named = self.named(name)
+        return named[: bisect_left(named, self._position[command], key=self._position.__getitem__)]
+
+    def inside(self, block: Command) -> list[Command]:
+        """A block and the commands in it, at any depth."""
+        lines = range(block.first, block.last + 1)
+        return [each for each in dict.fromkeys(chain.from_iterable(map(self.at, lines))) if block in each.lineage()]
+
+    @cached_property
+    def assignments(self) -> dict[str, set[str]]:
+        """The words that are assigned to each variable."""
+        found: dict[str, set[str]] = {}
+        for command in self.commands:
+            for word in command.words:
+                name, equals, value = word.partition("=")
+                if equals:
+                    found.setdefault(name, set()).add(value)
+        return found
 
     def is_handled(self, command: Command) -> bool:
         """Whether the script tests the status of a command, or of the block or function that it ends."""
@@ -142,8 +175,16 @@ class Outline:
         return reader.name not in ("echo", "printf") and bool(_STATUS.search(text))
 
     def _calls(self, body: Command) -> list[Command]:
-        substitution = re.compile(rf"(?:\$\(|`) ?{re.escape(body.function)}[ )`]")
-        return [each for each in self.commands if each.name == body.function or substitution.search(each.text)]
+        return [*self.named(body.function), *self._substitutions.get(body.function, ())]
+
+    @cached_property
+    def _substitutions(self) -> dict[str, list[Command]]:
+        """For each name, the commands with a command substitution that starts with it."""
+        found: dict[str, list[Command]] = {}
+        for command in self.commands:
+            for name in _SUBSTITUTION.findall(command.text):
+                found.setdefault(name, []).append(command)
+        return found
 
     def may_be_forked(self, command: Command) -> bool:
         """Whether a block around a command runs in a subshell, or a call of its function does."""
@@ -156,7 +197,7 @@ class Outline:
     def has_option(self, letter: str, name: str, line: int) -> bool:
         """Whether the script sets an option unconditionally before a line, and never unsets it."""
         option = rf"(?:[a-zA-Z]*{letter}|[a-zA-Z]*o {name})"
-        settings = [each for each in self.commands if each.name == "set"]
+        settings = self.named("set")
         if any(re.search(rf" \+{option}", each.text) for each in settings):
             return False
         texts = [

@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -58,6 +59,17 @@ class Run:
     gap: str
     text: str
     failures: list[Failure]
+
+    def failures_at(self, path: str, line: int) -> list[Failure]:
+        """The failures on a line. Ask only when all of them have been read."""
+        return self._by_line.get((path, line), [])
+
+    @cached_property
+    def _by_line(self) -> dict[tuple[str, int], list[Failure]]:
+        found: dict[tuple[str, int], list[Failure]] = {}
+        for failure in self.failures:
+            found.setdefault((failure.path, failure.line), []).append(failure)
+        return found
 
 
 class InlineShell(NamedTuple):
