@@ -53,7 +53,6 @@ _MEMBERS = frozenset(("ver", "type", "data"))
 _ESCAPE = r"(?<!\\)((?:\\\\)*\\u)([0-9a-f]{4})"
 # The longest encoding, in bytes, that a value caches.
 _KEPT = 4096
-_VALREF_TAIL = b'],"type":"valref","ver":1}'
 
 
 class TreeObject:
@@ -105,12 +104,6 @@ class TreeObject:
     def value(self) -> bytes:
         """The bytes of a val. Raises ProtocolError if its data is not base64."""
         return decode_base64(self.data)
-
-    def extended(self, refs: Sequence[str]) -> TreeObject:
-        """This valref with more blobs. The encoding of the existing blobs is reused."""
-        refs = list(refs)
-        added = "".join([f',"{ref}"' for ref in refs]).encode()
-        return TreeObject(VALREF, [*self.data, *refs], self.encode()[: -len(_VALREF_TAIL)] + added + _VALREF_TAIL)
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, TreeObject):

@@ -58,13 +58,6 @@ def test_values_round_trip(data: bytes) -> None:
     assert treeobj.val(data).value() == data
 
 
-def test_extended_is_what_a_new_encoding_would_be() -> None:
-    refs = [blobref_of("sha1", bytes([number])) for number in range(4)]
-    grown = treeobj.valref(refs[:1]).extended(refs[1:2]).extended(refs[2:])
-    assert grown.data == refs
-    assert grown.encode() == treeobj.valref(refs).encode()
-
-
 @pytest.mark.parametrize(
     "value",
     [
