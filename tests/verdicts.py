@@ -1,6 +1,6 @@
 """Run a user's project in a fresh pytest, and return the verdict that the user sees for each test.
 
-This file is also a plugin of that session. It imports nothing of ours, because the session may have another release.
+This file is also a plugin of that session.
 """
 
 import itertools

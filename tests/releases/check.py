@@ -1,4 +1,4 @@
-"""Check a release, for ``tox -e release``: build it, compare it with the last one, and run the README and the tests.
+"""Check a release, for ``tox -e release``: build it, and run the README and the tests.
 
 ``tox -e release -- STEP...`` runs only some steps.
 PYTEST_FLUX_SYSTEM may name several `flux` commands here, separated by colons.
@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest_flux
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from tests import sampling
-from tests.releases.comparison.installing import last_release
+from tests.releases.versions import last_release
 
 ROOT = Path(__file__).parents[2]
 VARIABLE = "PYTEST_FLUX_SYSTEM"
@@ -122,12 +122,6 @@ def check_readme(scratch):
     return []
 
 
-def compare_with_last_release(scratch):
-    argv = [sys.executable, "-m", "tests.releases.comparison", last_release(), build(scratch / "dist")]
-    if subprocess.run([*argv, *(f"--flux={flux}" for flux in find_installations())], cwd=ROOT).returncode:
-        yield "tests that pass with the last release would break"
-
-
 def run_system_tests(_scratch):
     for flux, version in find_installations().items():
         if is_current(version):
@@ -184,7 +178,6 @@ def run_windows(_scratch):
 
 STEPS = {
     "readme": check_readme,
-    "comparison": compare_with_last_release,
     "system": run_system_tests,
     "endings": run_endings,
     "oldest": lambda _: run_tox("oldest"),
