@@ -11,7 +11,7 @@ import pytest
 
 import pytest_flux
 from tests import sampling
-from tests.releases import check
+from tests.release_check import check
 
 ROOT = Path(__file__).parent.parent
 

@@ -23,7 +23,7 @@ from pytest_flux.launcher.flux_start import OPTIONS
 from pytest_flux.plugin.settings.interface import MARKER
 from pytest_flux.plugin.settings.resolve_settings import FRESH
 from pytest_flux.protocol.release import FOLLOWED
-from tests.releases.versions import released
+from tests.release_check.versions import released
 
 ROOT = Path(__file__).parent.parent
 DOCS = ROOT / "docs"

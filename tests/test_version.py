@@ -6,7 +6,7 @@ import pytest
 from packaging.version import Version
 
 import pytest_flux
-from tests.releases.versions import ROOT, digest_of, find_problem, last_final_before, released
+from tests.release_check.versions import ROOT, digest_of, find_problem, last_final_before, released
 
 
 def test_a_changed_package_has_a_higher_version():

@@ -19,7 +19,7 @@ from pytest_flux.launcher.recovery.old_broker import find_reused_database
 from pytest_flux.launcher.recovery.recovery_risk import find_recovery_risk
 from pytest_flux.launcher.spec import LaunchSpec
 from tests.findings.support import avoids, produces, recorded
-from tests.releases.check import StepFailed, find_installations
+from tests.release_check.check import StepFailed, find_installations
 from tests.shell import PYTHON
 
 

@@ -1,4 +1,4 @@
-"""The released versions, each with a digest of its package. ``python -m tests.releases.versions`` adds this one.
+"""The released versions, each with a digest of its package. ``python -m tests.release_check.versions`` adds this one.
 
 ``pip install -U`` from a Git URL replaces the code only if the version has changed. Digests show whether the package
 has changed without the help of tags or history, which a shallow clone and an sdist lack.
@@ -59,7 +59,9 @@ def find_problem(version, digest, releases):
     if Version(version) <= Version(last):
         return f"the package has changed since {last}: set a higher version in pytest_flux/_version.py"
     if not Version(version).is_devrelease:
-        return f"{version} is not recorded: use {version}.dev0 for now, or run `python -m tests.releases.versions`"
+        return (
+            f"{version} is not recorded: use {version}.dev0 for now, or run `python -m tests.release_check.versions`"
+        )
     return None
 
 

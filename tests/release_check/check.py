@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest_flux
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from tests import sampling
-from tests.releases.versions import last_release
+from tests.release_check.versions import last_release
 
 ROOT = Path(__file__).parents[2]
 VARIABLE = "PYTEST_FLUX_SYSTEM"
