@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 
 import pytest
@@ -103,6 +104,31 @@ def test_separate_commands_win(instance):
     """
     for _ in range(3):
         instance.run(["sh", "-ec", script], check=True)
+
+
+@pytest.mark.slow
+def test_a_job_is_scheduled_before_the_instance_stops(tmp_path):
+    """The requester is still busy when the initial program ends. A job left pending would run after a restart."""
+    program = """if True:
+        import os, signal
+        from pytest_flux import Flux
+        from pytest_flux.client.jobspec import from_command
+        with Flux() as flux:
+            flux.jobs.submit(from_command(["sleep", "inf"]))
+            os.kill(os.getppid(), signal.SIGKILL)
+            while os.path.exists(os.environ["FLUX_URI"].removeprefix("local://")):
+                pass
+    """
+    # The broker is a fork of flux-start. Its window must not expire on a loaded machine.
+    launcher = f"""if True:
+        import runpy, {requester_windows.__name__} as windows
+        windows.PAUSE = 60.0
+        runpy.run_module("pytest_flux", run_name="__main__")
+    """
+    start = [sys.executable, "-c", launcher, "--broker=embedded", "-s1", f"-Sstatedir={tmp_path}"]
+    subprocess.run([*start, "sh", "-c", '"$@" & wait', "sh", sys.executable, "-c", program], timeout=60, check=False)
+    with pytest_flux.start(broker="embedded", recovery=tmp_path) as recovered:
+        assert recovered.run("flux jobs -ano {status}", check=True).stdout == "CANCELED\n"
 
 
 @pytest.mark.slow

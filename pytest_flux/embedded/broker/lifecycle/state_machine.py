@@ -349,10 +349,11 @@ class StateMachine:
         self.state, self.since = following, now
         while self._timers:
             self._timers.pop().cancel()
+        if races.active is not None:
+            # This comes first, so that a job that a race holds back is scheduled before the cleanup stops the queues.
+            races.active.state_changed(following)
         getattr(self, "_enter_" + following.replace("-", "_"))()
         self._life.state_changed(following)
-        if races.active is not None:
-            races.active.state_changed(following)
 
     def _after(self, delay: float, callback: Callable[[], None]) -> None:
         """Call ``callback`` after ``delay`` seconds, unless the state changes first. A negative delay means never."""
