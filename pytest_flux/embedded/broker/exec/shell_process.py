@@ -367,7 +367,8 @@ class _Server:
         for signum in (signal.SIGINT, signal.SIGTERM, signal.SIGALRM):
             self._reactor.on_signal(signum, self._kill)
         for signum in (signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2):
-            self._reactor.on_signal(signum, self._die)
+            # These end the process even if the broker was started with them ignored.
+            signal.signal(signum, signal.SIG_DFL)
         with contextlib.suppress(BrokenPipeError, ConnectionResetError):
             self._reactor.run()
         self._kill(signal.SIGKILL)
@@ -375,12 +376,6 @@ class _Server:
     def _kill(self, signum: int) -> None:
         for pid, leads_group in self._children.items():
             send_signal(pid, signum, to_group=leads_group)
-
-    def _die(self, signum: int) -> None:
-        """Kill the tasks, then end this process with the signal that it has received."""
-        self._kill(signal.SIGKILL)
-        signal.signal(signum, signal.SIG_DFL)
-        os.kill(os.getpid(), signum)
 
     def _receive(self) -> None:
         data, descriptors = receive_descriptors(self._socket, _CHUNK, _MAX_DESCRIPTORS)

@@ -131,6 +131,20 @@ def test_a_task_that_kills_its_parent_ends_the_process_only(bench: Bench) -> Non
     os.close(second.reading)
 
 
+@pytest.mark.parametrize("signum", [signal.SIGHUP, signal.SIGUSR1])
+def test_other_signals_end_only_the_process(bench: Bench, signum: int) -> None:
+    process = bench.processes.take()
+    statuses: list[int] = []
+    process.ended = statuses.append
+    started = Started(process, "sh", "-c", "trap 'echo alive; exit' TERM; echo; while :; do sleep 0.01; done")
+    bench.run_until(lambda: started.pid > 0)
+    assert os.read(started.reading, 1) == b"\n"
+    os.kill(process.pid, signum)
+    bench.run_until(lambda: bool(statuses))
+    os.kill(started.pid, signal.SIGTERM)
+    assert (statuses, started.output()) == ([signum], "alive\n")
+
+
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM, signal.SIGALRM])
 def test_signals_are_passed_on(bench: Bench, signum: int) -> None:
     process = bench.processes.take()
