@@ -174,12 +174,12 @@ DIFFERENCES = {
     "no hwloc": Difference(
         STRICT,
         "`resource.topo-get` fails, because cores are counted without hwloc.",
-        lost="t0001 94; t2310 17,19-21,23,26; t2619 2,4-5,7; t2712 32",
+        lost="t2310 17,19-21,23,26; t2619 2,4-5,7; t2712 32",
     ),
     "no hooks for tests": Difference(
         STRICT,
         "flux-core's internal test hooks are missing or ignored.",
-        lost="t0017 29,33,35; t0025 50-51; t1001 39,41-46; t1003 12-13; t1005 11,31-32; t2209 6; t2292 10; t2712 31",
+        lost="t0017 29,33,35; t0025 50-51; t1001 39,41-46; t1005 11,31-32; t2209 6; t2292 10; t2712 31",
     ),
     "no libpmi": Difference(
         STRICT, "Only jobs that appear to use Open MPI get `FLUX_PMI_LIBRARY_PATH`.", lost="t3002 2-4"
@@ -204,6 +204,24 @@ DIFFERENCES = {
         INTENDED, "A broker exits if it receives a signal during startup.", "The signal is ignored."
     ),
     "stopped programs": Difference(INTENDED, "^Z in a terminal suspends the instance.", "The instance hangs."),
+    "unkillable tasks are killed": Difference(
+        INTENDED,
+        "When a job exceeds `exec.max-kill-count` or `exec.max-kill-timeout`, its tasks are killed.",
+        "They keep running.",
+        lost="t2406 21,37,39-40,45",
+    ),
+    "the terminal of a killed shell closes normally": Difference(
+        COSMETIC,
+        "If a job shell is killed, a client that is attached to its terminal prints `session exiting`.",
+        "It prints `pty disappeared`.",
+        lost="t2612 4",
+    ),
+    "job-ingest runs on every rank": Difference(
+        COSMETIC,
+        "`flux module list` shows job-ingest on ranks above its `max-fluid-generator-id`.",
+        "The module exits there.",
+        lost="t2100 32",
+    ),
     "fewer hops": Difference(COSMETIC, "`flux ping` shows two fewer hops."),
     "JSON is read by Python": Difference(
         COSMETIC, "JSON errors are worded by Python's parser, not by jansson.", varying=(r"(?<=invalid JSON: ).*",)
@@ -229,7 +247,7 @@ DIFFERENCES = {
         "The shell options `initrc`, `userrc` and `hwloc.xmlfile` fail the job.",
         lost="t2406 25-26,28; t2603 1-5,7-13,15-27; t2606 51; t2608 "
         "2-45,48-52,55-59,62-66,69-73,76-80,83-87,92,94-97; t2609 3; t2614 13-14; t2616 25; t2624 2-25,27-30;"
-        " t3001 1-3,5-7",
+        " t3001 1-2,5-7",
     ),
     "a step may be as long as its allocation": Difference(
         LENIENT,
@@ -434,7 +452,7 @@ DIFFERENCES = {
         "They fail.",
     ),
     "system.batch is not supported": Difference(
-        STRICT, "A job with the attribute `system.batch` fails when it starts.", lost="t2613 4"
+        STRICT, "A job with the attribute `system.batch` fails when it starts.", lost="t2613 7"
     ),
     "R has what RFC 20 names": Difference(
         STRICT,

@@ -17,7 +17,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux import flux_instance
-from pytest_flux.client.jobspec import from_command
+from pytest_flux.client.jobspec import from_command, set_option
 from pytest_flux.embedded.broker.resource.config import decode_config
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.protocol.errors import FluxError
@@ -258,6 +258,40 @@ def _batch(instance: FluxInstance) -> None:
     assert _status(instance, jobspec) == 1 << 8
 
 
+@_shows("unkillable tasks are killed")
+def _unkillable_task() -> None:
+    harmless = {"term-signal": "SIGURG", "kill-signal": "SIGURG", "kill-timeout": "0.01s", "max-kill-count": 1}
+    with pytest_flux.start(broker="embedded", conf={"exec": harmless}) as fresh:
+        job = fresh.submit("echo $$; exec sleep inf")
+        event = fresh.client.jobs.wait_event(job.id, "data", "guest.output", timeout=DEADLINE)
+        task = psutil.Process(int(event["context"]["data"]))
+        job.cancel()
+        task.wait(DEADLINE)
+        assert "unkillable" in fresh.run("flux resource drain", check=True).stdout
+
+
+@_shows("the terminal of a killed shell closes normally")
+def _terminal_of_killed_shell(instance: FluxInstance) -> None:
+    jobs = instance.client.jobs
+    jobspec = from_command(["sh", "-c", "read _; kill -9 $PPID"])
+    set_option(jobspec, "pty", {"interactive": 1})
+    context = jobs.wait_event(jobs.submit(jobspec), "shell.init", "guest.exec.eventlog", DEADLINE)["context"]
+    topic = f"{context['service']}.{context['pty']}"
+    attach = {"type": "attach", "mode": "rw", "winsize": {"rows": 25, "cols": 80}}
+    stream = instance.client.rpc(topic, attach, streaming=True)
+    instance.rpc(topic, {"type": "data", "data": "\r"})
+    while (answer := stream.get(DEADLINE))["type"] != "exit":
+        pass
+    assert answer["message"] == "session exiting"
+
+
+@_shows("job-ingest runs on every rank")
+def _generator_limit() -> None:
+    with pytest_flux.start(size=2, broker="embedded") as fresh:
+        fresh.run("flux exec -r 1 flux module reload job-ingest max-fluid-generator-id=0", check=True)
+        assert "job-ingest" in fresh.run("flux exec -r 1 flux module list", check=True).stdout
+
+
 @_shows("R has what RFC 20 names")
 def _members_of_r(_: FluxInstance, tmp_path: Path) -> None:
     (tmp_path / "own.py").write_text("def amend(R, hwloc_xml=None):\n    return {**R, 'odd': 1, 'scheduling': 2}\n")
@@ -339,7 +373,7 @@ def test_difference_is_there(instance: FluxInstance, tmp_path: Path, name: str) 
 
 def test_every_lost_test_has_one_cause() -> None:
     lost = [test for difference in DIFFERENCES.values() for test in difference.lost_tests()]
-    assert len(lost) == len(set(lost)) == 280
+    assert len(lost) == len(set(lost)) == 283
 
 
 def test_each_check_belongs_to_a_listed_difference() -> None:
