@@ -338,11 +338,10 @@ flux-core used versions that were not recorded.
    * - flux-mcp ``fd4a044``
      - 18 of 26
      - The same command as for flux-batch, while ``python -m flux_mcp.server.fastmcp`` runs in the instance
-   * - psij-python ``914ffa3``
-     - 0 of 17
-     - ``PYTHONPATH=src:tests/plugins1:tests/plugins2 flux-start -s1 python -m pytest tests --executors=flux``;
-       flux-core 0.88 rejects the default task count; pass
-       ``ResourceSpecV1(process_count=1, cpu_cores_per_process=1)``
+
+psij-python ``914ffa3`` passes none of its 17 tests on either broker, because flux-core 0.88 rejects its default task
+count. In your own code, pass ``ResourceSpecV1(process_count=1, cpu_cores_per_process=1)``. The suite's command is
+``PYTHONPATH=src:tests/plugins1:tests/plugins2 flux-start -s1 python -m pytest tests --executors=flux``.
 
 With ``--pedantic``, two more tests fail. pysqa's ``test_flux_dependencies`` has a race: it cancels a job after
 canceling its dependency. One flux-schedbench test configures the ``[modules]`` table, which embedded brokers ignore.
@@ -360,6 +359,15 @@ compiled program.
 
 Some suites have extra requirements: ``'pytest<8'`` (Parsl), ``pytest-cov`` (maestrowf), ``'fastmcp<3'`` (flux-mcp),
 and ``mpi4py mpich pysqa==0.4.4 h5py pygraphviz networkx ipython`` (executorlib).
+
+Comparison with Fluxion
+-----------------------
+
+On 240 seeded random workloads (``fcfs`` and ``easy``, each with ``first``, ``low`` and ``lonodex``), the embedded
+scheduler and the real Fluxion start the same jobs in the same order, on the same cores and GPUs. To repeat the
+comparison, run this in a clone, with the ``flux`` command of an installation that has Fluxion::
+
+    python -m tests.embedded.broker.fluxion.workloads --flux /usr/bin/flux
 """
 
 

@@ -211,7 +211,7 @@ CODES = {
     "stale-worker": Code(
         NOTICE,
         "pool workers without the test's environment",
-        "Inside ``environ()``, the test gave a task to a process pool whose workers were started earlier. Their"
+        "Inside an instance, the test gave a task to a process pool whose workers were started earlier. Their"
         " environment points to another instance, or does not include one of the test's stand-ins. This is "
         "harmless if the task does not use Flux.",
     ),
@@ -369,7 +369,7 @@ CODES = {
     "missing-program": _cause("A job has failed because it lacks a program or stand-in."),
     "step-failed": _cause("A job inside a batch job or allocation did not complete."),
     "worker-without-instance": _cause(
-        "Inside ``environ()``, a task went to a process pool whose workers were started outside any instance, or "
+        "Inside an instance, a task went to a process pool whose workers were started outside any instance, or "
         "before its restart."
     ),
     "timeout-expired": _cause(

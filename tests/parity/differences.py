@@ -384,7 +384,7 @@ DIFFERENCES = {
     "the login node is this host": Difference(
         UNDETECTED,
         "On a fake node or login node, `uname -n` and C code see this machine's name. So do Python and `flux uri`, "
-        "except in pedantic mode.",
+        "if the site sets `host-names = false`.",
         "All of these report the same name as the `hostname` command.",
         is_common=True,
     ),
