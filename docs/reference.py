@@ -289,8 +289,8 @@ otherwise idle cores. The run did not include the programs in flux-core's ``doc/
 flux-core's own commands, so the result says nothing about our ``flux`` command.
 
 To repeat the comparison, build flux-core with its test programs, including those in ``src/common/libtap``,
-``libpmi``, ``libsubprocess`` and ``t``. For the embedded broker, put the directory of our ``flux-broker`` first in
-``FLUX_EXEC_PATH_PREPEND``.
+``libpmi``, ``libsubprocess`` and ``t``. Configure it with a prefix that has no Fluxion, or its test instances try to
+load that. For the embedded broker, put the directory of our ``flux-broker`` first in ``FLUX_EXEC_PATH_PREPEND``.
 
 The following suites run unmodified on the embedded broker with the ``bindings`` extra. Every test has the same
 outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too. The counts
