@@ -66,7 +66,7 @@ def _look(process: psutil.Process, age: float) -> str | None:
 
 def starts_instance(argv: list[str]) -> bool:
     """Whether a command line is that of `flux start`, `flux-start` or a broker, perhaps behind their interpreter."""
-    if "-c" in argv[:3] and any("pytest_flux.embedded.commands.flux" in word for word in argv[:4]):
+    if "-c" in argv[:3] and any("pytest_flux.embedded.entry_points" in word for word in argv[:4]):
         # Our `flux` as an inline program. One argument of its own precedes the user's.
         argv = ["flux", *argv[argv.index("-c") + 3 :]]
     names = (os.path.basename(word) for word in argv if not word.startswith("-"))

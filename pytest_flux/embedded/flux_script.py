@@ -41,8 +41,9 @@ START_FILE = ".flux.start"
 
 _PYTHON_COMMAND = "libexec/remote/flux-python"
 
-# Every script of ours contains this line, and one of the imports. A user's wrapper may contain an import alone.
-_PATH_LINE = b"sys.path.insert(0, parent)\n"
+# Every script of ours, including libexec/flux, contains this line and one of the imports. A user's wrapper may
+# contain an import alone.
+_PATH_LINE = b"sys.path.append(sys.path.pop(0))\n"
 _IMPORTS = (
     b"from pytest_flux.embedded.entry_points import ",
     # The scripts with these no longer run, so --link must replace them.
@@ -136,7 +137,7 @@ def write_script(path: str, content: bytes) -> None:
 
 
 def is_flux_script(path: str) -> bool:
-    """Whether `write_script` has written this file. Raises OSError if it cannot be read."""
+    """Whether this is a `flux` script of ours, or a link to one. Raises OSError if it cannot be read."""
     with open(path, "rb") as file:
         text = file.read(1 << 16)
     return _PATH_LINE in text and any(line in text for line in _IMPORTS)

@@ -1,8 +1,11 @@
 """``flux uri pid:`` of a process that is starting an instance."""
 
+import shlex
+
 import pytest
 
 from pytest_flux.client.process_uri import starts_instance
+from pytest_flux.embedded.flux_script import flux_script, program_for
 from tests.embedded.postmortem.instances import shell
 
 
@@ -10,7 +13,6 @@ from tests.embedded.postmortem.instances import shell
     ("command", "expected"),
     [
         ("/venv/bin/python3.14 -S /run/bin/flux start sleep inf", True),
-        ("python -S -c pytest_flux.embedded.commands.flux /run/bin/flux start", True),
         ("python /venv/bin/flux-start -s2", True),
         ("python -m pytest_flux.launcher.flux_start", True),
         ("flux -v broker", True),
@@ -21,6 +23,14 @@ from tests.embedded.postmortem.instances import shell
 )
 def test_command_lines(command, expected):
     assert starts_instance(command.split()) == expected
+
+
+@pytest.mark.parametrize(("command", "expected"), [("start", True), ("jobs", False)])
+def test_a_flux_script_that_a_shell_starts(command, expected):
+    # This path is too long for a shebang line.
+    script = flux_script(f"/{'x' * 200}/python", program_for("run_linked", None)).decode()
+    *python, _, _ = shlex.split(script.partition("\nexec ")[2])
+    assert starts_instance([*python, "/run/bin/flux", command]) == expected
 
 
 @pytest.mark.slow

@@ -121,6 +121,7 @@ import sys
 parent = {parent!r}
 sys.path.insert(0, parent)
 import pytest_flux
+sys.path.append(sys.path.pop(0))
 from pytest_flux.system.python_path import prefer_installed
 prefer_installed()
 from pytest_flux.{module} import main

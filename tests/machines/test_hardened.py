@@ -10,6 +10,7 @@ import sys
 
 import pytest
 
+from pytest_flux.environment.python_path import own_package
 from pytest_flux.system import process_table
 from pytest_flux.system.optional_features import forbids_programs
 from tests.capabilities import lacks
@@ -18,6 +19,7 @@ from tests.lanes.support import Missing
 
 FLUX_START = [sys.executable, "-m", "pytest_flux.launcher.flux_start", "--broker=embedded"]
 PYTEST = [sys.executable, "-m", "pytest", "--flux-broker=embedded", "-p", "no:cacheprovider"]
+WITH_NOEXEC = ["unshare", "-Urm", "sh", "-c", 'mount -t tmpfs -o noexec tmpfs "$TMPDIR" && exec "$@"', "sh"]
 
 
 def run(*command, **environ):
@@ -94,11 +96,26 @@ def test_sandbox(flux_instance):
 def test_stand_ins_with_noexec(pytester, short_path):
     pytester.makepyfile(test_it=STAND_INS)
     pytester.makefile(".toml", site="[fake-resources]\nnnodes = 64\ncores-per-node = 32\n")
-    mount = ["unshare", "-Urm", "sh", "-c", 'mount -t tmpfs -o noexec tmpfs "$TMPDIR" && exec "$@"', "sh"]
     selection = ["-k", "not sandbox"] if lacks("bubblewrap") else []
-    done = run(*mount, *PYTEST, "-q", *selection, TMPDIR=str(short_path))
+    done = run(*WITH_NOEXEC, *PYTEST, "-q", *selection, TMPDIR=str(short_path))
     assert done.returncode == 0, done.stdout + done.stderr
     assert f"{5 if selection else 6} passed" in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.needs("user namespaces")
+def test_the_uri_of_a_starting_instance_with_noexec(short_path):
+    script = "flux start -s2 sleep 600 & FLUX_URI=$(flux uri pid:$!) flux getattr size; kill $!; wait"
+    done = run(*WITH_NOEXEC, *FLUX_START, "-s1", script, TMPDIR=str(short_path))
+    assert done.stdout == "2\n", done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.needs("user namespaces")
+@pytest.mark.skipif(own_package() is None, reason="needs flux-python")
+def test_the_directory_of_the_bindings_with_noexec(short_path):
+    done = run(*WITH_NOEXEC, *FLUX_START, "-s1", 'ls "$(flux config builtin python_path)"', TMPDIR=str(short_path))
+    assert sorted(done.stdout.split()) == ["_flux", "flux"], done.stderr
 
 
 @pytest.mark.slow
