@@ -112,7 +112,8 @@ def test_no_standard_module_is_imported_from_the_users_path(tmp_path: Path) -> N
     program = "import sys; sys.argv[0] = 'flux-start'; from pytest_flux.launcher.flux_start import main; main()"
     script = "flux run true && flux jobs -ano {status}"
     command = [sys.executable, "-c", program, "--broker=embedded", "sh", "-c", script]
-    environ = {**_environment(), "PYTHONPATH": f"{tmp_path}:{ROOT}"}
+    # With a variable of an MPI launcher, the package's __init__.py imports further modules.
+    environ = {**_environment(), "PYTHONPATH": f"{tmp_path}:{ROOT}", "I_MPI_PMI_LIBRARY": "/lib/libpmi.so"}
     done = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=60)
     assert (done.stdout, done.stderr) == ("COMPLETED\n", "")
 

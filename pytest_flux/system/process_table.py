@@ -6,9 +6,12 @@ On Linux, psutil reads the same files, but importing it takes longer than a shor
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable
-
 from pytest_flux.system.unpatched import open, os, time
+
+# launcher_variables.py may import this module while a project's files can still shadow the standard library.
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container, Iterable
 
 # Tests patch sys.platform, and this module may be imported while they do.
 _HAS_PROC = os.uname().sysname == "Linux"
