@@ -14,6 +14,7 @@ from typing import IO
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.storage.database_logs import LOG_SUFFIXES, find_log
 from pytest_flux.storage.dump_archive import PIECE, Pieces, UnsupportedFormat, read_archive
+from pytest_flux.storage.errors import TrailingData
 from pytest_flux.storage.tar import BLOCK, Member, TarDecoder
 from pytest_flux.system.current_process import open_descriptors
 from pytest_flux.system.unpatched import open, os
@@ -91,16 +92,20 @@ def find_packed_statedir(path: str) -> str:
 def _examine_members(file: IO[bytes]) -> str:
     content, pieces = bytearray(), iter(Pieces(file))
     try:
-        for piece in pieces:
-            content += piece
-            if len(content) > EXAMINED_MAX:
-                return _examine_end(_read_end(content, pieces)) if _is_tar(content) else ""
+        with suppress(TrailingData):
+            for piece in pieces:
+                content += piece
+                if len(content) > EXAMINED_MAX:
+                    return _examine_large(content, pieces) if _is_tar(content) else ""
     except UnsupportedFormat:
         raise
     except ProtocolError as error:
-        # Otherwise the members decide, because text may follow a complete archive.
-        if len(content) < BLOCK:
-            return str(error)
+        # The members can tell how much is left.
+        return (len(content) >= BLOCK and _examine_content(content)) or str(error)
+    return _examine_content(content)
+
+
+def _examine_content(content: bytearray) -> str:
     # A crash can leave a file that has its size, but only zeros.
     if not content.strip(b"\0"):
         return NO_KEYS if len(content) in _SIZES_WITHOUT_KEYS else "the archive is empty"
@@ -114,14 +119,17 @@ def _examine_members(file: IO[bytes]) -> str:
     return ""
 
 
-def _read_end(start: bytearray, rest: Iterator[bytes]) -> bytearray:
-    """The last bytes of a compressed archive that can be decompressed. Text may follow a complete one."""
-    end = start[-PIECE:]
-    with suppress(ProtocolError):
-        for piece in rest:
-            end += piece
-            del end[:-PIECE]
-    return end
+def _examine_large(start: bytearray, rest: Iterator[bytes]) -> str:
+    """Decompress the rest of an archive, and examine only its last bytes."""
+    end, problem = start[-PIECE:], ""
+    try:
+        with suppress(TrailingData):
+            for piece in rest:
+                end += piece
+                del end[:-PIECE]
+    except ProtocolError as error:
+        problem = str(error)
+    return _examine_end(end) or problem
 
 
 def find_database_damage(path: str) -> str:

@@ -17,6 +17,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.kvs_tree import TreeBuilder, walk
 from pytest_flux.protocol.treeobj import SYMLINK as LINK
 from pytest_flux.protocol.treeobj import VAL, VALREF
+from pytest_flux.storage.errors import TrailingData
 from pytest_flux.storage.tar import END, FILE, SYMLINK, Member, TarDecoder, encode_member, padding
 from pytest_flux.system.replacing import replacing
 from pytest_flux.system.unpatched import open, os
@@ -96,8 +97,8 @@ def read_archive(file: IO[bytes], size_limit: int = SIZE_MAX, *, check_end: bool
 def _continues(rest: Iterator[bytes]) -> bool:
     """Whether more of an archive follows a block of zeros. Padding and appended text, such as a checksum, do not."""
     found, size = b"", 0
-    # Text after a compressed archive cannot be decompressed.
-    with suppress(ProtocolError):
+    # Other errors count, because the checksum of a compressed archive comes after its last member.
+    with suppress(TrailingData):
         for piece in rest:
             found = (found + piece).lstrip(b"\0")
             size += len(piece)
@@ -446,6 +447,8 @@ def _decompress(file: IO[bytes], data: bytes, make: Callable[[], Any]) -> Iterat
                 taken += len(data)
             if not data.strip(b"\0"):
                 return
+            if not any(data.startswith(magic[: len(data)]) for magic, _ in _MAGIC):
+                raise TrailingData("the compressed archive is damaged (other data follows it)")
             decompressor = make()
         elif decompressor.needs_input:
             data = file.read(PIECE)

@@ -17,6 +17,7 @@ from typing import IO, NamedTuple
 import cramjam
 
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.storage.errors import TrailingData
 from pytest_flux.system.unpatched import open, os, tempfile
 
 _RATIO_MAX = 255
@@ -71,7 +72,7 @@ def decompress_frames(read: Callable[[int], bytes], check_ratio: Callable[[int, 
             _skip(read, _number(read(4)))
             continue
         if magic != _MAGIC:
-            raise ProtocolError("the compressed archive is damaged (expected an LZ4 frame)")
+            raise TrailingData("the compressed archive is damaged (expected an LZ4 frame)")
         with _temporary_file() as (frame, native_frame), _temporary_file() as (content, native_content):
             extent = _copy_frame(read, frame)
             frame.flush()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import bz2
 import gzip
 import io
+import lzma
 import os
 import sqlite3
 import subprocess
@@ -15,8 +16,9 @@ from pathlib import Path
 
 import pytest
 
+from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.storage import damage
-from pytest_flux.storage.dump_archive import PIECE
+from pytest_flux.storage.dump_archive import PIECE, read_archive
 
 DUMP = (Path(__file__).parent.parent / "conformance" / "data" / "flux-0.88.0" / "dump.tar").read_bytes()
 with tarfile.open(fileobj=io.BytesIO(DUMP)) as _archive:
@@ -140,3 +142,17 @@ def test_the_locks_of_this_process_stay(tmp_path):
         assert damage.find_database_damage(path) == ""
         done = subprocess.run([sys.executable, "-c", writer, path], capture_output=True, text=True, check=False)
     assert "database is locked" in done.stderr
+
+
+@pytest.mark.parametrize("limit", [PIECE, damage.EXAMINED_MAX])
+@pytest.mark.parametrize("compress", [gzip.compress, bz2.compress, lzma.compress])
+def test_a_checksum_long_after_the_last_member_is_checked(tmp_path, monkeypatch, compress, limit):
+    monkeypatch.setattr(damage, "EXAMINED_MAX", limit)
+    whole = compress(DUMP + bytes(2 * PIECE))
+    assert examine(tmp_path, whole) == examine(tmp_path, whole + b"checksum\n") == ""
+    assert "truncated" in examine(tmp_path, whole[:-5])
+    # In each format, this byte belongs to a checksum, or is covered by one.
+    damaged = whole[:-5] + bytes([whole[-5] ^ 1]) + whole[-4:]
+    assert "damaged" in examine(tmp_path, damaged)
+    with pytest.raises(ProtocolError, match="damaged"):
+        list(read_archive(io.BytesIO(damaged), check_end=True))
