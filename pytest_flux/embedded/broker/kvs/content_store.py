@@ -34,6 +34,8 @@ _MAX_BLOB = (1 << 31) - 1
 _SEEN_MAX = 256 << 20
 # The number of replaced versions of KVS directories that can still be loaded.
 _SUPERSEDED = 64
+# The same for directories with few entries, whose versions take only 1 to 5 kB of memory each.
+_SUPERSEDED_SMALL = 10_000
 
 
 class Source(Protocol):
@@ -108,7 +110,7 @@ class ContentStore:
         self.dirty_bytes = 0
         self._held: dict[bytes, tuple[Source, int]] = {}
         self._superseded: OrderedDict[bytes, Source] = OrderedDict()
-        self._staying: dict[bytes, Source] = {}
+        self._superseded_small: OrderedDict[bytes, Source] = OrderedDict()
         self.failure: FluxError | None = None
         self._has_been_full = False
         self._hash: Callable[[bytes], bytes] | None = None
@@ -278,8 +280,8 @@ class ContentStore:
             if self._timer is None:
                 self._arm(_FLUSH_DELAY)
 
-    def supersede(self, digest: bytes, *, stays: bool = False) -> None:
-        """End one use of a held blob. After the last use it is not written, and soon dropped unless it ``stays``."""
+    def supersede(self, digest: bytes, *, is_small: bool = False) -> None:
+        """End one use of a held blob. After the last use, it is dropped without being written."""
         held = self._held.pop(digest, None)
         if held is None:
             return
@@ -287,26 +289,27 @@ class ContentStore:
         if uses > 1:
             self._held[digest] = source, uses - 1
             return
-        if stays:
-            self._staying[digest] = source
-            return
-        self._superseded[digest] = source
-        if len(self._superseded) > _SUPERSEDED:
-            self._superseded.popitem(last=False)
+        recent, limit = (self._superseded_small, _SUPERSEDED_SMALL) if is_small else (self._superseded, _SUPERSEDED)
+        recent[digest] = source
+        if len(recent) > limit:
+            recent.popitem(last=False)
 
     @property
     def has_held(self) -> bool:
         """Whether there are blobs that have not been encoded yet."""
-        return bool(self._held or self._superseded or self._staying)
+        return bool(self._held or self._superseded or self._superseded_small)
+
+    def _source(self, digest: bytes) -> Source | None:
+        if digest in self._held:
+            return self._held[digest][0]
+        return self._superseded.get(digest) or self._superseded_small.get(digest)
 
     def keep(self, digest: bytes) -> None:
         """Let the next flush write a held blob."""
-        source = (
-            self._held.pop(digest, (None,))[0]
-            or self._superseded.pop(digest, None)
-            or self._staying.pop(digest, None)
-        )
+        source = self._source(digest)
         if source is not None:
+            for unwritten in (self._held, self._superseded, self._superseded_small):
+                unwritten.pop(digest, None)
             self._add(digest, source.encode())
 
     def keep_held(self) -> None:
@@ -324,7 +327,7 @@ class ContentStore:
         if blob is None:
             blob = self.clean.get(digest)
         if blob is None:
-            source = self._held.get(digest, (None,))[0] or self._superseded.get(digest) or self._staying.get(digest)
+            source = self._source(digest)
             if source is not None:
                 return source.encode()
             if not self.has_file:

@@ -87,8 +87,7 @@ class Tree:
         """
         directory, size = self._directories.get(ref, (None, 0))
         if directory is None or isinstance(directory, Directory):
-            # A version with few entries takes little memory, and a reader may still ask for it by its blobref.
-            self._content.supersede(decode_blobref(ref), stays=directory is not None and not directory.is_large)
+            self._content.supersede(decode_blobref(ref), is_small=directory is not None and not directory.is_large)
         else:
             del self._directories[ref]
             self._size -= size

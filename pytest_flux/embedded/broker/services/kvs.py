@@ -60,6 +60,9 @@ class KvsService(Service):
         value, _, ref = self._look_up(request)
         if value is None:
             raise FluxError(errno.ENOENT)
+        if value.type == DIRREF:
+            # This is a snapshot, which the client may still read after later commits.
+            self._kvs.content.keep_held()
         large = request.field("large", int, 0)
         if large and value.type == VAL and value.size > large and request.is_owner:
             key, flags = request.field("key", str), request.field("flags", int)

@@ -1,16 +1,18 @@
 """Values with many parts are stored exactly as short ones are, and appending does not rewrite them."""
 
 import hashlib
+import json
 import random
 
 import pytest
 
-from pytest_flux.embedded.broker.kvs import APPEND, Kvs, Op, put_op
+from pytest_flux.embedded.broker.kvs import APPEND, Kvs, Op, content_store, put_op
 from pytest_flux.embedded.broker.kvs.content_store import ContentStore
 from pytest_flux.embedded.broker.kvs.long_value import LONG
 from pytest_flux.embedded.broker.kvs.tree import TREEOBJ
 from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol import treeobj
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.kvs_tree import walk
 
 
@@ -111,7 +113,7 @@ def test_a_failed_commit_leaves_no_part_behind(open_kvs):
     assert stored_values(kvs, root) == {"log": lines(2 * LONG) + b"end"}
 
 
-def test_every_earlier_root_can_still_be_read(open_kvs):
+def test_recent_roots_can_still_be_read(open_kvs):
     kvs = open_kvs()
     roots = append_lines(kvs, "a.log", 3 * LONG)
     kvs.content.forget()
@@ -127,6 +129,26 @@ def test_a_restart_finds_the_value_and_a_copy_of_an_earlier_root(open_kvs):
     kvs = open_kvs()
     root = commit(kvs, append_op("a.log", "end"))
     assert stored_values(kvs, root) == {"a.log": lines(3 * LONG) + b"end", "copy.a.log": lines(2 * LONG)}
+
+
+def test_only_a_limited_number_of_replaced_versions_stays_in_memory(open_kvs, monkeypatch):
+    monkeypatch.setattr(content_store, "_SUPERSEDED_SMALL", 10)
+    kvs = open_kvs()
+    roots = append_lines(kvs, "log", 2 * LONG)
+    assert kvs.tree.load(roots[-11])
+    with pytest.raises(FluxError):
+        kvs.tree.load(roots[-12])
+
+
+def test_a_snapshot_survives_later_appends_and_a_restart(flux_instance_factory, tmp_path):
+    with flux_instance_factory(broker="embedded", statedir=tmp_path) as first:
+        for number in range(2 * LONG):
+            first.kvs.append("a.log", f"{number}\n")
+        snapshot = first.kvs.lookup("a", TREEOBJ).get()["val"]
+        first.kvs.append("a.log", "later")
+    with flux_instance_factory(broker="embedded", statedir=tmp_path) as second:
+        found = second.run(["flux", "kvs", "get", "--raw", "--at", json.dumps(snapshot), "log"])
+    assert found.stdout.encode() == lines(2 * LONG)
 
 
 def test_what_is_written_does_not_grow_with_the_value(open_kvs):
