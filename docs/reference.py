@@ -281,21 +281,22 @@ Compatible test suites
 ----------------------
 
 In a `selection of 163 files <../tests/parity/selected_files.txt>`_ from flux-core 0.88's suite, flux-core itself
-passes 5,553 tests and fails 2. **The embedded broker of pytest-flux 1.1.2 passes 5,269 of those 5,553.**
-``tests/parity/differences.py`` gives the cause of each of the other 284.
+passes 5,553 tests and fails 2. **The embedded broker passes 5,270 of those 5,553.**
+``tests/parity/differences.py`` gives the cause of each of the other 283.
 
-The counts depend on the setup. Each file ran once on each broker, three files at a time, as an ordinary user on two
-otherwise idle cores. The run did not include the programs in flux-core's ``doc/man3/example``. The files use
-flux-core's own commands, so the result says nothing about our ``flux`` command.
+The counts depend on the setup. On flux-core, each file ran once, three at a time, as an ordinary user on two
+otherwise idle cores. The count of the embedded broker combines several runs on two busy cores. Neither includes the
+programs in flux-core's ``doc/man3/example``. The files use flux-core's own commands, so the result says nothing about
+our ``flux`` command.
 
 To repeat the comparison, build flux-core with its test programs, including those in ``src/common/libtap``,
 ``libpmi``, ``libsubprocess`` and ``t``. Configure it with a prefix that has no Fluxion, or its test instances try to
 load that. For the embedded broker, put the directory of our ``flux-broker`` first in ``FLUX_EXEC_PATH_PREPEND``.
 
 The following suites run unmodified on the embedded broker with the ``bindings`` extra. Every test has the same
-outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too. The counts
-are those of pytest-flux 1.1.2 with the listed versions of the suites. For maestrowf and flux-mcp, the run on
-flux-core used versions that were not recorded.
+outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too. For
+maestrowf and flux-mcp, that comparison may have used other versions than the listed ones. The counts of executorlib
+and flux-accounting, and the result with ``--pedantic``, are those of pytest-flux 1.1.2.
 
 .. list-table::
    :header-rows: 1
