@@ -156,7 +156,12 @@ class Plan:
         elif due > now:
             self._schedule_action(due, partial(self._begin_if_possible, entry))
         else:
-            self._begin_if_possible(entry)
+            try:
+                self._begin_if_possible(entry)
+            except ValueError:
+                # The caller gets this error, so the fault cannot be missed unnoticed.
+                entry.is_expected = False
+                raise
         return entry
 
     def act(self, now: float) -> bool:

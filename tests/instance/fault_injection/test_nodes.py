@@ -140,6 +140,15 @@ def test_brokers_by_host():
         assert [broker.is_running for broker in flux.brokers] == [True, True, False]
 
 
+def test_a_fault_that_add_has_rejected_is_not_missed():
+    with pytest_flux.start(broker="embedded", clock="manual") as flux:
+        job = flux.submit_mock("1h")
+        job.wait_event("start")
+        with pytest.raises(ValueError, match="this selects rank 0"):
+            flux.faults.add(lose(job=job))
+        assert flux.faults.missed == []
+
+
 @pytest.mark.slow
 def test_a_job_on_the_broker_of_rank_0():
     with (
