@@ -1,6 +1,7 @@
 """Without any setting, a test runs inside its instance, unless its fixtures have chosen otherwise."""
 
 import os
+import subprocess
 
 import pytest
 
@@ -80,6 +81,78 @@ def test_it(own_flux, flux_instance):
         assert size() == "1"
 """
     run(source).assert_outcomes(passed=1)
+
+
+def _address():
+    return subprocess.check_output(["flux", "getattr", "local-uri"], text=True).strip()
+
+
+def test_successive_instances_are_entered(flux_instance_factory, tmp_path):
+    for _ in range(3):
+        with flux_instance_factory(statedir=tmp_path) as flux:
+            assert _address() == flux.uri
+
+
+@pytest.mark.parametrize("rank", [None, 0])
+def test_only_a_dead_instance_gives_up_the_test(flux_instance_factory, rank):
+    first = flux_instance_factory()
+    flux_instance_factory().stop()
+    assert _address() == first.uri
+    first.kill(rank)
+    second = flux_instance_factory()
+    assert _address() == second.uri
+    first.kill()
+    first.start()
+    assert _address() == second.uri
+
+
+def test_a_restart_brings_the_test_back_from_a_stopped_instance(flux_instance):
+    for _ in range(2):
+        flux_instance.stop()
+        with flux_instance() as other:
+            assert _address() == other.uri
+        flux_instance.start()
+        assert _address() == flux_instance.uri
+
+
+def test_an_open_block_keeps_the_test_in_a_stopped_instance(flux_instance):
+    uri = flux_instance.uri
+    with flux_instance.environ():
+        flux_instance.stop()
+        flux_instance()
+        assert os.environ["FLUX_URI"] == uri
+
+
+def test_the_tests_own_address_survives_a_further_instance(flux_instance, monkeypatch):
+    flux_instance.stop()
+    monkeypatch.setenv("FLUX_URI", "local:///missing")
+    flux_instance()
+    assert os.environ["FLUX_URI"] == "local:///missing"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("scope", ["function", "session"])
+def test_further_instances_leave_nothing_in_the_environment(run, scope):
+    source = f"""{HEAD}
+OUTSIDE = {{}}
+
+def environ():
+    return {{**os.environ, "PYTEST_CURRENT_TEST": ""}}
+
+def test_before(flux_instance): pass
+def test_outside(): OUTSIDE.update(environ())
+
+def test_moves(flux_instance):
+    flux_instance.stop()
+    with flux_instance(size=2):
+        assert size() == "2"
+    flux_instance.start()
+    assert size() == "1"
+
+def test_outside_again(): assert environ() == OUTSIDE
+def test_after(flux_instance): assert size() == "1"
+"""
+    run(source, f"--flux-scope={scope}").assert_outcomes(passed=5)
 
 
 @pytest.mark.slow

@@ -5,6 +5,8 @@ changes to ``os.environ``. Fixtures of wide scope stay outside: the end of the b
 
 The test has not asked for this block, so the explicit choices of its fixtures come first: another instance that one
 of them has entered, and a `flux` of their own on PATH.
+
+A test whose instance has stopped enters the next one that it starts. The new block nests in the old one.
 """
 
 from __future__ import annotations
@@ -43,9 +45,10 @@ def pytest_flux_after_start(config: pytest.Config) -> None:
 class _Block:
     """The environment of one instance, until :attr:`stack` is closed."""
 
-    def __init__(self, config: pytest.Config, instance: FluxInstance, *, is_alive: bool) -> None:
+    def __init__(self, config: pytest.Config, pooled: PooledInstance, *, is_alive: bool) -> None:
         self._config = config
-        self._instance = instance
+        self.pooled = pooled
+        self._instance = instance = pooled.instance
         self.stack = ExitStack()
         if is_alive:
             self._enter()
@@ -54,6 +57,8 @@ class _Block:
             self.stack.enter_context(pytest.MonkeyPatch.context()).setenv("FLUX_URI", dead_uri.STOPPED)
         self._run = instance.lifecycle.run
         self._entered_with = instance.settings if is_alive else None
+        # A stopped instance no longer knows its address.
+        self._uri = instance.uri if is_alive else dead_uri.STOPPED
 
     def _enter(self) -> None:
         mocks = _directory_of_mock(self._config)
@@ -66,6 +71,7 @@ class _Block:
     def follow_restart(self) -> None:
         """Enter an instance that was stopped or has new settings, unless the test has chosen another address."""
         instance = self._instance
+        self._uri = instance.uri
         # An open block follows any other restart by itself.
         if instance.lifecycle.run is self._run or instance.settings == self._entered_with:
             return
@@ -73,6 +79,16 @@ class _Block:
             # Both blocks end together, so the first also undoes what the second would restore.
             self._enter()
             self._run, self._entered_with = instance.lifecycle.run, instance.settings
+
+    def is_dead_end(self) -> bool:
+        """Whether the test addresses a stopped instance only because of this block."""
+        if instance_uri(os.environ) not in (dead_uri.STOPPED, self._uri):
+            return False
+        if environ_changes.open_blocks:
+            newest = environ_changes.open_blocks[-1]
+            if not newest.is_implicit and newest.lifecycle is self._instance.lifecycle:
+                return False
+        return not self.pooled.is_alive()
 
 
 def _directory_of_mock(config: pytest.Config) -> str | None:
@@ -91,7 +107,13 @@ class EnvironOfTests:
 
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
-        self._entered: dict[PooledInstance, _Block] = {}
+        # The newest block is last.
+        self._blocks: list[_Block] = []
+
+    @property
+    def _entered(self) -> dict[PooledInstance, _Block]:
+        """The newest block of each instance that the test has entered."""
+        return {block.pooled: block for block in self._blocks}
 
     @pytest.hookimpl(wrapper=True, trylast=True)
     def pytest_fixture_setup(self) -> Generator[None, object, object]:
@@ -121,7 +143,7 @@ class EnvironOfTests:
         # An instance from an earlier import takes the position of the test's own, which is the newest of its name.
         positions = {pooled.fixture: position for position, pooled in enumerate(used)}
         for pooled in sorted(used, key=lambda pooled: positions[pooled.fixture]):
-            self.pytest_flux_provided(pooled)
+            self._offer(pooled, is_started_by_test=False)
 
     def pytest_flux_after_start(self, instance: FluxInstance) -> None:
         """Follow an instance that the test or its fixture has started again."""
@@ -133,15 +155,30 @@ class EnvironOfTests:
                 continue
             if pooled in self._entered:
                 self._entered[pooled].follow_restart()
-            elif not pooled.broken:
-                # The test has received a stopped instance. A broken one is being replaced by the pool.
-                self.pytest_flux_provided(pooled)
+            # A broken instance is being replaced by the pool.
+            if not pooled.broken:
+                self._offer(pooled, is_started_by_test=True)
 
     def pytest_flux_provided(self, pooled: PooledInstance) -> None:
+        """Follow a fixture or a call of the factory that has provided an instance."""
+        self._offer(pooled, is_started_by_test=pooled.keywords is not None and pooled.scope == "function")
+
+    def _is_better(self, pooled: PooledInstance, *, is_started_by_test: bool) -> bool:
+        """Whether an instance takes precedence over those that the test has entered."""
+        if is_started_by_test and self._blocks:
+            newest = self._blocks[-1]
+            if newest.pooled is not pooled and newest.is_dead_end():
+                return True
+        if pooled in self._entered:
+            return False
+        return pooled.name == resolve_settings.FIXTURE or not any(map(self._is_primary, self._entered))
+
+    def _offer(self, pooled: PooledInstance, *, is_started_by_test: bool) -> None:
         """Enter an instance, unless the test is inside a better one, or this is not the test's own code."""
         state = state_of(self._config)
-        is_better = pooled.name == resolve_settings.FIXTURE or not any(map(self._is_primary, self._entered))
-        if pooled in self._entered or not is_better or not self._is_primary(pooled) or state.is_teardown:
+        if state.is_teardown or not self._is_better(pooled, is_started_by_test=is_started_by_test):
+            return
+        if not self._is_primary(pooled):
             return
         # A test may request a wide fixture while it runs. The block then belongs to the caller.
         requests = list(takewhile(lambda request: request.scope == "function", state.requests))
@@ -156,8 +193,9 @@ class EnvironOfTests:
             return
         is_alive = pooled.instance.is_running and pooled.is_alive()
         if is_alive or pooled.keeps_state:
-            block = self._entered[pooled] = _Block(self._config, pooled.instance, is_alive=is_alive)
-            block.stack.callback(self._entered.pop, pooled)
+            block = _Block(self._config, pooled, is_alive=is_alive)
+            self._blocks.append(block)
+            block.stack.callback(self._blocks.remove, block)
             owner.addfinalizer(block.stack.close)
 
     def _has_fixture_chosen(self, pooled: PooledInstance) -> bool:
