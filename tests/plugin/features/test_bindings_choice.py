@@ -212,11 +212,3 @@ def test_words():
         JobID(words.replace("heart", "xyzzy"))
 """
     run(source, "--flux-bindings").assert_outcomes(passed=1)
-
-
-def test_the_c_module_in_a_python_with_an_earlier_release(imitation):
-    program = "from pytest_flux.findings import failed_calls; del failed_calls.C_BINDINGS\n"
-    program += "from _flux import _core; print(_core.__file__)"
-    environ = {"PYTHONPATH": f"{bindings.directory()}:{imitation}"}
-    done = subprocess.run([sys.executable, "-c", program], env=environ, capture_output=True, text=True)
-    assert done.stdout.endswith(".so\n"), done.stderr

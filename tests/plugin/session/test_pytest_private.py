@@ -38,8 +38,9 @@ OF_OTHERS = {
     *("._enclosing", "._inputs", "._lookup", "._sibling", "._source", "._system"),  # our Job and Program
     *("._final", "._errors", "._take_errors"),  # likewise
     *("._created", "._listing", "._of_run", "._owners"),  # likewise
-    *("._directory", "._new_jobs", "._run_program"),  # likewise, and our FluxInstance
+    *("._directory", "._new_jobs", "._on_use", "._run_program"),  # likewise, and our FluxInstance
     "._add",  # our Faults
+    '"_findings',  # our JobFailed
     *('"_active', '"_asyncio', "._exception", "._fileobj2output", "._popen"),  # futures and child processes
     '"_path',  # the suffix of some broker attributes
 }
