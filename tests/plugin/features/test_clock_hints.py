@@ -64,6 +64,25 @@ def test_a_stalled_subprocess_is_explained_while_it_hangs(pytester, option):
 
 
 @pytest.mark.slow
+def test_following_the_clock_of_an_instance_that_the_test_has_not_entered(run):
+    source = """
+        import subprocess, time, pytest
+
+        @pytest.mark.flux(broker="embedded", clock="manual", stall_timeout=3)
+        def test(flux_instance):
+            other = flux_instance()
+            flux_instance.submit_mock("1h")
+            with other.clock.follow():
+                while subprocess.check_output(["flux", "jobs", "-n"]):
+                    time.sleep(60)
+        """
+    result = run(source)
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["*likely remedy: *follows the clock of another instance*other.environ()*"])
+    result.stdout.no_fnmatch_line("*Wait inside*")
+
+
+@pytest.mark.slow
 @pytest.mark.heavy
 def test_a_tool_whose_own_instance_is_off_the_clock(run):
     source = """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +13,7 @@ from pytest_flux.clock.errors import MOVE_THE_CLOCK
 from pytest_flux.clock.holds import WORKING
 from pytest_flux.clock.inspection import descriptions, thread_states
 from pytest_flux.environment import following
+from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.findings import Finding
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.plugin.features.causes.jobs import some_jobs, started
@@ -26,6 +27,10 @@ if TYPE_CHECKING:
 
 _BLOCKED = (thread_states.PASSIVE, thread_states.POLLING)
 _PYTHON = re.compile(r"python[\d.]*")
+_ENTER_THE_OTHER = (
+    "the test follows the clock of another instance, but its commands reach this one, because follow() does not "
+    "enter an instance. Use `with other.environ(), other.clock.follow():` around the code that submits and waits"
+)
 
 
 def state_of(instance: FluxInstance) -> dict[str, Any]:
@@ -71,8 +76,20 @@ def span(seconds: float) -> str:
     return format_duration(max(round(seconds), 0), digits=4)
 
 
-def find(instance: FluxInstance, state: dict[str, Any], *, is_moving: bool) -> Iterator[Finding | Unknown]:
-    """Examine the clock, given its :func:`state_of`. ``is_moving`` says that the test drives it."""
+def _remedy_for_stopped(instance: FluxInstance, instances: Iterable[FluxInstance]) -> str:
+    others = [each for each in instances if each is not instance and each.is_running]
+    if instance_uri(os.environ) == instance.uri and any(driver_of(each.uri) is not None for each in others):
+        return _ENTER_THE_OTHER
+    return MOVE_THE_CLOCK
+
+
+def find(
+    instance: FluxInstance, state: dict[str, Any], instances: Iterable[FluxInstance], *, is_moving: bool
+) -> Iterator[Finding | Unknown]:
+    """Examine the clock of one of the test's ``instances``, given its :func:`state_of`.
+
+    ``is_moving`` says that the test drives it.
+    """
     if not state:
         yield Unknown(OF_CLOCK, "the clock has not responded")
         return
@@ -81,7 +98,7 @@ def find(instance: FluxInstance, state: dict[str, Any], *, is_moving: bool) -> I
         fact = (
             f"the next event is due in {span(state['next'] - state['now'])}, but nothing is moving the manual clock"
         )
-        yield Finding("clock-stopped", fact, MOVE_THE_CLOCK)
+        yield Finding("clock-stopped", fact, _remedy_for_stopped(instance, instances))
     elif state["text"]:
         yield Finding("clock-held", f"time cannot jump because {state['text']}", is_guess=not is_due)
     if is_due:

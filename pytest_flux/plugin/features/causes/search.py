@@ -183,7 +183,8 @@ def _searches(scene: Scene, instance: FluxInstance, clock_state: dict[str, Any])
         (unknown.OF_JOBS, jobs.find(instance, has_clock=has_clock, is_complete=scene.has_passed))
     ]
     if has_clock or instance.settings.clock is not None:
-        searches.append((unknown.OF_CLOCK, clock.find(instance, clock_state, is_moving=instance in scene.moving)))
+        of_clock = clock.find(instance, clock_state, scene.instances, is_moving=instance in scene.moving)
+        searches.append((unknown.OF_CLOCK, of_clock))
     if instance.lifecycle.added.programs:
         searches.append((frozenset(), stand_ins.find_blocked(instance)))
         searches.append((unknown.OF_BYPASS, stand_ins.find_bypassed(instance)))
