@@ -18,12 +18,14 @@ from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
+    from pytest_flux.client.story import ClockDetail
     from pytest_flux.instance.history.sources import JobSource
 
 ListJobs = Callable[[], Sequence[Job]]
 """A function that returns the test's jobs so far, in order of submission."""
 
 _MAX_STORIES = 3
+_MIN_ROUNDS_OF_CHAIN = 3
 
 
 def active_states(flux: Flux, jobs: Sequence[Job]) -> dict[int, int]:
@@ -47,12 +49,13 @@ def _unfinished(flux: Flux, jobs: Sequence[Job]) -> list[Job]:
 def wait_all(source: JobSource, list_jobs: ListJobs, timeout: float) -> None:
     """Wait until the test has no unfinished job. Raises JobTimeout."""
     deadline = time.monotonic() + timeout
+    rounds: list[float] = []
     try:
         with source.answering_within(timeout):
             flux = source.connect()
             clock = InstanceClock(lambda: flux, max(time_left(deadline), GRACE))
             with clock._stepping():
-                _wait_until_idle(flux, clock, list_jobs, deadline)
+                _wait_until_idle(flux, clock, list_jobs, deadline, rounds)
             _wait_for_event_logs(source.connect())
     except OutlivedError:
         raise
@@ -61,13 +64,21 @@ def wait_all(source: JobSource, list_jobs: ListJobs, timeout: float) -> None:
         why = f"within {timeout:g} s" if isinstance(error, TimeoutError) else f"({reason})"
         try:
             with source.answering_within(0):
-                left = _unfinished(source.connect(), list_jobs())
+                jobs = list_jobs()
+                left = _unfinished(source.connect(), jobs)
         except TimeoutError:
             raise JobTimeout(f"wait_all(): not finished {why}: the instance does not respond") from None
+        # A chain whose latest job has taken most of the wait is stuck rather than endless.
+        is_chain = len(rounds) >= _MIN_ROUNDS_OF_CHAIN and deadline - rounds[-1] < timeout / 2
+        if is_chain and not time_left(deadline):
+            raise JobTimeout(_describe_chain(left, len(jobs), timeout)) from None
         raise JobTimeout(_describe(left, why)) from None
 
 
-def _wait_until_idle(flux: Flux, clock: InstanceClock, list_jobs: ListJobs, deadline: float) -> None:
+def _wait_until_idle(
+    flux: Flux, clock: InstanceClock, list_jobs: ListJobs, deadline: float, rounds: list[float]
+) -> None:
+    """Wait for the unfinished jobs, then for those submitted meanwhile. Add each round's start to ``rounds``."""
     is_manual = "clock.mode" in flux.lsattr() and clock.mode == "manual"
     while True:
         is_last_look, before = not time_left(deadline), list_jobs()
@@ -77,6 +88,7 @@ def _wait_until_idle(flux: Flux, clock: InstanceClock, list_jobs: ListJobs, dead
             return
         if is_last_look:
             raise TimeoutError
+        rounds.append(time.monotonic())
         # The last job tends to finish last, which makes the other waits unnecessary.
         for job in reversed(unfinished):
             if is_manual:
@@ -120,9 +132,23 @@ def _describe(jobs: list[Job], why: str) -> str:
     if not jobs:
         return f"wait_all(): the jobs have not finished {why}, but none is active at this moment"
     count = "1 job has" if len(jobs) == 1 else f"{len(jobs)} jobs have"
-    stories = [f"job {job}: {job._story('holds')}" for job in jobs[:_MAX_STORIES]]
-    more = [f"and {len(jobs) - _MAX_STORIES} more"] if len(jobs) > _MAX_STORIES else []
-    return "\n".join([f"wait_all(): {count} not finished {why}", *stories, *more])
+    return "\n".join([f"wait_all(): {count} not finished {why}", *_stories(jobs, "holds")])
+
+
+def _describe_chain(jobs: list[Job], total: int, timeout: float) -> str:
+    summary = (
+        f"wait_all(): not finished within {timeout:g} s, because jobs keep being submitted ({total} so far); look "
+        "for a job that resubmits itself without end, or raise the timeout"
+    )
+    # Jobs are finishing, so the processes that hold the clock at this moment are not the cause.
+    return "\n".join([summary, *_stories(jobs, "none")])
+
+
+def _stories(jobs: list[Job], clock: ClockDetail) -> list[str]:
+    stories = [f"job {job}: {job._story(clock)}" for job in jobs[:_MAX_STORIES]]
+    if len(jobs) > _MAX_STORIES:
+        stories.append(f"and {len(jobs) - _MAX_STORIES} more")
+    return stories
 
 
 def cancel_all(flux: Flux, list_jobs: ListJobs, note: str | None) -> None:

@@ -89,6 +89,28 @@ def test_wait_all_names_the_process_that_holds_the_clock(instance: FluxInstance,
 
 
 @pytest.mark.slow
+def test_wait_all_counts_the_jobs_of_an_endless_chain(instance: FluxInstance, tmp_path: Path) -> None:
+    script = tmp_path / "chain.sh"
+    script.write_text('sleep 60; [ -e stop ] || flux submit sh "$0"')
+    instance.submit(["sh", str(script)], cwd=tmp_path)
+    with pytest.raises(pytest_flux.JobTimeout, match=r"jobs keep being submitted \(\d+ so far\)") as raised:
+        instance.wait_all(timeout=10)
+    assert "is computing" not in str(raised.value)
+    (tmp_path / "stop").touch()
+    instance.wait_all()
+
+
+@pytest.mark.slow
+def test_a_busy_process_is_not_told_to_stop_polling(instance: FluxInstance) -> None:
+    job = instance.submit(["sh", "-c", "while :; do :; done"], time_limit="1h")
+    with pytest.raises(pytest_flux.JobTimeout, match="is computing") as raised:
+        instance.wait_all(timeout=2)
+    assert "polls" not in str(raised.value)
+    assert "keep being submitted" not in str(raised.value)
+    job.cancel()
+
+
+@pytest.mark.slow
 def test_clock_methods_return_datetime_max_after_the_year_9999(instance: FluxInstance) -> None:
     last = datetime.max.replace(tzinfo=timezone.utc)
     job = instance.submit_mock(1e12)

@@ -23,9 +23,9 @@ _BUSY_THREAD = (
     "a thread that polls without sleeping holds the clock, so a job that it waits for runs at real speed: call "
     "time.sleep() between its polls, or call clock.advance() before waiting for the thread"
 )
+# Any process computes now and then, which is no evidence of polling. The manual covers that case.
 _BUSY_PROCESS = (
-    "a computation holds the clock until it ends, unless a stand-in replaces it; a loop that polls without sleeping "
-    "makes jobs run at real speed, so sleep between the polls"
+    "a computation holds the clock until it ends, unless a stand-in replaces it (see docs/limits.rst#virtual-time)"
 )
 _JUMPED_OVER = "wait for it first, as wait_all() does for jobs, use a stand-in, or let it sleep between its polls"
 _SHARE = "a tool's own `flux start` shares the clock only inside `with clock.follow(processes=True)`"
@@ -41,6 +41,9 @@ def describe(hold: Hold, *, is_obstacle: bool = False) -> Hold:
     if hold.reason:
         return hold._replace(owner=hold.owner or name_process(pid))
     if hold.kind != WAITING:
+        if is_obstacle and not hold.thread and is_own_program(pid):
+            # The user can do nothing about the work of our brokers and commands.
+            return hold._replace(owner=hold.owner or name_process(pid), reason="is computing", remedy="")
         if not is_obstacle:
             remedy = _JUMPED_OVER
         elif hold.thread:
@@ -48,7 +51,7 @@ def describe(hold: Hold, *, is_obstacle: bool = False) -> Hold:
         else:
             remedy = _BUSY_PROCESS
         if not hold.thread and _runs_python(pid) and not _invitation_of(pid) and not open_block():
-            remedy += "; if it polls, also use clock.follow(processes=True)"
+            remedy += "; a Python tool that waits for jobs also needs clock.follow(processes=True)"
         return hold._replace(owner=hold.owner or name_process(pid), reason="is computing", remedy=remedy)
     if is_shell(pid):
         # The user knows the task, not its shell.
