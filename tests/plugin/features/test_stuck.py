@@ -62,6 +62,42 @@ def test_the_explanation_comes_once_and_the_test_goes_on(pytester, engine):
 
 
 @pytest.mark.slow
+def test_the_location_keeps_the_line_of_the_test(run_stuck, pytester):
+    # Like flaky, this plugin runs the test from functions of its own.
+    pytester.makeconftest("""
+        from _pytest.runner import runtestprotocol
+
+        def pytest_runtest_protocol(item, nextitem):
+            runtestprotocol(item, nextitem=nextitem)
+            return True
+        """)
+    source = """
+        import functools
+
+        def decorated(function):
+            @functools.wraps(function)
+            def wrapper(**fixtures):
+                function(**fixtures)
+            return wrapper
+
+        def descend(depth):
+            descend(depth - 1) if depth else spin()
+
+        @pytest.mark.flux(stall_timeout=1)
+        @decorated
+        @decorated
+        @decorated
+        @decorated
+        def test(flux_instance):
+            descend(3)
+        """
+    result = run_stuck(source)
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["*waiting at:", "* in test: descend(3)", "* in spin: time.sleep(60)"])
+    result.stdout.no_fnmatch_line("* in pytest_runtest_protocol: *")
+
+
+@pytest.mark.slow
 def test_stall_timeout_ends_the_programs_of_the_test_only(run_stuck, pytester):
     source = """
         @pytest.fixture(scope="module")

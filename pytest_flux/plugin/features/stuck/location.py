@@ -21,6 +21,7 @@ from pytest_flux.system.unpatched import open
 _NOT_THE_USERS = {*TOOLS, *sys.stdlib_module_names, "__main__", "__channelexec__", "anyio", "trio"}
 _FIRST, _LAST = 3, 2
 _MOST_THREADS = 5
+_PHASES = ("pytest_runtest_setup", "pytest_runtest_call", "pytest_runtest_teardown")
 
 Calls = list[tuple[FrameType, int]]
 """Frames with their line numbers, from the outermost one of the user's."""
@@ -68,7 +69,13 @@ def _awaiting(item: pytest.Item) -> Iterator[tuple[FrameType, int]]:
 
 
 def _from_user(item: pytest.Item, calls: Calls) -> Calls:
-    return list(dropwhile(lambda call: not _is_user_code(item, call[0]), calls))
+    # Whatever has called the phase is a plugin, such as flaky, even if we do not know its name.
+    start = next((index for index, (frame, _) in enumerate(calls) if _is_phase(frame)), 0)
+    return list(dropwhile(lambda call: not _is_user_code(item, call[0]), calls[start:]))
+
+
+def _is_phase(frame: FrameType) -> bool:
+    return frame.f_globals.get("__name__") == "_pytest.runner" and frame.f_code.co_name in _PHASES
 
 
 def _is_user_code(item: pytest.Item, frame: FrameType) -> bool:
@@ -79,9 +86,16 @@ def _is_user_code(item: pytest.Item, frame: FrameType) -> bool:
 
 
 def describe(item: pytest.Item, calls: Calls) -> list[str]:
-    """A line for each of the first and last calls in the user's code."""
-    lines = [_describe_call(item, frame, number) for frame, number in calls if _is_user_code(item, frame)]
-    return lines if len(lines) <= _FIRST + _LAST else [*lines[:_FIRST], "...", *lines[-_LAST:]]
+    """A line for each of the first and last calls in the user's code, and for the test function itself."""
+    calls = [(frame, number) for frame, number in calls if _is_user_code(item, frame)]
+    test_code = getattr(inspect.unwrap(getattr(item, "function", object)), "__code__", None)
+    lines: list[str] = []
+    for index, (frame, number) in enumerate(calls):
+        if index < _FIRST or index >= len(calls) - _LAST or frame.f_code is test_code:
+            lines.append(_describe_call(item, frame, number))
+        elif lines[-1] != "...":
+            lines.append("...")
+    return lines
 
 
 def _describe_call(item: pytest.Item, frame: FrameType, number: int) -> str:
