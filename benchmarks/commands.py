@@ -18,7 +18,7 @@ import sys
 import pytest_flux
 from benchmarks.pairs import run
 
-# `submit` is last, so that the other commands always see one job.
+# Those that submit are last, so that the other commands always see one job.
 COMMANDS = (
     "getattr size",
     "job status {job}",
@@ -26,6 +26,7 @@ COMMANDS = (
     "kvs put key=1",
     "jobs -a",
     "resource list",
+    "run true",
     "submit true",
 )
 
