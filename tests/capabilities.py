@@ -19,6 +19,11 @@ from pathlib import Path
 import pytest
 
 QUESTIONS = {
+    # Lustre lacks them unless it is mounted with `flock`.
+    "file locks": """
+import fcntl, tempfile
+fcntl.flock(tempfile.TemporaryFile(), fcntl.LOCK_EX)
+""",
     # Processes whose parent has ended become ours. gVisor and macOS lack them.
     "subreapers": """
 from pytest_flux.system.optional_features import become_subreaper

@@ -13,6 +13,7 @@ from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
+from types import FrameType
 from typing import Any, NoReturn
 
 import pytest
@@ -250,6 +251,12 @@ def is_test_name(collector: pytest.Module | pytest.Class, name: str) -> bool:
     with suppress(AttributeError):
         return collector.funcnamefilter(name) or collector.classnamefilter(name)
     return name.startswith(("test", "Test"))
+
+
+def is_phase(frame: FrameType) -> bool:
+    """Whether a frame is pytest's own implementation of a test's setup, call or teardown."""
+    phases = ("pytest_runtest_setup", "pytest_runtest_call", "pytest_runtest_teardown")
+    return frame.f_globals.get("__name__") == "_pytest.runner" and frame.f_code.co_name in phases
 
 
 def collection_error(report: pytest.CollectReport) -> pytest.ExceptionInfo[BaseException] | None:

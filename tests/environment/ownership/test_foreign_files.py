@@ -75,6 +75,7 @@ def test_a_link_of_another_user_is_rejected_as_a_rundir(tmp_path, monkeypatch):
     assert not target.exists()
 
 
+@pytest.mark.needs("file locks")
 def test_a_session_that_has_no_sockets_yet_is_protected_by_its_lock(tmp_path):
     claimed(tmp_path)
     before = content(tmp_path)
@@ -146,6 +147,7 @@ def test_a_forked_child_leaves_the_command_of_the_run(tmp_path):
     assert not os.listdir(tmp_path)
 
 
+@pytest.mark.needs("file locks")
 def test_the_directory_of_a_node_stays_while_a_worker_uses_it(tmp_path):
     directory = make_directory(tmp_path / "node")
     with (directory / transport.USERS).open("w+b") as worker:

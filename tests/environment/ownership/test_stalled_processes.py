@@ -50,6 +50,10 @@ def awaited():
     return waits.in_libraries(threading.get_ident())
 
 
+def spawn_sleep():
+    return os.posix_spawnp("sleep", ["sleep", "100"], os.environ)
+
+
 class Pool:
     """An executor with two workers, whose tasks run until ``finish()``."""
 
@@ -69,7 +73,7 @@ class Pool:
         return self._tasks[-1]
 
     def start_program(self):
-        return identify(self.executor.submit(os.posix_spawnp, "sleep", ["sleep", "100"], dict(os.environ)).result())
+        return identify(self.executor.submit(spawn_sleep).result())
 
     def finish(self):
         """Return whether all tasks succeed."""

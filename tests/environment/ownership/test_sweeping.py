@@ -74,6 +74,7 @@ def test_without_proc_a_running_owner_is_not_taken_for_dead(tmp_path):
     assert "left alone (cannot be checked without /proc)" in output
 
 
+@pytest.mark.needs("file locks")
 def test_a_sweep_spares_an_instance_that_another_run_is_looking_up(registry, keep):
     wanted, unused = keep("wanted"), keep("unused")
     with locked(f"{registry.directory}/wanted.lock", fcntl.LOCK_EX):
@@ -81,6 +82,7 @@ def test_a_sweep_spares_an_instance_that_another_run_is_looking_up(registry, kee
     assert (wanted.poll(), unused.wait(60)) == (None, -signal.SIGTERM)
 
 
+@pytest.mark.needs("file locks")
 def test_only_unused_instances_make_room_for_a_new_one(registry, keep):
     used, unused = keep("used"), keep("unused")
     with locked(f"{registry.directory}/used.use", fcntl.LOCK_SH):
@@ -88,6 +90,7 @@ def test_only_unused_instances_make_room_for_a_new_one(registry, keep):
     assert (used.poll(), unused.wait(60)) == (None, -signal.SIGTERM)
 
 
+@pytest.mark.needs("file locks")
 def test_records_that_others_could_have_written_stop_no_process(registry, keep):
     process = keep("forged")
     os.chmod(registry.directory, 0o770)

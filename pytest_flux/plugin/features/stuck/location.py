@@ -16,12 +16,12 @@ import pytest
 
 from pytest_flux.clock.following.collector import paused_collector
 from pytest_flux.clock.following.packages import TOOLS
+from pytest_flux.plugin.session import pytest_private
 from pytest_flux.system.unpatched import open
 
 _NOT_THE_USERS = {*TOOLS, *sys.stdlib_module_names, "__main__", "__channelexec__", "anyio", "trio"}
 _FIRST, _LAST = 3, 2
 _MOST_THREADS = 5
-_PHASES = ("pytest_runtest_setup", "pytest_runtest_call", "pytest_runtest_teardown")
 
 Calls = list[tuple[FrameType, int]]
 """Frames with their line numbers, from the outermost one of the user's."""
@@ -70,12 +70,8 @@ def _awaiting(item: pytest.Item) -> Iterator[tuple[FrameType, int]]:
 
 def _from_user(item: pytest.Item, calls: Calls) -> Calls:
     # Whatever has called the phase is a plugin, such as flaky, even if we do not know its name.
-    start = next((index for index, (frame, _) in enumerate(calls) if _is_phase(frame)), 0)
+    start = next((index for index, (frame, _) in enumerate(calls) if pytest_private.is_phase(frame)), 0)
     return list(dropwhile(lambda call: not _is_user_code(item, call[0]), calls[start:]))
-
-
-def _is_phase(frame: FrameType) -> bool:
-    return frame.f_globals.get("__name__") == "_pytest.runner" and frame.f_code.co_name in _PHASES
 
 
 def _is_user_code(item: pytest.Item, frame: FrameType) -> bool:
