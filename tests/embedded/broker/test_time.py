@@ -45,6 +45,7 @@ IN_REAL_TIME = {
     "embedded.broker.races.catch_up": "a job that a race has held back",
     "embedded.broker.races.requester_windows": "racy clients",
     "embedded.broker.races.windows": "racy clients",
+    "embedded.broker.saved_state": "the end of the round in which a recovery has started",
     "embedded.broker.subsystems": "the first heartbeat of an instance that was just started",
     "embedded.broker.services.rexec": "the clean-up at the end",
     "embedded.broker.services.shell_rexec": "the clean-up at the end of a job",
