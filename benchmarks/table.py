@@ -1,7 +1,7 @@
 """Measure every row of the table in ``docs/speed.rst``, and write the table.
 
 Run as ``python -m benchmarks.table --flux FLUX --fluxion FLUX --accasim PYTHON`` on an idle machine; it takes
-10 to 15 minutes. The two sides of a row are measured one after the other or in turns, so compare them by their ratio.
+10 to 20 minutes. The two sides of a row are measured one after the other or in turns, so compare them by their ratio.
 
 The page is written after each row. If a measurement fails or hangs, its rows are left out, the others go on, and the
 exit code is 1. ``--only`` and ``--smoke`` print their rows, and leave the page alone.

@@ -295,8 +295,8 @@ load that. For the embedded broker, put the directory of our ``flux-broker`` fir
 
 The following suites run unmodified on the embedded broker with the ``bindings`` extra. Every test has the same
 outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too. For
-maestrowf and flux-mcp, that comparison may have used other versions than the listed ones. The counts of executorlib
-and flux-accounting, and the result with ``--pedantic``, are those of pytest-flux 1.1.2.
+maestrowf and flux-mcp, that comparison may have used other versions than the listed ones. The result with
+``--pedantic`` is that of pytest-flux 1.1.2.
 
 .. list-table::
    :header-rows: 1
@@ -311,7 +311,8 @@ and flux-accounting, and the result with ``--pedantic``, are those of pytest-flu
    * - executorlib ``99542eb1``
      - 37 of 37
      - ``flux-start -s1 python -m pytest FILE`` for ``test_spawner_flux.py``, ``test_flux_job.py``,
-       ``test_flux_job_plot.py`` and ``test_flux_cluster.py``
+       ``test_flux_job_plot.py`` and ``test_flux_cluster.py``. On a busy machine, ``test_run_time_max`` hangs on both
+       brokers
    * - pysqa ``54b5eda``
      - 11 of 11
      - ``cd tests && flux-start -s1 pytest integration/test_flux_integration.py unit/wrapper/test_flux.py``
