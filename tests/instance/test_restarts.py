@@ -70,7 +70,9 @@ def test_a_stand_in_for_a_path_is_in_the_new_sandbox(flux_instance_factory):
 
 
 def test_a_stand_in_in_the_rundir_is_made_again(flux_instance_factory, monkeypatch):
-    monkeypatch.setattr("pytest_flux.instance.programs.program.make_lasting_directory", mock.Mock(side_effect=OSError))
+    monkeypatch.setattr(
+        "pytest_flux.instance.programs.program.make_lasting_directory", mock.Mock(side_effect=OSError)
+    )
     flux = flux_instance_factory(broker="embedded")
     solver = flux.program("solver", stdout="solved")
     restart(flux)
