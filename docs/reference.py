@@ -281,13 +281,13 @@ Compatible test suites
 ----------------------
 
 In a `selection of 163 files <../tests/parity/selected_files.txt>`_ from flux-core 0.88's suite, flux-core itself
-passes 5,553 tests and fails 2. **The embedded broker passes 5,270 of those 5,553.**
-``tests/parity/differences.py`` gives the cause of each of the other 283.
+passes 5,553 tests and fails 2. **The embedded broker passes 5,269 of those 5,553.**
+``tests/parity/differences.py`` gives the cause of 283 of the others. The remaining one, test 17 of
+``t2712-python-cli-alloc.t``, passes only in some runs.
 
-The counts depend on the setup. On flux-core, each file ran once, three at a time, as an ordinary user on two
-otherwise idle cores. The count of the embedded broker combines several runs on two busy cores. Neither includes the
-programs in flux-core's ``doc/man3/example``. The files use flux-core's own commands, so the result says nothing about
-our ``flux`` command.
+The counts depend on the setup. On each broker, each file ran once, three at a time, as an ordinary user on two
+cores. Neither count includes the programs in flux-core's ``doc/man3/example``. The files use flux-core's own
+commands, so the result says nothing about our ``flux`` command.
 
 To repeat the comparison, build flux-core with its test programs, including those in ``src/common/libtap``,
 ``libpmi``, ``libsubprocess`` and ``t``. Configure it with a prefix that has no Fluxion, or its test instances try to
