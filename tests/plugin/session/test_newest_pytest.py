@@ -240,6 +240,11 @@ def test_collection(pytester):
     )
 
 
+def test_is_phase():
+    phases = [each.function for each in inspect.stack(0) if private.is_phase(each.frame)]
+    assert phases == ["pytest_runtest_call"]
+
+
 def test_failed_subtests(pytestconfig):
     assert private.failed_subtests(pytestconfig) is private.failed_subtests(pytestconfig)
 
