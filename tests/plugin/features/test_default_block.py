@@ -103,7 +103,7 @@ def test_only_a_dead_instance_gives_up_the_test(flux_instance_factory, rank):
     assert _address() == second.uri
     first.kill()
     first.start()
-    assert _address() == second.uri
+    assert _address() == first.uri
 
 
 def test_a_restart_brings_the_test_back_from_a_stopped_instance(flux_instance):
@@ -113,6 +113,26 @@ def test_a_restart_brings_the_test_back_from_a_stopped_instance(flux_instance):
             assert _address() == other.uri
         flux_instance.start()
         assert _address() == flux_instance.uri
+
+
+def test_a_restart_brings_the_test_back_from_a_running_instance(flux_instance):
+    flux_instance.stop()
+    flux_instance().stop()
+    other = flux_instance()
+    assert _address() == other.uri
+    flux_instance.start()
+    assert _address() == flux_instance.uri
+    other.stop()
+    other.start()
+    assert _address() == flux_instance.uri
+
+
+def test_a_restart_leaves_the_test_in_its_open_block(flux_instance):
+    flux_instance.stop()
+    other = flux_instance()
+    with other.environ():
+        flux_instance.start()
+        assert _address() == other.uri
 
 
 def test_an_open_block_keeps_the_test_in_a_stopped_instance(flux_instance):

@@ -6,7 +6,8 @@ changes to ``os.environ``. Fixtures of wide scope stay outside: the end of the b
 The test has not asked for this block, so the explicit choices of its fixtures come first: another instance that one
 of them has entered, and a `flux` of their own on PATH.
 
-A test whose instance has stopped enters the next one that it starts. The new block nests in the old one.
+A test whose instance has stopped enters the next one that it starts, and returns when it restarts its own. Each new
+block nests in the old one.
 """
 
 from __future__ import annotations
@@ -43,11 +44,17 @@ def pytest_flux_after_start(config: pytest.Config) -> None:
 
 
 class _Block:
-    """The environment of one instance, until :attr:`stack` is closed."""
+    """The environment of one instance, until :attr:`stack` is closed.
 
-    def __init__(self, config: pytest.Config, pooled: PooledInstance, *, is_alive: bool) -> None:
+    ``home`` is the test's own instance. It differs from ``pooled`` if that has taken its place after a stop.
+    """
+
+    def __init__(
+        self, config: pytest.Config, pooled: PooledInstance, home: PooledInstance, *, is_alive: bool
+    ) -> None:
         self._config = config
         self.pooled = pooled
+        self.home = home
         self._instance = instance = pooled.instance
         self.stack = ExitStack()
         if is_alive:
@@ -80,15 +87,15 @@ class _Block:
             self._enter()
             self._run, self._entered_with = instance.lifecycle.run, instance.settings
 
-    def is_dead_end(self) -> bool:
-        """Whether the test addresses a stopped instance only because of this block."""
-        if instance_uri(os.environ) not in (dead_uri.STOPPED, self._uri):
+    def gives_way_to(self, started: PooledInstance) -> bool:
+        """Whether the test moves to an instance that it has started. Its own choice of an address comes first."""
+        if started is self.pooled or instance_uri(os.environ) not in (dead_uri.STOPPED, self._uri):
             return False
         if environ_changes.open_blocks:
             newest = environ_changes.open_blocks[-1]
             if not newest.is_implicit and newest.lifecycle is self._instance.lifecycle:
                 return False
-        return not self.pooled.is_alive()
+        return started is self.home or not self.pooled.is_alive()
 
 
 def _directory_of_mock(config: pytest.Config) -> str | None:
@@ -163,12 +170,8 @@ class EnvironOfTests:
         """Follow a fixture or a call of the factory that has provided an instance."""
         self._offer(pooled, is_started_by_test=pooled.keywords is not None and pooled.scope == "function")
 
-    def _is_better(self, pooled: PooledInstance, *, is_started_by_test: bool) -> bool:
+    def _is_better(self, pooled: PooledInstance) -> bool:
         """Whether an instance takes precedence over those that the test has entered."""
-        if is_started_by_test and self._blocks:
-            newest = self._blocks[-1]
-            if newest.pooled is not pooled and newest.is_dead_end():
-                return True
         if pooled in self._entered:
             return False
         return pooled.name == resolve_settings.FIXTURE or not any(map(self._is_primary, self._entered))
@@ -176,7 +179,13 @@ class EnvironOfTests:
     def _offer(self, pooled: PooledInstance, *, is_started_by_test: bool) -> None:
         """Enter an instance, unless the test is inside a better one, or this is not the test's own code."""
         state = state_of(self._config)
-        if state.is_teardown or not self._is_better(pooled, is_started_by_test=is_started_by_test):
+        if state.is_teardown:
+            return
+        if self._is_better(pooled):
+            home = pooled
+        elif is_started_by_test and self._blocks and self._blocks[-1].gives_way_to(pooled):
+            home = self._blocks[-1].home
+        else:
             return
         if not self._is_primary(pooled):
             return
@@ -193,7 +202,7 @@ class EnvironOfTests:
             return
         is_alive = pooled.instance.is_running and pooled.is_alive()
         if is_alive or pooled.keeps_state:
-            block = _Block(self._config, pooled, is_alive=is_alive)
+            block = _Block(self._config, pooled, home, is_alive=is_alive)
             self._blocks.append(block)
             block.stack.callback(self._blocks.remove, block)
             owner.addfinalizer(block.stack.close)
