@@ -97,7 +97,7 @@ def test_a_tool_whose_own_instance_is_off_the_clock(run):
         def test_outside(flux_instance):
             subprocess.run(["sleep", "60"], timeout=0.1)
         """
-    result = run(source)
+    result = run(source, "--flux-environ=no")
     result.assert_outcomes(failed=2)
     result.stdout.fnmatch_lines(["E *own `flux start` shares the clock only *processes=True*"])
     result.stdout.fnmatch_lines(["* no job has reached this instance", "*_ test_outside _*", "* is not inside *"])
