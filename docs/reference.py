@@ -282,8 +282,9 @@ Compatible test suites
 
 In a `selection of 163 files <../tests/parity/selected_files.txt>`_ from flux-core 0.88's suite, flux-core itself
 passes 5,553 tests and fails 2. **The embedded broker passes 5,269 of those 5,553.**
-``tests/parity/differences.py`` gives the cause of 283 of the others. The remaining one, test 17 of
-``t2712-python-cli-alloc.t``, passes only in some runs.
+``tests/parity/differences.py`` gives the cause of each of the other 284. One of them, test 17 of
+``t2712-python-cli-alloc.t``, is a race: without rc1 and rc3, the instance of ``flux alloc --bg true`` can exit before
+flux-core's command has seen that it is ready.
 
 The counts depend on the setup. On each broker, each file ran once, three at a time, as an ordinary user on two
 cores. Neither count includes the programs in flux-core's ``doc/man3/example``. The files use flux-core's own
@@ -294,9 +295,7 @@ To repeat the comparison, build flux-core with its test programs, including thos
 load that. For the embedded broker, put the directory of our ``flux-broker`` first in ``FLUX_EXEC_PATH_PREPEND``.
 
 The following suites run unmodified on the embedded broker with the ``bindings`` extra. Every test has the same
-outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too. For
-maestrowf and flux-mcp, that comparison may have used other versions than the listed ones. The result with
-``--pedantic`` is that of pytest-flux 1.1.2.
+outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too.
 
 .. list-table::
    :header-rows: 1
@@ -312,7 +311,7 @@ maestrowf and flux-mcp, that comparison may have used other versions than the li
      - 37 of 37
      - ``flux-start -s1 python -m pytest FILE`` for ``test_spawner_flux.py``, ``test_flux_job.py``,
        ``test_flux_job_plot.py`` and ``test_flux_cluster.py``. On a busy machine, ``test_run_time_max`` hangs on both
-       brokers
+       brokers. Remove ``executorlib_cache`` before a second run
    * - pysqa ``54b5eda``
      - 11 of 11
      - ``cd tests && flux-start -s1 pytest integration/test_flux_integration.py unit/wrapper/test_flux.py``
@@ -345,8 +344,9 @@ psij-python ``914ffa3`` passes none of its 17 tests on either broker, because fl
 count. In your own code, pass ``ResourceSpecV1(process_count=1, cpu_cores_per_process=1)``. The suite's command is
 ``PYTHONPATH=src:tests/plugins1:tests/plugins2 flux-start -s1 python -m pytest tests --executors=flux``.
 
-With ``--pedantic``, two more tests fail. pysqa's ``test_flux_dependencies`` has a race: it cancels a job after
-canceling its dependency. One flux-schedbench test configures the ``[modules]`` table, which embedded brokers ignore.
+With ``flux-start --pedantic``, two more tests of the table's suites fail. pysqa's ``test_flux_dependencies`` has a
+race: it cancels a job after canceling its dependency. Test 8 of flux-schedbench's ``t6020-schedbench.t`` configures
+the ``[modules]`` table, which embedded brokers otherwise ignore.
 
 maestrowf needs a queue named ``pdebug``, and named queues must be started explicitly:
 

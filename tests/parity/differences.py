@@ -187,8 +187,9 @@ DIFFERENCES = {
     "no rc1 unless it is named": Difference(
         STRICT,
         "flux-core's startup and shutdown scripts (rc1 and rc3) run only if `broker.rc1_path` and "
-        "`broker.rc3_path` name them.",
-        lost="t2808 10-11",
+        "`broker.rc3_path` name them. Without them, an instance with a short command can exit so soon that "
+        "flux-core's `flux alloc --bg` reports `instance startup failed`.",
+        lost="t2712 17; t2808 10-11",
     ),
     "every request has one response": Difference(
         COSMETIC, "Module statistics count requests only, and `--clear-all` has no effect.", lost="t0003 33"

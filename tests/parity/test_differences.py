@@ -373,7 +373,7 @@ def test_difference_is_there(instance: FluxInstance, tmp_path: Path, name: str) 
 
 def test_every_lost_test_has_one_cause() -> None:
     lost = [test for difference in DIFFERENCES.values() for test in difference.lost_tests()]
-    assert len(lost) == len(set(lost)) == 283
+    assert len(lost) == len(set(lost)) == 284
 
 
 def test_each_check_belongs_to_a_listed_difference() -> None:
