@@ -21,7 +21,8 @@ class LateUse:
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
         self._session: pytest.Session | None = None
-        self._is_used = self._has_stopped = False
+        self._is_used = False
+        self._failed: set[pytest.Item | None] = set()
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_collection(self, session: pytest.Session) -> None:
@@ -33,7 +34,7 @@ class LateUse:
         self._is_used |= interface.is_any_given(self._config) or any(map(definitions.has_flux_fixture, session.items))
 
     def pytest_flux_before_setup(self) -> None:
-        """Fail the first test, because pytest looks for a reason to stop only after each test."""
+        """Fail each test: pytest looks for a reason to stop only after a test, and older xdist workers never do."""
         if self._is_used:
             self._stop()
 
@@ -46,13 +47,14 @@ class LateUse:
     def _stop(self) -> None:
         from pytest_flux.plugin.features.environ import hidden_flux
 
+        state = state_of(self._config)
         # A conftest may have turned the isolation off. A second failure could come while pytest makes a report.
-        if self._has_stopped or not options.value_of(self._config, "isolate"):
+        if state.item in self._failed or not options.value_of(self._config, "isolate"):
             return
-        self._has_stopped = True
-        if not state_of(self._config).is_isolated:
+        if not (self._failed or state.is_isolated):
             # Teardowns and exit handlers are still to come.
             hidden_flux.hide(self._config, with_namespace=False)
+        self._failed.add(state.item)
         reason = (
             "flux: this suite uses pytest-flux, but that showed too late to hide your own instance at "
             f"{users_flux.default_uri(self._config)} from it; set flux_isolate = true in the ini file, or "
