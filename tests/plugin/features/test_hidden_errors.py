@@ -336,7 +336,9 @@ def test_sandbox(reports):
 
 
 @pytest.mark.slow
-def test_hint_on_real_brokers(reports, engine):
+@pytest.mark.parametrize(("environ", "first"), [("test", "test_own_call"), ("no", "test_tool[1]")])
+def test_hint_on_real_brokers(reports, engine, environ, first):
+    """Any test that runs inside its instance may have started a tool."""
     source = """
         def test_own_call(flux_instance, tmp_path):
             flux_instance.dump(tmp_path / "dump.tgz")
@@ -354,9 +356,10 @@ def test_hint_on_real_brokers(reports, engine):
             quiet("jobs", "--filter=completing", env=flux_instance.env)
             assert False
     """
-    found = reports(source.replace("ENGINE", repr(engine)), f"--flux-broker={engine}", failed=5)
+    options = f"--flux-broker={engine}", f"-oflux_environ={environ}"
+    found = reports(source.replace("ENGINE", repr(engine)), *options, failed=5)
     hinted = [name for name, report in found.items() if "--flux-broker=embedded" in report]
-    assert hinted == ([] if engine == "embedded" else ["test_tool[1]"])
+    assert hinted == ([] if engine == "embedded" else [first])
 
 
 def test_a_program_keeps_its_mocks_and_its_alarm(reports):
