@@ -77,6 +77,8 @@ def test_exclusive_job_on_a_node_with_too_few_cores_runs_only_if_the_node_is_fre
         # A validator of flux-core's would outlive the test.
         return instance.submit(["true"], nodes=1, exclusive=True, cores_per_task=3, flags="novalidate")
 
+    # The jobs that earlier tests have canceled may still hold the node.
+    instance.run(["flux", "queue", "idle"], check=True)
     assert submit().result().success
     running = instance.submit(["sleep", "1000"], flags="novalidate")
     running.wait_event("start")
