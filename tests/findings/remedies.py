@@ -18,7 +18,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-import pytest_flux
+import pytest_flux.bindings
 from pytest_flux.environment import login_node
 
 pytestmark = pytest.mark.parametrize("follow", [False, True])
@@ -83,9 +83,16 @@ def test_no_flux_uri(flux_instance_factory, follow):
         os.environ["FLUX_URI"]
 
 
+def skip_without_bindings():
+    try:
+        pytest_flux.bindings.check()
+    except ImportError as error:
+        pytest.skip(str(error))
+
+
 def test_no_bindings(flux, follow):
     """run the program inside `with flux_instance.environ():`"""
-    pytest.importorskip("ply")
+    skip_without_bindings()
     with flux.environ() if follow else nullcontext():
         done = subprocess.run([sys.executable, "-c", "import flux; flux.Flux"], capture_output=True)
         if not follow and b"libflux-core.so" not in done.stderr:
@@ -96,7 +103,7 @@ def test_no_bindings(flux, follow):
 @pytest.mark.flux(role="guest")
 def test_blocked_bindings(flux, follow):
     """keep the first entries of the PYTHONPATH"""
-    pytest.importorskip("ply")
+    skip_without_bindings()
     # A model of installed bindings, which connects to nothing.
     Path("installed/_flux").mkdir(parents=True)
     Path("installed/_flux/__init__.py").write_text(

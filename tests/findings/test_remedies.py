@@ -97,8 +97,8 @@ def test_isolated(run, other):
     assert_helps("your-flux-is-hidden", "set-flux_isolate=false", before, after)
 
 
+@pytest.mark.usefixtures("flux_python")
 def test_stale_handle(run):
-    pytest.importorskip("ply")
     source = """
 handles = []
 

@@ -29,12 +29,12 @@ def pytest_unconfigure(config):
 
 
 @pytest.fixture
-def reports(pytester, run):
+def reports(pytester, request, run):
     """Run tests, and return the reports of those that fail, by name. They contain no source code."""
 
     def run_tests(source, *options, **outcomes):
         if "import flux" in source:
-            pytest.importorskip("ply", reason="needs the extra `bindings`")
+            request.getfixturevalue("flux_python")
         pytester.makeconftest(CONFTEST)
         run(PRELUDE + textwrap.dedent(source), "--tb=line", *options).assert_outcomes(**outcomes or {"failed": 1})
         return json.loads((pytester.path / "reports.json").read_text())

@@ -17,12 +17,12 @@ HIDDEN = """
 
 
 @pytest.fixture
-def check(run):
+def check(request, run):
     """Run tests, and expect exactly those with "wrong" in their name to fail, or all of them."""
 
     def run_tests(source, *options, all_fail=False):
         if "import flux" in source:
-            pytest.importorskip("ply", reason="needs the extra `bindings`")
+            request.getfixturevalue("flux_python")
         result = run(PRELUDE + textwrap.dedent(source), "-v", *options)
         outcomes = dict(re.findall(r"^\S+::(\S+) (?:<- \S+ )?([A-Z]+)", result.stdout.str(), re.MULTILINE))
         assert outcomes
