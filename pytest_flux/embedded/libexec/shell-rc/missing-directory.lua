@@ -41,7 +41,8 @@ local function report()
     if not file then
         return
     end
-    local job = shell.getenv("FLUX_JOB_ID"):gsub("^f", "ƒ")
+    -- This name ends with the job's id. The shell of flux-core 0.63 sets FLUX_JOB_ID only later, for each task.
+    local job = shell.getenv("FLUX_JOB_TMPDIR"):match("[^-]*$"):gsub("^f", "ƒ")
     local fact = ("job %s could not enter %s (%s), so a cluster would run it in /tmp"):format(job, cwd, reason)
     local remedy = ""
     if cwd == "" then
