@@ -10,6 +10,9 @@ WAITING = "waiting"  # It waits for something other than the clock.
 FIRM = "firm"  # A hold that is never overridden, such as the function of a stand-in.
 UNASKED = "unasked"  # In the mode "auto": no process is waiting for the next deadline.
 
+UNCONFIRMED = "has not been quiet for long enough"
+"""The reason of a CHANGED hold if nothing has run, but the system does not show whether a process is about to."""
+
 
 class Hold(NamedTuple):
     """Something that keeps time from jumping. ``owner``, ``reason`` and ``remedy`` describe it in words."""

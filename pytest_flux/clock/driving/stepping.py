@@ -16,7 +16,7 @@ from pytest_flux.clock.arbiter import JUMP, RUN, Arbiter, Force, over_all, over_
 from pytest_flux.clock.driving.lost_time import LostTime
 from pytest_flux.clock.errors import NothingDue
 from pytest_flux.clock.following.wait import MICROSECONDS, Step
-from pytest_flux.clock.holds import CHANGED, Hold
+from pytest_flux.clock.holds import CHANGED, UNCONFIRMED, Hold
 from pytest_flux.clock.inspection.activity import find_passive
 from pytest_flux.clock.inspection.descriptions import explain
 from pytest_flux.clock.patching.debuggers import is_in_debugger
@@ -158,8 +158,21 @@ class Stepper:
             return NOTHING_DUE if step.next == math.inf and driver.now < self._last else TOO_LATE
         return ""
 
+    def _confirmed_look(self, request: dict[str, Any]) -> dict[str, Any]:
+        """Look, and wait out the quiet period where the system does not show the states of processes.
+
+        That period starts again after each look without holds, but a jump needs two such looks in a row: one before
+        the caller's check, and one after it.
+        """
+        state = self._look(request)
+        if [Hold(*each).reason for each in state["holds"]] != [UNCONFIRMED]:
+            return state
+        with waiting.real_time:
+            time.sleep(thresholds.QUIET)
+        return self._look({"passive": self._passive})
+
     def _step_directly(self) -> str:
-        state, arbiter = self._state or self._look({}), self._own
+        state, arbiter = self._state or self._confirmed_look({}), self._own
         self._arbiter = arbiter
         now = round(state["now"] * MICROSECONDS)
         holds = [Hold(*each) for each in state["holds"] if tuple(each[:2]) not in self._excused]
@@ -178,7 +191,7 @@ class Stepper:
             goal, reason = now, NOTHING_DUE if due == math.inf else TOO_LATE
         self._passive = find_passive(self._passive, holds, sees_input=False)
         request = {"to": goal / MICROSECONDS, "passive": self._passive, "hurry": arbiter.awaits_only_nested}
-        self._state = self._look(request)
+        self._state = self._confirmed_look(request)
         # The holds that allow a jump, such as a long sleep in real time, may still be there.
         lasting = state["holds"] if how == JUMP else []
         self._is_at_rest = all(hold in lasting for hold in self._state["holds"])

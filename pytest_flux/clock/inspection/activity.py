@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from pytest_flux.clock import thresholds
-from pytest_flux.clock.holds import CHANGED, WAITING, WORKING, Hold
+from pytest_flux.clock.holds import CHANGED, UNCONFIRMED, WAITING, WORKING, Hold
 from pytest_flux.clock.inspection import real_sleep
 from pytest_flux.clock.inspection.job_pipes import awaits_job_input, find_orphans, is_shell, reads_input_from_broker
 from pytest_flux.clock.inspection.thread_states import (
@@ -79,7 +79,8 @@ class ProcessWatch:
         self.holds = []
         for pid, kind in (*kinds.items(), *waiting.items()):
             root = next((each for each in _lineage(pid, parents) if each in roots), pid)
-            self.holds.append(Hold(kind, pid, 0, self.cpu.get(pid, 0.0), root))
+            reason = UNCONFIRMED if kind == CHANGED and self._was_still else ""
+            self.holds.append(Hold(kind, pid, 0, self.cpu.get(pid, 0.0), root, reason=reason))
         return self.holds
 
     def _find_changes(self) -> dict[int, str]:

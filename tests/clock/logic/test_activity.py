@@ -11,6 +11,7 @@ import time
 import psutil
 import pytest
 
+from pytest_flux.clock.driving.stepping import Stepper
 from pytest_flux.clock.holds import CHANGED, WAITING, WORKING
 from pytest_flux.clock.inspection.activity import ProcessWatch, blocked_cpu
 from pytest_flux.system import process_table
@@ -24,7 +25,7 @@ def system(request, monkeypatch):
         status = psutil.Process.status
         monkeypatch.setattr(process_table, "_HAS_PROC", False)
         monkeypatch.setattr(psutil.Process, "status", lambda self: status(self).replace("sleeping", "running"))
-    elif not os.path.exists("/proc/self/wchan"):
+    elif not (process_table.has_proc() and os.path.exists("/proc/self/wchan")):
         pytest.skip("needs /proc/PID/wchan")
     return request.param
 
@@ -90,7 +91,10 @@ def test_a_resting_process_that_starts_a_child_is_read_again(system):
         assert (hold.kind, psutil.Process(hold.pid).name()) == (WAITING, "sleep")
 
 
-@pytest.mark.skipif(not all(map(os.path.exists, ["/proc/self/wchan", "/proc/self/schedstat"])), reason="needs /proc")
+@pytest.mark.skipif(
+    not (process_table.has_proc() and all(map(os.path.exists, ["/proc/self/wchan", "/proc/self/schedstat"]))),
+    reason="needs /proc",
+)
 @pytest.mark.parametrize(("runs_again", "state"), [(False, ""), (True, CHANGED)])
 def test_a_process_that_was_seen_blocked_needs_only_one_more_look(runs_again, state):
     def let_it_answer():
@@ -108,6 +112,23 @@ def test_a_process_that_was_seen_blocked_needs_only_one_more_look(runs_again, st
         if runs_again:
             let_it_answer()
         assert kind_of(watch.look([process.pid], [process.pid], ())) == state
+
+
+def test_run_until_jumps_over_a_resting_client(system):
+    def look(request):
+        goals.append(request.get("to", 0))
+        return {"now": max(goals), "next": 60, "holds": watch.look([root], [client], ()), "inferred": []}
+
+    with shell("CLIENT; true") as (root, client):
+        watch, goals = ProcessWatch(), []
+        settle(root, [client], watch)
+        stepper = Stepper(look, None, 60, 60)
+        for _ in range(20):
+            stepper.note_check()
+            stepper.step()
+            if 60 in goals:
+                break
+        assert 60 in goals
 
 
 def test_a_wait_must_be_seen_twice(system):
