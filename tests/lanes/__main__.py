@@ -87,6 +87,12 @@ def _share_packages(python: str, place: Path, *startup: str) -> str:
     (packages,) = place.glob("lib/python*/site-packages")
     lines = [*startup, *(f"import site; site.addsitedir({shared!r})" for shared in site.getsitepackages())]
     (packages / "lane.pth").write_text("\n".join(lines) + "\n")
+    # Tests look for these beside their Python.
+    for name in ("flux-start", "pytest"):
+        original, script = Path(sys.executable).with_name(name), place / "bin" / name
+        if original.exists():
+            script.write_text(f"#!{place}/bin/python\n{original.read_text()}")
+            script.chmod(0o755)
     return f"{place}/bin/python"
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import importlib
 import os
+from contextvars import ContextVar
 from typing import Any, NoReturn
 
 _KEPT = {"AF_PACKET", "SO_PEERCRED"}
@@ -53,7 +54,9 @@ def _fail(*_: object, **__: object) -> NoReturn:
 
 
 def _as_darwin(uname: Any) -> Any:
-    return lambda: os.uname_result(("Darwin", *uname()[1:]))
+    result = os.uname_result(("Darwin", *uname()[1:]))
+    # Fake host names replace only built-in functions. Unlike a lambda, this method is one.
+    return ContextVar("uname", default=result).get
 
 
 def _without_setsid(function: Any) -> Any:
