@@ -29,6 +29,11 @@ fcntl.flock(tempfile.TemporaryFile(), fcntl.LOCK_EX)
 from pytest_flux.system.optional_features import become_subreaper
 sys.exit(not become_subreaper())
 """,
+    # A process can ask for a signal when its parent dies. macOS lacks that.
+    "PR_SET_PDEATHSIG": """
+from pytest_flux.system.optional_features import _PR_SET_PDEATHSIG, _prctl
+sys.exit(not _prctl(_PR_SET_PDEATHSIG, 0))
+""",
     # ^C, ^Z and a read in the background signal process groups. Pseudo-terminals of gVisor do not.
     "signals of terminals": """
 import os, pty, signal
@@ -99,6 +104,11 @@ sys.exit(core_count() < 2)
     "Python for the C locale": """
 import os
 os.execve(sys.executable, [sys.executable, "-c", ""], {**os.environ, "LC_ALL": "C"})
+""",
+    # On Linux, trio takes epoll for granted. The lane macos-like removes it.
+    "backend for trio": """
+import select
+sys.exit(sys.platform == "linux" and not hasattr(select, "epoll"))
 """,
     # Containers may have version 1, or none.
     "cgroup version 2": """

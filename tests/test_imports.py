@@ -11,6 +11,7 @@ import pytest
 
 import pytest_flux
 from benchmarks.commands import COMMANDS
+from pytest_flux.system.process_table import has_proc
 
 ROOT = Path(__file__).parent.parent
 
@@ -81,7 +82,9 @@ sys.exit(main())
     assert len({pid for pid, _ in pairs}) > 1
     assert {"pytest_flux.embedded.broker.main", "pytest_flux.launcher.supervisor"} <= {name for _, name in pairs}
     assert sorted({name for pid, name in pairs if pid == front} & UNUSED_BY_THE_FRONT) == []
-    assert sorted({name for _, name in pairs} & UNUSED_BY_BROKERS) == []
+    # Without /proc, psutil lists the processes, and imports some of these.
+    if has_proc():
+        assert sorted({name for _, name in pairs} & UNUSED_BY_BROKERS) == []
 
 
 @pytest.mark.slow

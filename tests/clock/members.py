@@ -24,4 +24,6 @@ def output_of(script, *arguments, **options):
 
 def sees_timeouts():
     """Whether the system shows the arguments of our children's system calls."""
+    if not process_table.has_proc():
+        return False
     return os.uname().machine in real_sleep._WAITS and bool(process_table.read_file("self", "syscall"))

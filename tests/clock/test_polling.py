@@ -16,6 +16,7 @@ import pytest
 from pytest_flux import _host, flux_instance
 from pytest_flux.clock import thresholds
 from pytest_flux.clock.driving.patches import movers
+from tests.capabilities import require
 from tests.findings.support import avoids, produces, recorded
 
 pytest.importorskip("time_machine")
@@ -147,6 +148,7 @@ def time_out_in_asyncio(poll, interval, timeout):
 
 
 def time_out_in_trio(poll, interval, timeout):
+    require("backend for trio")
     trio = pytest.importorskip("trio")
 
     async def main():

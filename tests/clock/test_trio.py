@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import select
-import sys
 import time
 
 import pytest
@@ -12,7 +10,7 @@ import pytest_flux
 
 trio = pytest.importorskip("trio")
 pytest.importorskip("time_machine")
-pytestmark = pytest.mark.skipif(sys.platform == "linux" and not hasattr(select, "epoll"), reason="trio needs epoll")
+pytestmark = pytest.mark.needs("backend for trio")
 
 
 def test_sleeps_timeouts_and_threads():

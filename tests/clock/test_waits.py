@@ -153,7 +153,7 @@ def test_polling_a_pipe_takes_no_time(clock):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(sys.platform == "linux" and not hasattr(select, "epoll"), reason="trio needs epoll")
+@pytest.mark.needs("backend for trio")
 def test_trio(clock):
     trio = pytest.importorskip("trio")
     begin = time.perf_counter()

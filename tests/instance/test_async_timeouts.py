@@ -9,8 +9,10 @@ import pytest
 
 import pytest_flux
 
+BACKENDS = ["asyncio", pytest.param("trio", marks=pytest.mark.needs("backend for trio"))]
 
-@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+
+@pytest.mark.parametrize("backend", BACKENDS)
 def test_timeouts(backend):
     async def main(flux):
         held, done = await flux.submit(["true"], urgency=0), await flux.submit(["echo", "hi"])
@@ -32,7 +34,7 @@ def test_timeouts(backend):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+@pytest.mark.parametrize("backend", BACKENDS)
 def test_the_default_is_the_timeout_of_the_instance(engine, backend):
     async def main(flux):
         held = flux.job(jobid)
@@ -57,7 +59,7 @@ def test_the_default_is_the_timeout_of_the_instance(engine, backend):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+@pytest.mark.parametrize("backend", BACKENDS)
 def test_the_default_does_not_count_virtual_time(backend):
     async def main(flux):
         await flux.job(job.id).check()

@@ -14,6 +14,7 @@ import tempfile
 
 import pytest
 
+from tests.capabilities import require
 from tests.robust.kill_rounds import BIN, JOBS, TESTS, Cell, play
 
 SEED = int(os.environ.get("ROBUST_SEED", "20261128"))
@@ -31,6 +32,9 @@ QUICK.append(Cell("brokers first", "pytest function"))
 @pytest.mark.skipif(sys.platform != "linux", reason="without /proc processes cannot be found by their environment")
 @pytest.mark.parametrize("cell", QUICK, ids=str)
 def test_nothing_is_left(cell: Cell, private_tmpdir: str) -> None:
+    if cell.kill == "stop, then kill":
+        # Nothing else resumes a suspended supervisor.
+        require("PR_SET_PDEATHSIG")
     assert play(cell, private_tmpdir) == []
 
 

@@ -5,6 +5,8 @@ Most of them share one interpreter, which costs more to start than they do.
 
 from __future__ import annotations
 
+import select
+
 import pytest
 
 from pytest_flux import FluxInstance
@@ -27,6 +29,8 @@ def check(raised: str | None) -> None:
 
 @pytest.mark.parametrize("part", parts_of("TOGETHER"))
 def test_parts_that_share_a_process_pass(shared: dict[str, str | None], part: str) -> None:
+    if part in ("other_loops", "descriptors") and not hasattr(select, "epoll"):
+        pytest.skip("there is no epoll")
     check(shared[part])
 
 

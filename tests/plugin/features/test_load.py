@@ -10,8 +10,11 @@ from pathlib import Path
 import pytest
 
 from pytest_flux.system.load import Sample, Thread, take_sample
+from pytest_flux.system.process_table import has_proc
 
-pytestmark = pytest.mark.skipif(not Path("/proc/self/schedstat").exists(), reason="needs the scheduler's counters")
+pytestmark = pytest.mark.skipif(
+    not (has_proc() and Path("/proc/self/schedstat").exists()), reason="needs the scheduler's counters"
+)
 
 IDLE = Thread(0.0, 0.0, is_runnable=True, cpus={0})
 

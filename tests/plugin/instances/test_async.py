@@ -13,12 +13,14 @@ import pytest
 import pytest_flux
 from pytest_flux import AsyncFluxInstance
 from pytest_flux.protocol.errors import FluxError
+from tests.capabilities import require
 from tests.plugin.conftest import Run
 
 Main = Callable[[], Awaitable[None]]
 
 
 def run_by_trio(main: Main) -> None:
+    require("backend for trio")
     pytest.importorskip("trio").run(main)
 
 
@@ -127,7 +129,8 @@ def test_one_task_reads_for_all_until_it_is_cancelled(instance: pytest_flux.Flux
     assert seen == ["CANCELED", "CANCELED"]
 
 
-def test_what_waits_for_a_closed_connection_ends(instance: pytest_flux.FluxInstance) -> None:
+@pytest.mark.parametrize("backend", ["asyncio", pytest.param("trio", marks=pytest.mark.needs("backend for trio"))])
+def test_what_waits_for_a_closed_connection_ends(instance: pytest_flux.FluxInstance, backend: str) -> None:
     anyio = pytest.importorskip("anyio")
 
     async def main() -> None:
@@ -148,12 +151,12 @@ def test_what_waits_for_a_closed_connection_ends(instance: pytest_flux.FluxInsta
         await flux.job(job.id).cancel()
         flux.close()
 
-    for backend in ("asyncio", "trio"):
-        anyio.run(main, backend=backend)
+    anyio.run(main, backend=backend)
     gc.collect()
 
 
 @pytest.mark.slow
+@pytest.mark.needs("backend for trio")
 def test_the_fixture(run: Run) -> None:
     pytest.importorskip("pytest_asyncio")
     result = run(

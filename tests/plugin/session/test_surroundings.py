@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from pytest_flux.system.process_table import has_proc
 from tests.plugin.conftest import Run
 
 TEST = """
@@ -33,7 +34,7 @@ def test_modules_beside_the_tests_do_not_shadow_those_of_brokers(pytester: pytes
     pytester.runpytest_subprocess("--flux-broker=embedded", "-p", "no:cacheprovider").assert_outcomes(passed=1)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="other systems need psutil to look at processes")
+@pytest.mark.skipif(not has_proc(), reason="other systems need psutil to look at processes")
 def test_a_project_with_a_psutil_of_its_own(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(psutil="mine = 1", test_it="def test_it(flux_instance): pass")
     result = pytester.runpytest_subprocess("-p", "no:cacheprovider", "-p", "no:xdist")

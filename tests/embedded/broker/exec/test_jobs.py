@@ -538,6 +538,7 @@ def test_an_instance_is_a_job(runner: Runner) -> None:
 
 
 @pytest.mark.needs("second core")
+@pytest.mark.skipif(not hasattr(os, "sched_getaffinity"), reason="processes cannot be bound here")
 def test_what_belongs_to_slots_without_task_is_not_used(binding: Runner) -> None:
     ended = binding.run(*SHOW_CPUS, options={"cpu-affinity": "on"}, tasks=3, nodes=2)
     assert len(set(ended.text().split("\n")) - {""}) == 2

@@ -216,7 +216,7 @@ def test_signals_of_any_type(value: object) -> None:
         signal_options({"signal": value})
 
 
-@pytest.mark.parametrize("signum", [signal.SIGRTMIN + 1, 99])
+@pytest.mark.parametrize("signum", [signal.SIGRTMIN + 1, 99] if hasattr(signal, "SIGRTMIN") else [99])
 def test_a_signal_without_a_name(runner: Runner, signum: int) -> None:
     ended = runner.run("true", options={"signal": {"signum": signum}})
     assert ended.messages == ["job has no expiration, (null) will not be sent"]

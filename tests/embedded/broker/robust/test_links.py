@@ -278,7 +278,7 @@ def test_broker_keeps_responding_when_its_stderr_pipe_is_full() -> None:
         assert launcher.wait(60) == 128 + signal.SIGTERM
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="the limit of another process cannot be set")
+@pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="the limit of another process cannot be set")
 @pytest.mark.flux(broker="embedded")
 def test_clients_leave_descriptors_for_jobs(flux_instance: FluxInstance) -> None:
     resource.prlimit(flux_instance.brokers[0].pid, resource.RLIMIT_NOFILE, (200, 200))
