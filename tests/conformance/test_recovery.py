@@ -15,7 +15,6 @@ import pytest
 
 from pytest_flux.client import Flux
 from pytest_flux.client.kvs import Kvs
-from pytest_flux.embedded.commands import find_entry
 from pytest_flux.protocol.fluid import encode_fluid
 from tests.launcher.sessions import DEADLINE
 from tests.parity.instances import Engine, Running
@@ -100,22 +99,21 @@ def test_job_data(opened: Opened, name: str) -> None:
 
 
 def test_jobs(opened: Opened) -> None:
-    if find_entry("jobs") is None:
-        pytest.skip("there is no flux jobs yet")
-    done = opened.run("flux", "jobs", "-a", "-n", "-o", FORMAT)
+    # The recorded jobs belong to root.
+    done = opened.run("flux", "jobs", "-a", "-A", "-n", "-o", FORMAT)
     assert done.stdout.decode() == (RECORDED / "jobs.txt").read_text()
 
 
 @pytest.mark.system_flux
 def test_jobs_by_flux(opened: Opened, system_flux: str) -> None:
-    done = opened.run(system_flux, "jobs", "-a", "-n", "-o", FORMAT)
+    done = opened.run(system_flux, "jobs", "-a", "-A", "-n", "-o", FORMAT)
     assert done.stdout.decode() == (RECORDED / "jobs.txt").read_text()
 
 
 @pytest.mark.system_flux
 @pytest.mark.since("0.87", "its jobs have no t_priority and t_sched")
 def test_jobs_as_json_by_flux(opened: Opened, system_flux: str) -> None:
-    done = opened.run(system_flux, "jobs", "-a", "--json")
+    done = opened.run(system_flux, "jobs", "-a", "-A", "--json")
     assert json.loads(done.stdout) == json.loads((RECORDED / "jobs.json").read_text())
 
 
