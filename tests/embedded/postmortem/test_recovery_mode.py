@@ -137,7 +137,7 @@ def test_an_interactive_shell_announces_recovery_mode(tmp_path: Path) -> None:
         start_new_session=True,
     )
     os.close(theirs)
-    os.write(ours, b"flux jobs -a -n -o '{name}' | head -1; exit\n")
+    os.write(ours, b"flux jobs -a -A -n -o '{name}' | head -1; exit\n")
     seen = b"".join(read_terminal(ours, lambda: process.poll() is not None))
     assert process.wait(DEADLINE) == 0
     os.close(ours)
