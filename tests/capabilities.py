@@ -34,6 +34,11 @@ sys.exit(not become_subreaper())
 from pytest_flux.system.optional_features import _PR_SET_PDEATHSIG, _prctl
 sys.exit(not _prctl(_PR_SET_PDEATHSIG, 0))
 """,
+    # A process can rename itself. gVisor lets root open the file, but not write to it.
+    "writable /proc/self/comm": """
+import os
+os.write(os.open("/proc/self/comm", os.O_WRONLY), b"name")
+""",
     # ^C, ^Z and a read in the background signal process groups. Pseudo-terminals of gVisor do not.
     "signals of terminals": """
 import os, pty, signal

@@ -161,6 +161,9 @@ def _remove(path: str, identity: tuple[int, int], owner: int | None) -> OSError 
         status = os.fstat(directory)
         if (status.st_dev, status.st_ino) != identity or owner not in (None, status.st_uid):
             return None
+        # gVisor may follow a link despite O_NOFOLLOW.
+        if os.path.islink(path):
+            return None
         _make_writable(directory, status.st_mode)
         problem = _Removal(directory, owner).run()
     finally:

@@ -8,7 +8,7 @@ import threading
 import pytest
 
 from pytest_flux.system import pipes, sockets
-from pytest_flux.system.process_table import has_proc
+from pytest_flux.system.process_table import has_proc, read_file
 
 
 @pytest.fixture
@@ -77,7 +77,9 @@ def test_unread_input(received, options):
     assert not is_blocked()
 
 
-@pytest.mark.skipif(not has_proc(), reason="only /proc shows whether SIGPIPE is ignored")
+@pytest.mark.skipif(
+    not has_proc() or b"SigIgn:" not in read_file("self", "status"), reason="/proc must show that SIGPIPE is ignored"
+)
 def test_nothing_is_blocked_while_the_signal_is_ignored():
     # A program that the handler starts would inherit the mask.
     seen = []

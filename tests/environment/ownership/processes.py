@@ -17,7 +17,7 @@ CHILD = f"exec {PROGRAM}"
 ORPHAN = f"exec 3<&0; {PROGRAM} <&3 &"
 BELOW_SERVER = f"{PROGRAM}; true"
 
-needs_names = pytest.mark.skipif(not os.access("/proc/self/comm", os.W_OK), reason="needs to rename processes")
+needs_names = pytest.mark.needs("writable /proc/self/comm")
 
 
 class Program:

@@ -13,7 +13,8 @@ from pytest_flux.system.process_table import has_proc
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(not (has_proc() and os.access("/proc/self/comm", os.W_OK)), reason="needs Linux's /proc"),
+    pytest.mark.skipif(not has_proc(), reason="needs Linux's /proc"),
+    pytest.mark.needs("writable /proc/self/comm"),
 ]
 
 BROKER = """
