@@ -54,6 +54,7 @@ def _may_run_python(uid: int) -> bool:
 @pytest.mark.parametrize(
     ("limit", "what"), [(1, "a fork server"), (2, "the front of a session"), (3, "a supervisor")]
 )
+@pytest.mark.usefixtures("no_coverage")
 def test_limits_of_processes_are_named(limit: int, what: str) -> None:
     script = (
         "import os, resource, pytest_flux\n"
