@@ -87,8 +87,8 @@ def test_command_prints_what_it_says(command: str, output: str, request: pytest.
     if shutil.which(program, path=path) is None:
         pytest.skip(f"{program} is not installed")
     environ = {**os.environ, "PATH": path, "COLUMNS": "80", "SHELL": "/bin/bash", "PYTEST_ADDOPTS": _as_on_a_laptop()}
-    # With the last two pytest tells more.
-    for name in ("TMPDIR", "CI", "BUILD_NUMBER"):
+    # With the last three, pytest prints more.
+    for name in ("TMPDIR", "CI", "BUILD_NUMBER", "TOX_ENV_DIR"):
         environ.pop(name, None)
     done = subprocess.run(
         ["/bin/bash", "-c", command],
