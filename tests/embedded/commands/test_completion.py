@@ -96,6 +96,7 @@ def shell(request: pytest.FixtureRequest, share: Path, tmp_path_factory: pytest.
         "COLUMNS": "200",
         "XDG_CONFIG_HOME": str(home),
         "XDG_DATA_HOME": str(home),
+        "XDG_RUNTIME_DIR": str(home),
     }
     if name == "bash":
         sources = " ".join(str(file) for file in sorted((share / "bash-completion/completions").iterdir()))
