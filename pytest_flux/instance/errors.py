@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from pytest_flux.client.hints import most_similar
 from pytest_flux.client.kvs import PRIMARY, TREEOBJ, Kvs
@@ -171,12 +171,19 @@ class NamingKvs(Kvs):
 
     def watch(self, key: str, **how: Any) -> Iterator[bytes]:  # noqa: ANN401 - as Kvs has it
         """Subscribe to a key now, and return an iterator over its current value and each later one."""
-        return self._named_values(key, self._named(key, lambda: super(NamingKvs, self).watch(key, **how)))
+        values = self._named(key, lambda: super(NamingKvs, self).watch(key, **how))
+        named = self._named_values(key, cast("Generator[bytes, None, None]", values))
+        # Only a generator that has started passes on close().
+        next(named)
+        return named
 
-    def _named_values(self, key: str, values: Iterator[bytes]) -> Iterator[bytes]:
-        while True:
-            try:
-                value = self._named(key, lambda: next(values))
-            except StopIteration:
-                return
-            yield value
+    def _named_values(self, key: str, values: Generator[bytes, None, None]) -> Iterator[bytes]:
+        """Yield a placeholder, and then the values."""
+        with closing(values):
+            yield b""
+            while True:
+                try:
+                    value = self._named(key, lambda: next(values))
+                except StopIteration:
+                    return
+                yield value
