@@ -74,6 +74,8 @@ def user(directory: Path) -> list[str]:
     home.mkdir(exist_ok=True)
     os.chown(home, nobody.pw_uid, nobody.pw_gid)
     become = [*as_nobody(), "env", "-i", f"HOME={home}", f"TMPDIR={home}", "LANG=C.UTF-8", f"PATH={SYSTEM_PATH}"]
+    # This user cannot write to the checkout, and Hypothesis would warn about that.
+    become.append(f"HYPOTHESIS_STORAGE_DIRECTORY={home}/hypothesis")
     for number, python in enumerate(pythons()):
         command = [*become, _share_packages(python, directory / f"venv{number}")]
         if subprocess.run([*command, "-c", "import pytest, tests"], cwd=ROOT, capture_output=True).returncode == 0:
