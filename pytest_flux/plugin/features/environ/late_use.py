@@ -6,6 +6,8 @@ the protection depend on the order of the tests.
 
 from __future__ import annotations
 
+from collections.abc import Generator
+
 import pytest
 
 from pytest_flux.plugin.session import definitions, pytest_private, users_flux
@@ -21,8 +23,7 @@ class LateUse:
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
         self._session: pytest.Session | None = None
-        self._is_used = False
-        self._failed: set[pytest.Item | None] = set()
+        self._is_used = self._has_stopped = self._has_failed_attempt = False
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_collection(self, session: pytest.Session) -> None:
@@ -32,6 +33,12 @@ class LateUse:
     def pytest_collection_finish(self, session: pytest.Session) -> None:
         """Find the uses that another plugin has added, before the first test runs."""
         self._is_used |= interface.is_any_given(self._config) or any(map(definitions.has_flux_fixture, session.items))
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_setup(self) -> Generator[None, None, None]:
+        """Begin an attempt. A plugin may rerun the test that has failed, and that attempt must fail too."""
+        self._has_failed_attempt = False
+        return (yield)
 
     def pytest_flux_before_setup(self) -> None:
         """Fail each test: pytest looks for a reason to stop only after a test, and older xdist workers never do."""
@@ -47,14 +54,13 @@ class LateUse:
     def _stop(self) -> None:
         from pytest_flux.plugin.features.environ import hidden_flux
 
-        state = state_of(self._config)
         # A conftest may have turned the isolation off. A second failure could come while pytest makes a report.
-        if state.item in self._failed or not options.value_of(self._config, "isolate"):
+        if self._has_failed_attempt or not options.value_of(self._config, "isolate"):
             return
-        if not (self._failed or state.is_isolated):
+        if not (self._has_stopped or state_of(self._config).is_isolated):
             # Teardowns and exit handlers are still to come.
             hidden_flux.hide(self._config, with_namespace=False)
-        self._failed.add(state.item)
+        self._has_stopped = self._has_failed_attempt = True
         reason = (
             "flux: this suite uses pytest-flux, but that showed too late to hide your own instance at "
             f"{users_flux.default_uri(self._config)} from it; set flux_isolate = true in the ini file, or "

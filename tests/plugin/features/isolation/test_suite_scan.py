@@ -109,9 +109,11 @@ LATE_USES = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("workers", [0, 1])
+@pytest.mark.parametrize("options", ["-n0", "-n1", "-prerunfailures --reruns=1"])
 @pytest.mark.parametrize("use", LATE_USES)
-def test_a_late_use_stops_the_run(cluster, pytester, use, workers):
+def test_a_late_use_stops_the_run(cluster, pytester, use, options):
+    if "--reruns" in options:
+        pytest.importorskip("pytest_rerunfailures")
     source = f"""import probes, pytest
 
 @pytest.fixture(autouse=True)
@@ -128,7 +130,7 @@ def test_last(): probes.probe("never")
     )
     if use != "plugin":
         cluster.add_jobs("teardown")
-    result = cluster.python("-m", "pytest", "-pplugin", f"-n{workers}", PYTHONPATH=".site")
+    result = cluster.python("-m", "pytest", "-pplugin", *options.split(), PYTHONPATH=".site")
     assert (result.ret != 0, result.parseoutcomes().get("passed")) == (True, None)
     result.stdout.fnmatch_lines(["*too late to hide*flux_isolate = true*"])
     result.stdout.no_fnmatch_line("*INTERNALERROR*")
