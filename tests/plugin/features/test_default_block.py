@@ -127,6 +127,18 @@ def test_a_restart_brings_the_test_back_from_a_running_instance(flux_instance):
     assert _address() == flux_instance.uri
 
 
+def test_a_restart_brings_the_test_back_to_a_successor(flux_instance):
+    flux_instance.stop()
+    second = flux_instance()
+    second.stop()
+    third = flux_instance()
+    assert _address() == third.uri
+    second.start()
+    assert _address() == second.uri
+    flux_instance.start()
+    assert _address() == flux_instance.uri
+
+
 def test_a_restart_leaves_the_test_in_its_open_block(flux_instance):
     flux_instance.stop()
     other = flux_instance()

@@ -6,8 +6,8 @@ changes to ``os.environ``. Fixtures of wide scope stay outside: the end of the b
 The test has not asked for this block, so the explicit choices of its fixtures come first: another instance that one
 of them has entered, and a `flux` of their own on PATH.
 
-A test whose instance has stopped enters the next one that it starts, and returns when it restarts its own. Each new
-block nests in the old one.
+A test whose instance has stopped enters the next one that it starts, and returns when it restarts one that it has
+left. Each new block nests in the old one.
 """
 
 from __future__ import annotations
@@ -46,15 +46,15 @@ def pytest_flux_after_start(config: pytest.Config) -> None:
 class _Block:
     """The environment of one instance, until :attr:`stack` is closed.
 
-    ``home`` is the test's own instance. It differs from ``pooled`` if that has taken its place after a stop.
+    ``replaced`` has the instances whose place ``pooled`` has taken after a stop, with the oldest first.
     """
 
     def __init__(
-        self, config: pytest.Config, pooled: PooledInstance, home: PooledInstance, *, is_alive: bool
+        self, config: pytest.Config, pooled: PooledInstance, replaced: list[PooledInstance], *, is_alive: bool
     ) -> None:
         self._config = config
         self.pooled = pooled
-        self.home = home
+        self.replaced = replaced
         self._instance = instance = pooled.instance
         self.stack = ExitStack()
         if is_alive:
@@ -95,7 +95,7 @@ class _Block:
             newest = environ_changes.open_blocks[-1]
             if not newest.is_implicit and newest.lifecycle is self._instance.lifecycle:
                 return False
-        return started is self.home or not self.pooled.is_alive()
+        return started in self.replaced or not self.pooled.is_alive()
 
 
 def _directory_of_mock(config: pytest.Config) -> str | None:
@@ -182,9 +182,10 @@ class EnvironOfTests:
         if state.is_teardown:
             return
         if self._is_better(pooled):
-            home = pooled
+            replaced = []
         elif is_started_by_test and self._blocks and self._blocks[-1].gives_way_to(pooled):
-            home = self._blocks[-1].home
+            newest = self._blocks[-1]
+            replaced = list(takewhile(lambda each: each is not pooled, [*newest.replaced, newest.pooled]))
         else:
             return
         if not self._is_primary(pooled):
@@ -202,7 +203,7 @@ class EnvironOfTests:
             return
         is_alive = pooled.instance.is_running and pooled.is_alive()
         if is_alive or pooled.keeps_state:
-            block = _Block(self._config, pooled, home, is_alive=is_alive)
+            block = _Block(self._config, pooled, replaced, is_alive=is_alive)
             self._blocks.append(block)
             block.stack.callback(self._blocks.remove, block)
             owner.addfinalizer(block.stack.close)
