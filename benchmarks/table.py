@@ -246,7 +246,7 @@ def render(rows: list[Row]) -> str:
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     rule = ["=" * width for width in widths]
     lines = [rule, table[0], rule, *table[1:], rule]
-    return "".join("  ".join(map(str.ljust, line, widths)).rstrip() + "\n" for line in lines)
+    return "".join("  ".join(map(str.ljust, line, widths, strict=True)).rstrip() + "\n" for line in lines)
 
 
 def write_page(machine: str, rows: list[Row]) -> None:

@@ -25,8 +25,9 @@ from pytest_flux.instance.settings import Settings
 from pytest_flux.instance.standalone import start
 
 if TYPE_CHECKING:
+    from typing import Unpack
+
     from hypothesis.strategies import SearchStrategy
-    from typing_extensions import Unpack
 
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import SettingsKeywords

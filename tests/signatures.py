@@ -12,14 +12,14 @@ import typing
 def classes_of_function(function):
     """Yield our classes in the annotations of a function."""
     function = inspect.unwrap(function)
-    yield from _classes_in(list(function.__annotations__.values()), function.__module__)
+    yield from _classes_in(list(function.__annotations__.values()), function.__module__, function.__type_params__)
 
 
 def classes_of_member(kind, name):
     """Yield our classes in the annotations of a method, property or attribute."""
     for base in filter(_is_ours, kind.__mro__):
         if name in (declared := inspect.get_annotations(base)):
-            yield from _classes_in(declared[name], _home(base))
+            yield from _classes_in(declared[name], _home(base), base.__type_params__)
             break
         if name in vars(base):
             member = vars(base)[name]
@@ -35,15 +35,18 @@ def _is_ours(kind):
     return inspect.isclass(kind) and kind.__module__.startswith("pytest_flux")
 
 
-def _classes_in(annotation, module_name):
+def _classes_in(annotation, module_name, type_parameters=()):
     if isinstance(annotation, typing.ForwardRef):
         module_name = annotation.__forward_module__ or module_name
         annotation = annotation.__forward_arg__
     if isinstance(annotation, str):
-        yield from _classes_in(eval(annotation, _namespace(module_name)), module_name)
+        parameters = {each.__name__: each for each in type_parameters}
+        yield from _classes_in(eval(annotation, _namespace(module_name), parameters), module_name)
+    elif isinstance(annotation, typing.TypeAliasType):
+        yield from _classes_in(annotation.__value__, module_name)
     elif isinstance(annotation, list):
         for each in annotation:
-            yield from _classes_in(each, module_name)
+            yield from _classes_in(each, module_name, type_parameters)
     elif (origin := typing.get_origin(annotation)) not in (None, typing.Literal):
         yield from _classes_in([origin, *typing.get_args(annotation)], module_name)
     elif _is_ours(annotation):
@@ -73,10 +76,6 @@ def _namespace(module_name):
     """The globals of a module as a type checker sees them."""
     module = importlib.import_module(module_name)
     names = dict(vars(module))
-    # An alias in quotes cannot take arguments.
-    for name, annotation in inspect.get_annotations(module).items():
-        if annotation == "TypeAlias" and isinstance(names.get(name), str):
-            names[name] = eval(names[name], names)
     for block in ast.parse(inspect.getsource(module)).body:
         if isinstance(block, ast.If) and ast.unparse(block.test) == "TYPE_CHECKING":
             for node in block.body:

@@ -10,7 +10,7 @@ import errno
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, aclosing, suppress
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, overload
 
 from pytest_flux.client.aio import AsyncFlux, running_loop
 from pytest_flux.client.control_connection import SPARE, find_spared_uri
@@ -31,7 +31,7 @@ from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
+    from typing import Unpack
 
     from pytest_flux.client.job_follow import JobOutput, JobResult
     from pytest_flux.client.jobs import HasJobspec, JobId
@@ -41,13 +41,12 @@ if TYPE_CHECKING:
     from pytest_flux.instance.submission import Command, SubmitKeywords
     from pytest_flux.protocol.literals import AwaitedState, JobState, JobStatus
 
-_T = TypeVar("_T")
 
 _THREAD_WAIT = 1.0
 """The longest wait in a thread, in seconds. A thread cannot be cancelled, and the end of the loop waits for it."""
 
 
-async def _within_default(seconds: float, wait: Callable[[], Awaitable[_T]]) -> _T:
+async def _within_default[T](seconds: float, wait: Callable[[], Awaitable[T]]) -> T:
     """Await ``wait`` for real seconds, and again if a debugger has used them up. Raises TimeoutError."""
     while True:
         start = time.monotonic()
@@ -132,8 +131,8 @@ class AsyncJob(Hinting):
             lambda: self._instance._response(f"job {self.f58}", progress()), lambda job, _: job._partial_result()
         )
 
-    async def _call(self, function: Callable[[Job], _T]) -> _T:
-        def call(flux: FluxInstance) -> _T:
+    async def _call[T](self, function: Callable[[Job], T]) -> T:
+        def call(flux: FluxInstance) -> T:
             if not self._is_user_known:
                 # A guest must not reach another user's job with the rights of the owner.
                 if (job := flux.job(self.id))._lifecycle is None:
@@ -143,7 +142,7 @@ class AsyncJob(Hinting):
 
         return await self._instance.call(call)
 
-    async def _here_or_in_thread(self, wait: Callable[[], Awaitable[_T]], block: Callable[[Job, float], _T]) -> _T:
+    async def _here_or_in_thread[T](self, wait: Callable[[], Awaitable[T]], block: Callable[[Job, float], T]) -> T:
         """Await ``wait``. If the job is purged, nested or another user's, call ``block`` with the twin instead."""
         # After a restart, the id of a lost job may belong to another one.
         if self._job._enclosing is None and not isinstance(self._job._source, LostJobs):
@@ -214,7 +213,7 @@ class AsyncJob(Hinting):
         await self.result(timeout)
         await self._call(lambda job: job.check(strict=strict, ignore=ignore))
 
-    async def _unless_stalled(self, wait: Callable[[AsyncFlux], Awaitable[_T]]) -> _T:
+    async def _unless_stalled[T](self, wait: Callable[[AsyncFlux], Awaitable[T]]) -> T:
         """Await ``wait``, which may be repeated. Raise ClockError if it waits for a stopped clock."""
         client, watch = await self._instance.client(), self._instance.instance._stall_watch()
         while watch is not None:
@@ -227,13 +226,13 @@ class AsyncJob(Hinting):
         with self._naming():
             return await wait(client)
 
-    async def _within(
-        self, timeout: Timeout | None, wait: Callable[[], Awaitable[_T]], look: Callable[[Job], _T]
-    ) -> _T:
+    async def _within[T](
+        self, timeout: Timeout | None, wait: Callable[[], Awaitable[T]], look: Callable[[Job], T]
+    ) -> T:
         """Await ``wait``. After the timeout, ``look`` gets a result that is already there, or describes the job."""
         seconds = self._job._timeout if timeout is None else to_seconds(timeout)
 
-        async def despite_stalls() -> _T:
+        async def despite_stalls() -> T:
             while True:
                 with suppress(StalledJobTimeout):
                     return await wait()
@@ -378,10 +377,10 @@ class AsyncFluxInstance(Hinting):
                 self._client = client
         return self._client
 
-    async def call(self, function: Callable[[FluxInstance], _T]) -> _T:
+    async def call[T](self, function: Callable[[FluxInstance], T]) -> T:
         """Call a function in a thread, with the instance: ``await flux.call(lambda flux: flux.kvs.get("a"))``."""
 
-        def call() -> _T:
+        def call() -> T:
             try:
                 return function(self.instance)
             finally:
@@ -397,7 +396,7 @@ class AsyncFluxInstance(Hinting):
         with naming_rank(topic, rank, self.size):
             return await self._response(topic, (await self.client()).rpc(topic, payload, nodeid=rank))
 
-    async def _response(self, what: str, request: Awaitable[_T]) -> _T:
+    async def _response[T](self, what: str, request: Awaitable[T]) -> T:
         """Await a request for the instance's ``timeout``. Raises TimeoutError."""
         seconds = self.instance.settings.timeout
         try:

@@ -187,7 +187,7 @@ def offered_counts(instance: FluxInstance) -> dict[str, int]:
     """The ``cores`` and ``gpus`` of each node of an instance; empty if its nodes differ, or it does not tell."""
     try:
         nodes = ResourceSet.decode(instance.client.rpc("resource.status", nodeid=0).get()["R"]).nodes.values()
-    except (FluxError, ProtocolError):
+    except FluxError, ProtocolError:
         return {}
     counts = {(node.cores.bit_count(), node.gpus.bit_count()) for node in nodes}
     return dict(zip(COUNTS, counts.pop(), strict=True)) if len(counts) == 1 else {}

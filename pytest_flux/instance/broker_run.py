@@ -270,7 +270,7 @@ class BrokerRun:
         try:
             with connect(self.uri, _END_LIMIT, as_owner=True) as flux:
                 flux.rpc("attr.get", {"name": "size"}).get(_END_LIMIT)
-        except (OSError, InstanceError):
+        except OSError, InstanceError:
             with suppress(TimeoutError):
                 self._session.wait_ended(0, _END_LIMIT)
 

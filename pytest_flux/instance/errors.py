@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from pytest_flux.client.hints import most_similar
 from pytest_flux.client.kvs import PRIMARY, TREEOBJ, Kvs
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.protocol.treeobj import TreeObject
 
-_T = TypeVar("_T")
 _MAX_OUTPUT = 4000
 _MAX_LINE = 200
 
@@ -109,7 +108,7 @@ def naming(what: str) -> Iterator[None]:
         raise FluxError(error.errnum, f"{what}: {error.text or os.strerror(error.errnum)}") from None
 
 
-def named(what: str, ask: Callable[[], _T]) -> _T:
+def named[T](what: str, ask: Callable[[], T]) -> T:
     """Call ``ask`` inside :func:`naming`."""
     with naming(what):
         return ask()
@@ -149,7 +148,7 @@ class NamingKvs(Kvs):
     def flux(self, flux: Connection) -> None:
         self._flux = flux
 
-    def _named(self, key: str, ask: Callable[[], _T]) -> _T:
+    def _named[T](self, key: str, ask: Callable[[], T]) -> T:
         where = "" if self.namespace == PRIMARY else f" in namespace {self.namespace}"
         return named(f"KVS key {key!r}{where}", ask)
 
@@ -172,12 +171,12 @@ class NamingKvs(Kvs):
     def watch(self, key: str, **how: Any) -> Iterator[bytes]:  # noqa: ANN401 - as Kvs has it
         """Subscribe to a key now, and return an iterator over its current value and each later one."""
         values = self._named(key, lambda: super(NamingKvs, self).watch(key, **how))
-        named = self._named_values(key, cast("Generator[bytes, None, None]", values))
+        named = self._named_values(key, cast("Generator[bytes]", values))
         # Only a generator that has started passes on close().
         next(named)
         return named
 
-    def _named_values(self, key: str, values: Generator[bytes, None, None]) -> Iterator[bytes]:
+    def _named_values(self, key: str, values: Generator[bytes]) -> Iterator[bytes]:
         """Yield a placeholder, and then the values."""
         with closing(values):
             yield b""

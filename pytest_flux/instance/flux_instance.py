@@ -51,8 +51,7 @@ from pytest_flux.system.unpatched import os, subprocess
 if TYPE_CHECKING:
     from datetime import timedelta
     from pathlib import Path  # noqa: TID251 - for the test itself
-
-    from typing_extensions import Unpack
+    from typing import Unpack
 
     from pytest_flux.client import Flux
     from pytest_flux.client.jobs import HasJobspec, JobId

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext, suppress
-from typing import TYPE_CHECKING, Any, Literal, Protocol, SupportsIndex, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, Protocol, SupportsIndex, overload
 
 from pytest_flux import _host
 from pytest_flux.client import waiting
@@ -26,7 +26,7 @@ from pytest_flux.protocol.escaping import escape
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from pytest_flux.client import Flux
     from pytest_flux.client.job_follow import JobOutput, JobResult
@@ -36,9 +36,6 @@ if TYPE_CHECKING:
     from pytest_flux.instance.history.epochs import Epoch
     from pytest_flux.instance.history.summary import Summary
     from pytest_flux.protocol.literals import AwaitedState, JobState, JobStatus
-
-
-_T = TypeVar("_T")
 
 
 class JobTimeout(TimeoutError, PytestFluxError):
@@ -352,17 +349,17 @@ class Job(JobDetails):
             return bool(clock_state(self._source.connect())["is_stopped"]) and self.state != "INACTIVE"
         return False
 
-    def _name(self, ask: Callable[[Flux], _T]) -> _T:
+    def _name[T](self, ask: Callable[[Flux], T]) -> T:
         """Call ``ask``, which sends a request about the job. If it raises an error, add the job id to the text."""
         return named(f"job {self.f58}", lambda: self._source.ask(self.id, ask))
 
-    def _wait(self, what: str, timeout: Timeout | None, ask: Callable[[Flux, float], _T]) -> _T:
+    def _wait[T](self, what: str, timeout: Timeout | None, ask: Callable[[Flux, float], T]) -> T:
         """Wait for ``ask`` to succeed. If it fails or times out, the error names ``what`` and describes the job."""
         if timeout is None:
             return despite_pauses(lambda: self._wait_once(what, None, ask))
         return self._wait_once(what, timeout, ask)
 
-    def _wait_once(self, what: str, timeout: Timeout | None, ask: Callable[[Flux, float], _T]) -> _T:
+    def _wait_once[T](self, what: str, timeout: Timeout | None, ask: Callable[[Flux, float], T]) -> T:
         seconds = self._timeout if timeout is None else to_seconds(timeout)
         deadline = time.monotonic() + seconds
         watch = self._stall_watch() if self._stall_watch else None

@@ -152,7 +152,7 @@ def _has_reason_to_wait(flux: Flux, jobid: int, timeout: float) -> bool:
             return False
         is_blocked = must_wait(flux, info(flux, head, timeout), _jobspec(flux, head), timeout)
         return is_blocked and not _has_resources(flux, head, timeout)
-    except (FluxError, ProtocolError):
+    except FluxError, ProtocolError:
         # A site may hide its queues and resources from guests.
         return False
 

@@ -435,7 +435,7 @@ class Lifecycle:
         """Whether rank 0 is known to be suspended (SIGSTOP). Requests to it would only time out."""
         try:
             return self.brokers[0].is_suspended
-        except (OSError, InstanceError):
+        except OSError, InstanceError:
             return False
 
     @property

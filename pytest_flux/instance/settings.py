@@ -8,7 +8,7 @@ import json
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from pytest_flux.client.hints import nearest
 from pytest_flux.instance.copying import copy_containers
@@ -40,7 +40,6 @@ COUNTS = ("cores", "gpus")
 _RESOURCE_SOURCES = ("cluster", "recovery", "conf", "broker_opts", "statedir", "attrs")
 """The settings that can determine the resources in another way."""
 
-_T = TypeVar("_T")
 _PLAIN_NAME = re.compile(r"[^.=]+")
 _FAKE_NODES_OPTION = re.compile(r"(--conf=)?fake-resources[.=]")
 
@@ -54,12 +53,12 @@ class SettingsError(ValueError, PytestFluxError):
     __module__ = "pytest_flux"
 
 
-def _suggesting(kind: type[_T]) -> type[_T]:
+def _suggesting[T](kind: type[T]) -> type[T]:
     """Make the constructor of a dataclass suggest the nearest keyword when it gets an unknown one."""
     make: Callable[..., None] = vars(kind)["__init__"]
 
     @functools.wraps(make)
-    def init(self: _T, *values: object, **given: object) -> None:
+    def init(self: T, *values: object, **given: object) -> None:
         _check_names(given, f"{kind.__name__}()", ())
         make(self, *values, **given)
 

@@ -16,7 +16,7 @@ from pytest_flux.launcher import forkserver
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
+    from typing import Unpack
 
     from pytest_flux.instance.settings import SettingsKeywords
 

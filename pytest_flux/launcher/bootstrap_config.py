@@ -115,7 +115,7 @@ def _is_valid(rundir: str, hosts: str) -> bool:
     names = hostnames(hosts)
     try:
         bootstrap_hosts({"bootstrap": _table(rundir, hosts)}, names[0])
-    except (ConfigError, UnicodeError):
+    except ConfigError, UnicodeError:
         return False
     longest = os.fsencode(f"{rundir}/tbon-{max(names, key=len)}")
     return len(set(names)) == len(names) and len(longest) <= _MAX_SOCKET_PATH

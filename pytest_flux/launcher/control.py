@@ -117,7 +117,7 @@ class ControlService:
         try:
             # Like flux-core's `flux start`, ignore invalid signal numbers.
             os.kill(pid, signum)
-        except (OSError, OverflowError):
+        except OSError, OverflowError:
             return
 
     def _run(self, connection: Connection, request: Message) -> None:

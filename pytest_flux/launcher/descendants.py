@@ -108,5 +108,5 @@ def signal_each(processes: Sequence[int], signum: int) -> None:
     for pid in processes:
         try:
             os.kill(pid, signum)
-        except (ProcessLookupError, PermissionError):
+        except ProcessLookupError, PermissionError:
             continue

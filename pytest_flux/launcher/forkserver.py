@@ -317,7 +317,7 @@ def _watch(descriptor: int, guardian: str) -> select.poll:
     if guardian:
         try:
             watch.register(liveness_fifo.watch(guardian), select.POLLIN)
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             os._exit(0)
     return watch
 

@@ -101,6 +101,6 @@ def conf_as_tables(spec: LaunchSpec, engine: Engine, *, has_rundir: bool = True)
             for parent in parents:
                 table = table.setdefault(parent, {})
             table[last] = json.loads(value)
-        except (TypeError, AttributeError, ValueError):
+        except TypeError, AttributeError, ValueError:
             raise LaunchError(f"{needs}: only the form NAME.NAME=JSON can be emulated") from None
     return tables

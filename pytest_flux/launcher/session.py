@@ -196,7 +196,7 @@ class _Front:
             try:
                 while True:
                     directories.append(Rundir(*marshal.load(notes)))
-            except (EOFError, ValueError, TypeError):
+            except EOFError, ValueError, TypeError:
                 return directories
 
 

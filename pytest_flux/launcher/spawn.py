@@ -212,7 +212,7 @@ def _raise_open_files(size: int, at_once: int) -> _Limits:
         raised = max(needed, min(raised, hard))
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (raised, hard))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         # The instance needs more files than the hard limit allows or, if that is infinite, the limit of the kernel.
         limit = "that of the system is lower" if hard == resource.RLIM_INFINITY else f"the limit is {hard}"
         raise LaunchError(

@@ -153,7 +153,7 @@ class Supervisor:
         self._links.sweeper.remove(directory)
         try:
             os.write(self._links.notes, marshal.dumps(tuple(directory)))
-        except (BrokenPipeError, BlockingIOError):
+        except BrokenPipeError, BlockingIOError:
             # The front is dead, which we will notice when ``signals`` ends, or hundreds of notes fill the pipe.
             return
 

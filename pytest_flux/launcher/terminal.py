@@ -55,7 +55,7 @@ class Terminal(NamedTuple):
                 os.tcsetpgrp(0, self.group)
             # TCSADRAIN would wait for output, which ^S may hold back. TCSAFLUSH would drop what the user has typed.
             termios.tcsetattr(0, termios.TCSANOW, self.settings)
-        except (OSError, termios.error):
+        except OSError, termios.error:
             # The terminal is gone.
             return
 

@@ -46,7 +46,7 @@ def _configured_scope(fixture_name: str, config: pytest.Config) -> Any:  # noqa:
 
 
 @pytest.fixture(scope=_configured_scope)
-def flux_instance(request: pytest.FixtureRequest) -> Generator[FluxInstance, None, None]:
+def flux_instance(request: pytest.FixtureRequest) -> Generator[FluxInstance]:
     """A running Flux instance. Call it to start another: ``flux_instance(size=4, recovery=PATH, rundir=DIR)``.
 
     By default, each test gets a new instance. In a call, ``size`` is the number of brokers, ``recovery`` a dump or
@@ -65,7 +65,7 @@ def flux_instance(request: pytest.FixtureRequest) -> Generator[FluxInstance, Non
 
 
 @pytest.fixture
-def flux_executor(flux_instance: FluxInstance) -> Generator[Any, None, None]:
+def flux_executor(flux_instance: FluxInstance) -> Generator[Any]:
     """A ``flux.job.FluxExecutor`` connected to ``flux_instance``. Its jobs are cancelled after the test.
 
     Skips the test if `flux` cannot be imported.
@@ -77,7 +77,7 @@ def flux_executor(flux_instance: FluxInstance) -> Generator[Any, None, None]:
 
 
 @pytest.fixture
-def flux_instance_async(flux_instance: FluxInstance) -> Generator[AsyncFluxInstance, None, None]:
+def flux_instance_async(flux_instance: FluxInstance) -> Generator[AsyncFluxInstance]:
     """The async counterpart of ``flux_instance``, for asyncio, anyio and trio tests."""
     from pytest_flux.instance.async_instance import AsyncFluxInstance
 

@@ -13,7 +13,7 @@ from pytest_flux.plugin.reports import wrong_forms
 from pytest_flux.plugin.session.tracebacks import is_plain
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
+    from typing import Unpack
 
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.instance.settings import FixtureKeywords, MarkerKeywords
@@ -31,7 +31,7 @@ def define(
     autouse: bool = False,
     name: str | None = None,
     **given: Unpack[FixtureKeywords],
-) -> Callable[..., Generator[FluxInstance, None, None]]:
+) -> Callable[..., Generator[FluxInstance]]:
     """Create a custom instance fixture, as in ``four = pytest_flux.flux_instance(size=4, scope="module")``.
 
     See :class:`Settings` for the keywords. Passing a list parametrizes the fixture. A function is called with
@@ -79,7 +79,7 @@ def define(
     vars(provide)["flux_keywords"] = keywords
     how: Any = {"scope": "session" if shared else scope, "params": params if axes else None, "ids": ids}
     decorate: Any = pytest.fixture(**how, autouse=autouse, name=name)
-    fixture: Callable[..., Generator[FluxInstance, None, None]] = decorate(staticmethod(provide))
+    fixture: Callable[..., Generator[FluxInstance]] = decorate(staticmethod(provide))
     wrong_forms.note_definition(caller, size, fixture)
     return fixture
 

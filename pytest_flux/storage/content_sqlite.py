@@ -55,12 +55,12 @@ def decode_checkpoint(text: str | bytes | None) -> Any:  # noqa: ANN401 - JSON
     """The JSON value in a row; None if it is damaged. Early versions of flux-core stored only the root's blobref."""
     try:
         return json.loads(text or "")
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         pass
     try:
         ref = text.decode() if isinstance(text, bytes) else text
         decode_blobref(ref)
-    except (ProtocolError, UnicodeDecodeError, TypeError):
+    except ProtocolError, UnicodeDecodeError, TypeError:
         return None
     return {"version": 0, "rootref": ref, "sequence": 0, "timestamp": 0.0}
 
@@ -426,7 +426,7 @@ def checkpoint_tables(path: str) -> set[str]:
             return {
                 name for name in tables_of(database) & queries.keys() if database.execute(queries[name]).fetchall()
             }
-    except (sqlite3.Error, FluxError, UnicodeDecodeError):
+    except sqlite3.Error, FluxError, UnicodeDecodeError:
         return set()
 
 

@@ -115,7 +115,7 @@ def may_be_archive(path: str) -> bool:
             for piece in Pieces(file):
                 if len(start := start + piece) >= PIECE:
                     break
-    except (OSError, ProtocolError):
+    except OSError, ProtocolError:
         return True
     # Look beyond the first header of tar, which may be the damaged part. The digits are the signature of cpio.
     return b"ustar\0" in start or b"ustar  \0" in start or start.startswith(b"0707")

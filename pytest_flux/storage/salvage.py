@@ -103,7 +103,7 @@ class _Reader:
                 blob = decode_object(size, data, SALVAGED_MAX)
                 if self._hashers[len(digest)](blob) != digest:
                     raise FluxError(errno.EINVAL)
-            except (FluxError, KeyError, TypeError):
+            except FluxError, KeyError, TypeError:
                 self.damaged += 1
                 continue
             batch.append((digest, blob))
@@ -116,7 +116,7 @@ class _Reader:
             value = decode_checkpoint(text)
             try:
                 decode_blobref(value["rootref"])
-            except (ProtocolError, KeyError, TypeError):
+            except ProtocolError, KeyError, TypeError:
                 continue
             target.put_checkpoint(value)
             checkpoints += 1

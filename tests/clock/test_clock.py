@@ -8,7 +8,7 @@ import sys
 import threading
 import time
 from contextlib import ExitStack
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 
 import psutil
@@ -112,7 +112,7 @@ def test_a_busy_process_is_not_told_to_stop_polling(instance: FluxInstance) -> N
 
 @pytest.mark.slow
 def test_clock_methods_return_datetime_max_after_the_year_9999(instance: FluxInstance) -> None:
-    last = datetime.max.replace(tzinfo=timezone.utc)
+    last = datetime.max.replace(tzinfo=UTC)
     job = instance.submit_mock(1e12)
     assert instance.clock.next_event() == last
     assert instance.clock.advance_to(last) == last
@@ -300,7 +300,7 @@ def test_a_dump_has_the_time_of_the_instance(instance: FluxInstance, tmp_path: P
 
 
 def test_the_clock_starts_in_2000(instance):
-    assert instance.clock.now() == datetime(2000, 1, 1, tzinfo=timezone.utc)
+    assert instance.clock.now() == datetime(2000, 1, 1, tzinfo=UTC)
 
 
 @pytest.mark.slow

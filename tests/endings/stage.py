@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import psutil
 
@@ -32,8 +31,6 @@ START_TIME = {"embedded": 0.4, "system": 3.0}
 """Roughly how long a start takes, in seconds. Any other value would only move the moment."""
 
 RUNDIRS = {"missing": "run", "existing": "run", "relative": "run", "long": "long" * 30}
-
-Found = TypeVar("Found")
 
 
 class Stage:
@@ -194,7 +191,7 @@ class Stage:
                     return process
         return None
 
-    def _wait_for(self, find: Callable[[], Found]) -> Found:
+    def _wait_for[Found](self, find: Callable[[], Found]) -> Found:
         deadline = time.monotonic() + DEADLINE
         while True:
             has_ended = self.process.poll() is not None

@@ -95,7 +95,7 @@ def _attack(path: str, data: bytes) -> None:
             client.shutdown(socket.SHUT_WR)
             while client.recv(65536):
                 pass
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             pass
 
 

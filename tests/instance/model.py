@@ -28,7 +28,7 @@ MANUAL_CLOCK = {"clock": "manual", "attrs": {"clock.start": "1893456000"}}
 class KnownJob:
     handle: pytest_flux.Job
     name: str
-    stand_in: "KnownProgram | None"
+    stand_in: KnownProgram | None
     status: str = "SCHED"
     is_purged: bool = False
     is_lost: bool = False

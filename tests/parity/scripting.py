@@ -151,7 +151,7 @@ def _marked(mark: bytes) -> Iterator[psutil.Process]:
         try:
             if mark in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"):
                 yield psutil.Process(pid)
-        except (OSError, psutil.Error):
+        except OSError, psutil.Error:
             continue
 
 

@@ -10,7 +10,7 @@ import json
 import os
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 import psutil
 import pytest
@@ -29,7 +29,7 @@ DEADLINE = 60.0
 
 instance = flux_instance(size=1, broker="embedded", scope="module")
 
-Check: TypeAlias = "Callable[..., None]"
+type Check = Callable[..., None]
 """Gets the shared instance and, if it has a second parameter, a directory."""
 
 CHECKS: dict[str, Check] = {}

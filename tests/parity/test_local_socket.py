@@ -211,7 +211,7 @@ def test_client_that_never_reads_is_disconnected_with_bounded_memory(
             unsent = unsent[raw.socket.send(unsent) :]
         except BlockingIOError:
             pass
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             cut = True
         assert _memory(pid) < before + 200_000_000
     assert flux.rpc("attr.get", {"name": "size"}).get(WAIT)["value"] == "3"

@@ -48,4 +48,4 @@ def test_order(instance, name):
     script, beginnings = CASES[name]
     lines = mask(instance.run(f"exec 2>&1; {script}").stdout).splitlines()
     assert len(lines) == len(beginnings), lines
-    assert all(map(str.startswith, lines, beginnings)), lines
+    assert all(map(str.startswith, lines, beginnings, strict=True)), lines

@@ -249,9 +249,6 @@ def test_pyfakefs_replaces_a_wrapped_function():
 def test_changes_that_cannot_happen_fail_as_usual(work):
     (work / "latest/absent").unlink(missing_ok=True)
     shutil.rmtree(work / "latest/absent", ignore_errors=True)
-    # Later versions raise TypeError themselves.
-    if sys.version_info < (3, 13):
-        shutil.rmtree(None, ignore_errors=True)
     with pytest.raises(FileNotFoundError):
         (work / "latest/absent").rmdir()
 

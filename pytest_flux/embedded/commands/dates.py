@@ -41,10 +41,10 @@ def parse_iso_or_date(text: str, now: float) -> float:
 
 
 def _parse_iso(text: str) -> float | None:
-    from pytest_flux.protocol.iso_date import parse_iso_date
+    from datetime import datetime
 
     try:
-        return parse_iso_date(text).timestamp()
+        return datetime.fromisoformat(text).timestamp()
     except ValueError:
         return None
 

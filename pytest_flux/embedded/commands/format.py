@@ -511,9 +511,6 @@ def _load_yaml(text: str) -> Any:  # noqa: ANN401 - YAML
 
 def load_toml(text: str) -> dict[str, Any]:
     """Return the object in a TOML document. Raises ValueError."""
-    if sys.version_info >= (3, 11):
-        import tomllib
-    else:
-        import tomli as tomllib
-    table: dict[str, Any] = tomllib.loads(text)
-    return table
+    import tomli
+
+    return tomli.loads(text)

@@ -184,7 +184,7 @@ class Stream:
         if not self._unsent:
             try:
                 sent = self._socket.send(data)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 sent = 0
             except OSError:
                 self._stop_writing()
@@ -275,7 +275,7 @@ class Stream:
         assert self._socket is not None
         try:
             data = self._socket.recv(_CHUNK)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return False
         except OSError:
             data = b""
@@ -290,7 +290,7 @@ class Stream:
         try:
             with memoryview(self._unsent) as view:
                 sent = self._socket.send(view[:_MAX_WRITE])
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError:
             if self._closing:

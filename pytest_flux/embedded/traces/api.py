@@ -22,7 +22,7 @@ from pytest_flux.protocol.config_tables import QUEUE_POLICIES
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
+    from typing import Unpack
 
     from pytest_flux.client.timeouts import Timeout
 

@@ -30,7 +30,7 @@ def parse_flux(lines: Iterable[str]) -> Iterator[TraceJob]:
             raise ProtocolError(
                 f"line {number + error.lineno - 1}: not JSON: {error.msg}", line[:80].strip()
             ) from None
-        except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
+        except ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError:
             hint = "; for Slurm, export with sacct --parsable2 instead of --json" if '"job_id"' in line else ""
             raise ProtocolError(f"line {number}: not a Flux job{hint}", line[:80].strip()) from None
     return iter([job for _, job in sorted(found, key=lambda each: (each[1].submit, each[0]))])

@@ -19,20 +19,19 @@ import sys
 import threading
 from collections.abc import Callable, Sequence
 from multiprocessing.connection import wait
-from typing import Any, TypeVar
+from typing import Any
 
 from pytest_flux.system.optional_features import allowed_cpus
 from pytest_flux.system.pipes import NoSigpipe
-
-_Argument = TypeVar("_Argument")
-_Result = TypeVar("_Result")
 
 _PROGRAM = "import sys; sys.path[:] = sys.argv[1:]; from pytest_flux.embedded.traces.parallel import work; work()"
 _UNFIT = (pickle.PicklingError, AttributeError, TypeError)
 """The errors that pickle raises for a function that another process cannot import."""
 
 
-def call_each(function: Callable[[_Argument], _Result], arguments: Sequence[_Argument]) -> dict[_Argument, _Result]:
+def call_each[Argument, Result](
+    function: Callable[[Argument], Result], arguments: Sequence[Argument]
+) -> dict[Argument, Result]:
     """Call the function with each argument. Return a dictionary that maps arguments to results.
 
     Raises the errors of the function, and ChildProcessError if a process was killed.
@@ -54,11 +53,11 @@ def _pickle(function: Callable[..., object]) -> bytes | None:
         return None
 
 
-def _call_in_processes(function: bytes, arguments: Sequence[_Argument], count: int) -> dict[_Argument, Any]:
+def _call_in_processes[Argument](function: bytes, arguments: Sequence[Argument], count: int) -> dict[Argument, Any]:
     """Run up to ``count`` processes at a time. Return the results of those that could begin."""
     remaining = list(reversed(arguments))
-    running: dict[Any, tuple[_Argument, subprocess.Popen[bytes]]] = {}
-    found: dict[_Argument, Any] = {}
+    running: dict[Any, tuple[Argument, subprocess.Popen[bytes]]] = {}
+    found: dict[Argument, Any] = {}
     try:
         while remaining or running:
             while remaining and len(running) < count:
@@ -109,7 +108,7 @@ def _receive(process: subprocess.Popen[bytes]) -> Any:  # noqa: ANN401 - of the 
     assert process.stdout is not None
     try:
         answer = pickle.load(process.stdout)
-    except (EOFError, pickle.UnpicklingError):
+    except EOFError, pickle.UnpicklingError:
         answer = None
     _close(process)
     if process.wait() < 0:

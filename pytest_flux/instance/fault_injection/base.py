@@ -17,7 +17,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import RUN
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from pytest_flux.client.jobs import HasId
     from pytest_flux.instance.fault_injection.journal import KnownJob

@@ -7,7 +7,7 @@ import itertools
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -402,4 +402,4 @@ class Plan:
         self.history.append((self._instance_time(), f"{entry.fault!r} {what}{entry.place}"))
 
     def _instance_time(self) -> datetime:
-        return datetime.fromtimestamp(time_of(self._flux), timezone.utc)
+        return datetime.fromtimestamp(time_of(self._flux), UTC)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from pytest_flux.clock.clock import Delay, seconds_of
 from pytest_flux.instance.fault_injection.base import Fault, OfJob
@@ -22,7 +22,6 @@ try:
 except ImportError:
     raise ImportError("bad_days() needs Hypothesis: pip install 'pytest-flux[faults]'") from None
 
-_Day = TypeVar("_Day")
 
 _FIRST_JOBS = (1, 1, 1, 1, 1, 2)
 """The jobs that the first fault of a day may end. Every test has a job 1, so that is the likeliest."""
@@ -34,14 +33,14 @@ _ALPHABET, _MOST_VARIANTS = 0xF0000, 0xFFFE
 """Private-use characters, which do not occur among the strings that Hypothesis collects from source code."""
 
 
-def random_days(
-    make_day: Callable[[list[Fault]], _Day],
+def random_days[Day](
+    make_day: Callable[[list[Fault]], Day],
     within: Delay,
     jobs: int,
     most: int,
     faults: Collection[type[Fault]],
     settings: Mapping[str, Any],
-) -> st.SearchStrategy[_Day]:
+) -> st.SearchStrategy[Day]:
     """Return a strategy that passes random faults to ``make_day``. The other arguments are those of ``bad_days``."""
     for name, value in (("jobs", jobs), ("most", most)):
         if type(value) is not int or value < 1:
@@ -66,7 +65,7 @@ def random_days(
     alphabet = st.characters(min_codepoint=_ALPHABET, max_codepoint=_ALPHABET + min(len(table), _MOST_VARIANTS) - 1)
 
     @st.composite
-    def days(draw: st.DrawFn) -> _Day:
+    def days(draw: st.DrawFn) -> Day:
         first = draw(st.sampled_from([None, *first_faults]))
         others = draw(st.text(alphabet, min_size=0 if first else 1, max_size=most - bool(first)))
         makers = [first] if first else []

@@ -81,7 +81,7 @@ class Watcher:
                 self._run_in_virtual_time(self._flux.client)
             else:
                 self._run_in_real_time()
-        except (ConnectionError, FileNotFoundError):
+        except ConnectionError, FileNotFoundError:
             # The instance has exited, perhaps on purpose. Its remaining faults are reported as missed.
             pass
         except BaseException as error:  # noqa: BLE001 - raised in the test

@@ -6,7 +6,7 @@ import json
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.job_archive import end_of_run, nested_uri
@@ -22,18 +22,16 @@ from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, set_path, syst
 from pytest_flux.protocol.resource_set import ResourceSet
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from pytest_flux.instance.history.sources import JobSource
 
-_J = TypeVar("_J")
-_D = TypeVar("_D", bound="JobDetails")
 _KEYS = ("eventlog", "jobspec")
 _PIPELINE = 100
 """The number of lookups that are sent before their responses are read."""
 
 
-class Dependency(str, Generic[_J]):
+class Dependency[J](str):
     """A dependency of a job, such as ``"afterok:ƒ2oLkTLb"``.
 
     In a comparison with a string, the job's id may have any encoding. Sets and dicts match only the text as shown.
@@ -43,7 +41,7 @@ class Dependency(str, Generic[_J]):
 
     __slots__ = ("job", "scheme")
     scheme: str
-    job: _J | None
+    job: J | None
 
     def __eq__(self, other: object) -> bool:
         if hasattr(type(other), "f58"):
@@ -268,7 +266,7 @@ class JobDetails(Hinting):
         return dependency
 
 
-def read_details(jobs: Sequence[_D]) -> list[tuple[_D, _Current]]:
+def read_details[D: JobDetails](jobs: Sequence[D]) -> list[tuple[D, _Current]]:
     """Read many jobs of the test's instance, without a round trip for each. Leave out the unreadable ones."""
     found = []
     for start in range(0, len(jobs), _PIPELINE):

@@ -183,7 +183,7 @@ def _find_warning(job: JobDetails, *, before_end_of: JobDetails) -> _Warning | N
     try:
         signum = signal.Signals(table.get("signum", signal.SIGUSR1))
         timeleft = parse_duration(str(table.get("timeleft", 60)))
-    except (ProtocolError, ValueError):
+    except ProtocolError, ValueError:
         return None
     ends = [each._current().t_cleanup for each in lineage(before_end_of)]
     end = min((each for each in ends if each is not None), default=-math.inf)

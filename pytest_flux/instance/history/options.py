@@ -113,6 +113,6 @@ def _as_text(value: object) -> str:
     if isinstance(value, str) and value:
         try:
             json.loads(value)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return value
     return json.dumps(value, sort_keys=True, ensure_ascii=False)

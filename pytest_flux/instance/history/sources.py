@@ -13,7 +13,7 @@ import math
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client import waiting
 from pytest_flux.client.control_connection import connect
@@ -46,7 +46,6 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.eventlog import Event
     from pytest_flux.sandbox.view import Sandbox
 
-_T = TypeVar("_T")
 _PROBE_TIMEOUT = 2.0
 RC_EXTRA = os.path.join(os.path.dirname(EMBEDDED_BROKER), "archive")
 """The rc scripts with which the nested instances of a real Flux save their jobs."""
@@ -103,7 +102,7 @@ class JobSource:
         """Write a job id as the instance's commands do."""
         return f58plain(jobid) if self.has_ascii_ids else f58(jobid)
 
-    def ask(self, jobid: int, question: Callable[[Flux], _T]) -> _T:
+    def ask[T](self, jobid: int, question: Callable[[Flux], T]) -> T:
         """Call ``question`` with a connection that can answer for the job."""
         try:
             flux = self.connect()

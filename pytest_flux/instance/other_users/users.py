@@ -23,8 +23,7 @@ from pytest_flux.protocol.site_model import is_idle
 
 if TYPE_CHECKING:
     from datetime import timedelta
-
-    from typing_extensions import Unpack
+    from typing import Unpack
 
     from pytest_flux.client import Flux
     from pytest_flux.client.connection import Rpc
@@ -118,7 +117,7 @@ class OtherUsers:
                 if job.keywords["queue"] in started:
                     with waiting.real_time:
                         flux.jobs.wait_event(jobid, "alloc", timeout=flux.timeout)
-            except (LookupError, TimeoutError):
+            except LookupError, TimeoutError:
                 story = self._make_job(jobid).story()
                 raise RuntimeError(f"other_users.fill(): a job for free cores did not start: {story}") from None
         return jobids

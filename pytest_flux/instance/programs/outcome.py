@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import timedelta
-from typing import Any, NamedTuple, TypeAlias, TypedDict, TypeVar
+from typing import Any, NamedTuple, TypedDict
 
 from pytest_flux.client.hints import nearest
 from pytest_flux.instance.programs.call import Call
 from pytest_flux.instance.programs.values import CONVERTERS, convert_signal, is_deadly
 
-_T = TypeVar("_T")
-Varying: TypeAlias = "_T | Sequence[_T] | Callable[[Call], _T]"
+type Varying[T] = T | Sequence[T] | Callable[[Call], T]
 
 
 class _ResultKeywords(TypedDict, total=False):

@@ -118,7 +118,7 @@ class Count(Kind):
     def parse(self, text: Any) -> int:
         try:
             number = int(text)
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             raise ValueError("expected a number") from None
         if number < 0:
             raise ValueError(f"expected a number >= {self.minimum}")
@@ -144,7 +144,7 @@ class Seconds(Kind):
 
         try:
             return float(to_seconds(text))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise ValueError("expected seconds, or a duration such as 90s") from None
 
     def check(self, value: Any) -> float:

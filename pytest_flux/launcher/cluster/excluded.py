@@ -30,7 +30,7 @@ def without_excluded_nodes(spec: LaunchSpec) -> LaunchSpec:
         text = settings[-1].removeprefix(_OVERRIDE).strip('"') if settings[1:] else table["exclude"]
         resources = configured_resources(table["config"])
         excluded = excluded_ranks(text, resources.hosts)
-    except (ValueError, KeyError, ProtocolError):
+    except ValueError, KeyError, ProtocolError:
         # Nothing is excluded, or the user has overridden the site's value with one that the broker will reject.
         return spec
     size = spec.size or 1

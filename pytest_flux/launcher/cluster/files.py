@@ -101,7 +101,7 @@ def has_key(value: Any, key: Key) -> bool:  # noqa: ANN401 - JSON
     try:
         for part in key:
             value = value[part]
-    except (LookupError, TypeError):
+    except LookupError, TypeError:
         return False
     return True
 

@@ -10,7 +10,7 @@ from pytest_flux.protocol import limits
 
 _ADVICE = "write hosts as ranges, and delete the key 'scheduling' from R"
 _DEEP_KEY = re.compile(rf"\.(?:[\w-]+\.){{{2 * limits.MAX_CONFIG_DEPTH}}}")
-"""tomllib takes quadratic time for a dotted key."""
+"""tomli takes quadratic time for a dotted key."""
 
 
 class SiteSize:

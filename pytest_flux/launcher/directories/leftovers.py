@@ -68,7 +68,7 @@ def remove_scratch(rundir: str, token: str) -> None:
     try:
         with open(f"{directory}/{claim}", "rb") as file:
             found = os.fsdecode(file.read()).split("\n")
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return
     remove_files_of_brokers(rundir, found, _SOCKET)
     paths = [*_job_directories(rundir, found), *_recorded(rundir)]
@@ -172,7 +172,7 @@ def _entries(directory: str) -> dict[str, os.stat_result]:
     """The files in a directory, without following links. A test may have removed the directory."""
     try:
         names = os.listdir(directory)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return {}
     entries = {}
     for name in names:

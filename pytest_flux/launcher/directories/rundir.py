@@ -181,7 +181,7 @@ def with_short_path(rundir: Rundir) -> Rundir:
         link_parent = (os.path.realpath(parent), (status.st_dev, status.st_ino))
         rundir = rundir._replace(path=f"{parent}/{LINK}", link_parent=link_parent)
         os.symlink(target, rundir.path)
-    except (LaunchError, OSError):
+    except LaunchError, OSError:
         rundir.remove()
         raise
     return rundir

@@ -83,7 +83,7 @@ def _check(executable: str, arguments: Sequence[str], cwd: str | None, environ: 
     try:
         words = [os.fsdecode(word) for word in (executable, *arguments[1:])]
         script = find_script(words, os.path.abspath(os.fsdecode(cwd or ".")), os.get_exec_path(environ), copies)
-    except (OSError, TypeError, ValueError):
+    except OSError, TypeError, ValueError:
         # subprocess has its own way to report invalid arguments.
         return
     if script is not None:

@@ -88,7 +88,7 @@ def _marked(directory: str, *, kept: bool) -> Iterator[tuple[str, Owner]]:
                 continue
             if values["rundir"] == path:
                 yield path, decode_owner(values)
-        except (OSError, ValueError, KeyError, TypeError, AttributeError):
+        except OSError, ValueError, KeyError, TypeError, AttributeError:
             continue
 
 

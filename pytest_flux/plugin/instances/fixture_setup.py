@@ -44,7 +44,7 @@ from pytest_flux.protocol.schedulers import QMANAGER
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
-    from typing_extensions import Unpack
+    from typing import Unpack
 
     from pytest_flux.instance.settings import Settings, SettingsKeywords
     from pytest_flux.plugin.instances.sharing.pool import Pool
@@ -56,7 +56,7 @@ __tracebackhide__ = is_plain
 
 def provide(
     pool: Pool, request: pytest.FixtureRequest, given: resolve_settings.Given, *, shared: bool, per_package: bool
-) -> Generator[FluxInstance, None, None]:
+) -> Generator[FluxInstance]:
     """The body of every fixture whose value is an instance."""
     item, name = current_item(request.config), request.fixturename or resolve_settings.FIXTURE
     with contextlib.ExitStack() as stack:

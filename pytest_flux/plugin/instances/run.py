@@ -52,7 +52,7 @@ def pool_if_any(config: pytest.Config) -> Pool | None:
 
 def provide_instance(
     request: pytest.FixtureRequest, given: dict[str, Any], *, shared: bool, per_package: bool = False
-) -> Generator[FluxInstance, None, None]:
+) -> Generator[FluxInstance]:
     """The setup and teardown of an instance fixture. With ``per_package``, it ends with the package of its test."""
     pool = pool_of(request.config)
     from pytest_flux.plugin.instances.fixture_setup import provide

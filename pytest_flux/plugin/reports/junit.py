@@ -22,7 +22,7 @@ class JUnitSections:
         self._config = config
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> Generator[None, None, None]:
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> Generator[None]:
         """Add the sections. With the last report of a test, pytest completes the XML element at the ``yield``."""
         sections = [f"{title}\n{text}" for title, text in report.sections if title.startswith("flux: ")]
         if not sections:

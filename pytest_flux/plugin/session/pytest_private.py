@@ -210,7 +210,7 @@ def failure_text(path: str, line: int, text: str) -> Any:  # noqa: ANN401
 
         traceback = ReprTraceback([ReprEntryNative([f"{text}\n"])], None, "native")
         return ReprExceptionInfo(traceback, ReprFileLocation(path, line, text.partition("\n")[0]))
-    except (ImportError, TypeError):
+    except ImportError, TypeError:
         return text
 
 

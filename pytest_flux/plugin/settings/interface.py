@@ -51,7 +51,7 @@ def is_given(config: pytest.Config, *names: str) -> bool:
             config.getoption(each.key, None) is not None or (each.has_ini and read_ini(config, each.key) not in UNSET)
             for each in (OPTIONS[name] for name in names)
         )
-    except (TypeError, ValueError, pytest.UsageError):
+    except TypeError, ValueError, pytest.UsageError:
         return True
 
 

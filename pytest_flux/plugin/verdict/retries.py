@@ -34,7 +34,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     result, error = None, None
     try:
         result = yield
-    except (KeyboardInterrupt, pytest.exit.Exception):
+    except KeyboardInterrupt, pytest.exit.Exception:
         raise
     except BaseException as raised:  # noqa: BLE001 - raised below, unless the verdict replaces it
         error = raised

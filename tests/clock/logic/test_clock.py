@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import math
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from unittest import mock
 
 import pytest
@@ -19,7 +19,7 @@ from tests.clock.logic.fakes import Instance, S
 
 
 def moment(seconds):
-    return datetime.fromtimestamp(seconds, timezone.utc)
+    return datetime.fromtimestamp(seconds, UTC)
 
 
 @pytest.fixture

@@ -198,7 +198,7 @@ def test_dates(followed):
     assert (clocks.strftime("%Y"), clocks.strftime("%Y", time.gmtime(0))) == ("1971", "1970")
     assert eval("clocks.time()", {"__name__": "pluggy", "clocks": clocks}) > 1.5e9
     followers.clear()
-    assert datetime.datetime.fromtimestamp(clocks.time(), datetime.timezone.utc).year > 2020
+    assert datetime.datetime.fromtimestamp(clocks.time(), datetime.UTC).year > 2020
 
 
 def test_a_task_that_has_outlived_the_block_sees_the_ages_of_files(followed, block, tmp_path):

@@ -104,7 +104,7 @@ def test_hostile_formats(text: str) -> None:
         form = Format(text, HEAD)
         form.fitted([Row(a=1)]).line(Row(a=1))
         form.header()
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         pass
 
 

@@ -23,7 +23,7 @@ def look_at(path: Path, *, keys: int | None = None) -> str:
             for key in itertools.islice(dump.kvs.keys(), keys):
                 try:
                     dump.kvs.get(key)
-                except (FluxError, ProtocolError):
+                except FluxError, ProtocolError:
                     continue
             for job in dump.jobs():
                 try:

@@ -108,7 +108,7 @@ def test_most_jobs_usually_survive_one_zeroed_database_page(tmp_path: Path) -> N
         try:
             with pytest_flux.open_dump(tmp_path) as dump:
                 found.append(len(dump.jobs()))
-        except (FluxError, ProtocolError):
+        except FluxError, ProtocolError:
             found.append(-1)
     assert sum(count >= 6 for count in found) > len(found) * 0.7
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import json
-from datetime import timezone
+from datetime import UTC
 from typing import Any
 
 import pytest
@@ -43,12 +43,12 @@ def test_standard_workload_format() -> None:
 
 def test_sacct() -> None:
     begin = 1706781600.0
-    assert list(parse_trace(SACCT.splitlines(keepends=True), "sacct", timezone.utc)) == [
+    assert list(parse_trace(SACCT.splitlines(keepends=True), "sacct", UTC)) == [
         TraceJob("17", begin, 93784.0, 96, 0.0, "ada", 2, queue="long"),
         TraceJob("18", begin + 30, 600.0, 4, 1800.0, "bob", 1),
     ]
     raw = "JobID|Submit|ElapsedRaw|TimelimitRaw|NCPUS\n1|2024-02-01T10:00:00|60|2|1\n"
-    assert list(parse_trace(raw.splitlines(), "sacct", timezone.utc)) == [TraceJob("1", begin, 60.0, 1, 120.0)]
+    assert list(parse_trace(raw.splitlines(), "sacct", UTC)) == [TraceJob("1", begin, 60.0, 1, 120.0)]
 
 
 @pytest.mark.parametrize("delimiter", [",", ";", "\t"])
@@ -106,7 +106,7 @@ JobID|Submit|ElapsedRaw|TimelimitRaw|AllocCPUS|State|
 3+0|2024-02-01T10:00:01|60|Partition_Limit|2|CANCELLED by 0|
 """
     begin = 1706781600.0
-    assert list(parse_trace(sacct.splitlines(), "sacct", timezone.utc)) == [
+    assert list(parse_trace(sacct.splitlines(), "sacct", UTC)) == [
         TraceJob("1_7", begin, 60.0, 4),
         TraceJob("3+0", begin + 1, 60.0, 2, 60.0),
     ]

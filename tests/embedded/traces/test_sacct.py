@@ -1,7 +1,7 @@
 """sacct output as Slurm prints it: unquoted text, local times, and dumps that people have pasted together."""
 
 import random
-from datetime import timedelta, timezone
+from datetime import UTC, timedelta, timezone
 
 import pytest
 
@@ -14,7 +14,7 @@ from pytest_flux.protocol.errors import ProtocolError
 DATE, STAMP = "2024-01-01T00:00:00", 1704067200
 
 
-def read(text, zone=timezone.utc):
+def read(text, zone=UTC):
     assert guess_format(text) == "sacct"
     return list(parse_sacct(text.splitlines(keepends=True), zone))
 

@@ -6,7 +6,7 @@ import re
 import sys
 import threading
 import time
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from hypothesis import given, settings
@@ -62,7 +62,7 @@ def event_logs(day: BadDay) -> str:
     with day.instance() as flux:
         jobs = [flux.submit_mock("1h", nodes=1, exclusive=True) for _ in range(8)]
         time.sleep(6 * 3600)
-        assert datetime.now(timezone.utc) == datetime(2000, 1, 1, 6, tzinfo=timezone.utc)
+        assert datetime.now(UTC) == datetime(2000, 1, 1, 6, tzinfo=UTC)
         logs = [flux.kvs.get_text(kvs_key(job.id, "eventlog")) for job in jobs]
         return "\n".join([*logs, flux.kvs.get_text("resource.eventlog")])
 
@@ -81,11 +81,11 @@ def test_a_day_on_which_clients_lose_their_connection() -> None:
         own.start()
         with pytest.raises(ConnectionError, match="closed the connection"):
             tested.jobs.wait_event(job.id, "clean")
-        assert flux.clock.now() == datetime(2000, 1, 1, 1, tzinfo=timezone.utc)
+        assert flux.clock.now() == datetime(2000, 1, 1, 1, tzinfo=UTC)
         with pytest_flux.Flux(flux.uri) as again:
             assert again.jobs.result(job.id) == 0
         own.join()
-        assert flux.clock.now() == datetime(2000, 1, 1, 3, tzinfo=timezone.utc)
+        assert flux.clock.now() == datetime(2000, 1, 1, 3, tzinfo=UTC)
 
 
 @pytest.mark.slow

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from unittest import mock
 
 import pytest
@@ -22,7 +22,7 @@ def flux():
     """An instance whose manual clock stands at 0."""
     flux = mock.MagicMock(uri=Instance.uri, is_running=True)
     flux.clock.mode = "manual"
-    flux.clock.now.return_value = datetime.fromtimestamp(0, timezone.utc)
+    flux.clock.now.return_value = datetime.fromtimestamp(0, UTC)
     flux.lifecycle.run.ends.suspended = set()
     return flux
 

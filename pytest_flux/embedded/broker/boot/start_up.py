@@ -6,7 +6,7 @@ import errno
 import os
 import sys
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any
 
 from pytest_flux.embedded.broker.boot import recovery
 from pytest_flux.embedded.broker.boot.boot import Boot, interface_hint, mapping
@@ -31,7 +31,7 @@ from pytest_flux.system.sockets import gethostname
 
 _SOCKET_PATH_MAX = 107
 
-Cleanups: TypeAlias = list[Callable[[], object]]
+type Cleanups = list[Callable[[], object]]
 
 
 class StartError(Exception):

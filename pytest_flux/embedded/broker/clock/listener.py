@@ -73,7 +73,7 @@ class Channel:
         try:
             for line in self._lines.feed(data):
                 self.on_message(json.loads(line))
-        except (ValueError, TypeError, KeyError):
+        except ValueError, TypeError, KeyError:
             self.close()
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from datetime import UTC
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS, VirtualClock
@@ -44,14 +45,14 @@ def make_shared_clock(attributes: Attributes) -> VirtualClock | None:
 
 
 def _parse_start(text: str) -> float:
-    from datetime import datetime, timezone
+    from datetime import datetime
 
     with contextlib.suppress(ValueError):
         try:
             seconds = float(text)
         except ValueError:
             moment = datetime.fromisoformat(text)
-            seconds = (moment if moment.tzinfo else moment.replace(tzinfo=timezone.utc)).timestamp()
+            seconds = (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
         if 0 <= seconds < LAST_DATE:
             return seconds
     raise ValueError(f"invalid clock.start={text}: expected seconds since 1970, or a time such as 2030-01-31T12:00")

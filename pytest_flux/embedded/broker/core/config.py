@@ -11,7 +11,6 @@ import errno
 import json
 import os
 import re
-import sys
 from datetime import date, datetime, time
 from typing import Any
 
@@ -81,7 +80,7 @@ def update_config(config: Config, value: str) -> None:
 
 
 _MAX_DOTS = 1000
-"""The most dots that a key may have. tomllib takes quadratic time: minutes for 30,000 dots."""
+"""The most dots that a key may have. tomli takes quadratic time: minutes for 30,000 dots."""
 
 
 class _ParserError(Exception):
@@ -120,14 +119,12 @@ def parse_toml(text: str, path: str) -> Config:
 
 
 def _parse_toml(text: str, conversion: str) -> Config:
-    if sys.version_info >= (3, 11):
-        import tomllib
-    else:
-        import tomli as tomllib
+    import tomli
+
     if any(word.count(".") > _MAX_DOTS for word in text.replace(",", " ").split()):
         raise ConfigError(f"{conversion}: nested too deeply")
     try:
-        table = tomllib.loads(text)
+        table = tomli.loads(text)
     except (ValueError, RecursionError) as error:
         match = _TOML_PLACE.search(str(error))
         line = match[1] if match else None

@@ -279,13 +279,13 @@ def write_stream(stream: TextIO, data: bytes) -> None:
     """
     try:
         descriptor = stream.fileno()
-    except (OSError, ValueError):  # in a test or a debugger, the stream may not be a real file
+    except OSError, ValueError:  # in a test or a debugger, the stream may not be a real file
         descriptor = -1
     try:
         if descriptor < 0:
             stream.write(data.decode("utf-8", "backslashreplace"))
         stream.flush()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass
     if descriptor >= 0:
         write_all(descriptor, data)

@@ -56,7 +56,7 @@ def check_request(message: Message, *, is_for_owner: bool) -> None:
         return
     try:
         reasons = _owner_rights_in(topic, message.json(bounded=True)) if message.payload else []
-    except (ProtocolError, TypeError):
+    except ProtocolError, TypeError:
         # The service rejects the request, whoever sends it.
         return
     for reason in reasons:

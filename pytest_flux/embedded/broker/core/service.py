@@ -6,7 +6,7 @@ import errno
 import os
 import resource
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, ClassVar, TypeAlias, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, overload
 
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.idset import decode_idset, decode_ranges
@@ -28,12 +28,9 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
 
 
-T = TypeVar("T")
-H = TypeVar("H", bound="Handler")
-
 ALL = ROLE_OWNER | ROLE_USER
 OWNER = ROLE_OWNER
-Answer: TypeAlias = dict[str, Any] | None
+type Answer = dict[str, Any] | None
 
 
 class Later:
@@ -82,12 +79,12 @@ class Request:
         self._json = None
 
     @overload
-    def field(self, name: str, kind: type[T]) -> T: ...
+    def field[T](self, name: str, kind: type[T]) -> T: ...
     @overload
-    def field(self, name: str, kind: type[T], default: None) -> T | None: ...
+    def field[T](self, name: str, kind: type[T], default: None) -> T | None: ...
     @overload
-    def field(self, name: str, kind: type[T], default: T) -> T: ...
-    def field(self, name: str, kind: type[T], default: Any = _REQUIRED) -> Any:
+    def field[T](self, name: str, kind: type[T], default: T) -> T: ...
+    def field[T](self, name: str, kind: type[T], default: Any = _REQUIRED) -> Any:
         """A member of the payload, checked for its JSON type; ProtocolError if it is wrong or missing.
 
         ``default`` replaces a missing member. As in flux-core, null and a missing payload are still errors.
@@ -142,11 +139,11 @@ class Request:
             self._respond(response)
 
 
-Handler: TypeAlias = Callable[[Any, Request], Answer | bytes | Later]
+type Handler = Callable[[Any, Request], Answer | bytes | Later]
 _OF_MODULES = frozenset(("ping", "rusage", "stats_clear", "config_reload", "debug"))
 
 
-def method(name: str, *, roles: int = OWNER, waits: bool = False) -> Callable[[H], H]:
+def method[H: Handler](name: str, *, roles: int = OWNER, waits: bool = False) -> Callable[[H], H]:
     """Mark a handler of ``<service>.<name>``, which ``roles`` may call.
 
     The handler returns the payload of the answer (None for an empty one) or LATER, or raises FluxError. Set ``waits``

@@ -69,6 +69,6 @@ def _special_ranks(jobspec: dict[str, Any], job_id: int, rundir: str) -> set[int
             if os.access(path, os.X_OK) and os.path.isfile(path):
                 with open((find_executable(path) or os.path.realpath(path)) + RANKS_SUFFIX, "rb") as file:
                     return set(map(int, file.read().split()))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
     return None

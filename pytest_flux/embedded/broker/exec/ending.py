@@ -74,7 +74,7 @@ def kill_config(config: Mapping[str, Any]) -> KillConfig:
 def _seconds(table: Mapping[str, Any], name: str, default: float) -> float:
     try:
         return parse_duration(str(table[name]))
-    except (KeyError, ProtocolError):
+    except KeyError, ProtocolError:
         return default
 
 

@@ -15,11 +15,9 @@ output.
 from __future__ import annotations
 
 import signal
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from pytest_flux.protocol.errors import ProtocolError
-
-_Said = TypeVar("_Said")
 
 
 class Ready(NamedTuple):
@@ -227,7 +225,7 @@ def decode_command(payload: dict[str, Any]) -> Command:
     return _decode(_COMMANDS, payload.get("command"), payload.get("particulars"))
 
 
-def _decode(table: dict[str, type[_Said]], name: object, particulars: object) -> _Said:
+def _decode[T](table: dict[str, type[T]], name: object, particulars: object) -> T:
     kind = table.get(name) if isinstance(name, str) else None
     if kind is None or not isinstance(particulars, dict):
         raise ProtocolError("message between a job and its shell", str(name)[:40])

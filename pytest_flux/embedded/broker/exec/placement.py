@@ -102,7 +102,7 @@ def _adjusted(
     """The resources, except those of slots that have no task."""
     try:
         asked = jobspec_counts(jobspec)
-    except (ProtocolError, KeyError, TypeError, ValueError):
+    except ProtocolError, KeyError, TypeError, ValueError:
         return resources
     if asked.nnodes < 2 or asked.exclusive or isinstance(options.get("per-resource"), dict):
         return resources

@@ -216,7 +216,7 @@ class ShellProcess:
                     close_all(descriptors)
                 else:
                     sent = self._socket.send(data)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 break
             except OSError as error:
                 # The process has ended, or does when we close the socket. ``_exited`` reports that.
@@ -249,7 +249,7 @@ class ShellProcess:
             return False
         try:
             data = self._socket.recv(_CHUNK)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return False
         except OSError:
             data = b""

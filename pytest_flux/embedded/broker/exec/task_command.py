@@ -46,7 +46,7 @@ def _stand_in_for(path: str, environ: Mapping[str, str], cwd: str) -> str | None
         try:
             if directory_of(os.readlink(executable + REPLACES_SUFFIX)) == directory_of(path):
                 return executable
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
     return None
 

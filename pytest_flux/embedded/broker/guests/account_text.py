@@ -39,7 +39,7 @@ def format_rows(rows: list[Row], columns: Sequence[str], template: str | None, *
         [str(bool(row[name])).lower() if name == "active" else str(row[name]) for name in columns] for row in shown
     ]
     widths = [max(map(len, column)) for column in zip(columns, *cells, strict=True)]
-    header, *lines = (" | ".join(map(str.ljust, line, widths)) for line in (columns, *cells))
+    header, *lines = (" | ".join(map(str.ljust, line, widths, strict=True)) for line in (columns, *cells))
     return "\n".join([header, "-+-".join("-" * width for width in widths), *lines])
 
 

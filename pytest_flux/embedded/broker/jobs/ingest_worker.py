@@ -115,6 +115,6 @@ def _decode(line: bytes) -> dict[str, Any] | None:
     """Decode an answer; None if the line is not an answer, but other output of a plugin."""
     try:
         answer = json.loads(line)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return answer if isinstance(answer, dict) and isinstance(answer.get("errnum"), int) else None

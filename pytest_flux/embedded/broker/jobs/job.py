@@ -56,7 +56,7 @@ def job_facts(jobspec: dict[str, Any], resources: dict[str, Any] | None) -> Fact
         return facts
     try:
         return _with_resources(facts, jobspec, counts, resources)
-    except (ProtocolError, KeyError, TypeError, ValueError, AttributeError, IndexError):
+    except ProtocolError, KeyError, TypeError, ValueError, AttributeError, IndexError:
         return facts
 
 
@@ -93,7 +93,7 @@ def _from_jobspec(jobspec: dict[str, Any]) -> tuple[Facts, Counts | None]:
             ntasks=_number(_tasks(jobspec, counts, counts.nnodes or None, None)),
             ncores=None if exclusive else _number(counts.nslots * counts.cores_per_slot),
         )
-    except (ProtocolError, KeyError, TypeError, ValueError, AttributeError, IndexError):
+    except ProtocolError, KeyError, TypeError, ValueError, AttributeError, IndexError:
         return facts, None
     return facts, counts
 
@@ -104,7 +104,7 @@ def _name(jobspec: dict[str, Any], system: dict[str, Any]) -> str | None:
         return sys.intern(name)
     try:
         command = jobspec["tasks"][0]["command"][0]
-    except (KeyError, IndexError, TypeError):
+    except KeyError, IndexError, TypeError:
         return None
     if not isinstance(command, str):
         return None

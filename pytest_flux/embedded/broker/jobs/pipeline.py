@@ -177,7 +177,7 @@ class Pipeline:
             program, *arguments = jobspec["tasks"][0]["command"]
             if os.path.basename(program) == "flux" and arguments[:1] in (["broker"], ["start"]):
                 return
-        except (LookupError, TypeError, ValueError):
+        except LookupError, TypeError, ValueError:
             raise ProtocolError("a task has no command") from None
         limits = [f"{count} {what}" for count, what in ((nodes, "nodes"), (cores, "cores")) if count > 0]
         which = f"jobs >= {' or '.join(limits)}" if limits else "all jobs in this instance"

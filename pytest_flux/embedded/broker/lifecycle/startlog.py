@@ -36,7 +36,7 @@ class StartLog:
         """Whether the previous run has ended without logging its end."""
         try:
             events = decode_eventlog(self._kvs.lookup(_KEY).decode("utf-8", "replace"))
-        except (FluxError, ProtocolError):
+        except FluxError, ProtocolError:
             # The key contains something other than an event log.
             return False
         return [event["name"] for event in events[-2:]] == ["start", "start"]

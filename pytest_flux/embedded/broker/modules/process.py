@@ -102,7 +102,7 @@ def _output_of(*command: str) -> str:
         return subprocess.check_output(
             command, env=environ, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL, text=True, timeout=_TIMEOUT
         ).strip()
-    except (OSError, ValueError, subprocess.SubprocessError):
+    except OSError, ValueError, subprocess.SubprocessError:
         return ""
 
 

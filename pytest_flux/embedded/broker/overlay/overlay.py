@@ -247,7 +247,7 @@ class Overlay:
             child, uuid, status = check_hello(
                 message.json(bounded=True), self.children, self._router.rank, self._version, secret
             )
-        except (ProtocolError, KeyError, TypeError, ValueError):
+        except ProtocolError, KeyError, TypeError, ValueError:
             connection.send(message.response(None, errno.EPROTO))
             return
         except FluxError as error:

@@ -58,7 +58,7 @@ def _idset_file(path: str, default: list[int]) -> list[int]:
     try:
         with open(path, encoding="ascii", errors="replace") as file:
             return decode_idset(file.read().strip()) or default
-    except (OSError, ProtocolError):
+    except OSError, ProtocolError:
         return default
 
 

@@ -293,7 +293,7 @@ class Inventory:
             return inherited, "job-info"
         try:
             return self._saved(), "kvs"
-        except (FluxError, ProtocolError, ValueError):
+        except FluxError, ProtocolError, ValueError:
             discovered = self._discover()
         if inherited is not None:
             discovered.starttime, discovered.expiration = inherited.starttime, inherited.expiration
@@ -400,7 +400,7 @@ class Inventory:
         try:
             checkpoint = self._kvs.lookup_json(_CHECKPOINT)
             return float(checkpoint["timestamp"]), dict(checkpoint["drain_state"])
-        except (FluxError, ProtocolError, ValueError, KeyError, TypeError):
+        except FluxError, ProtocolError, ValueError, KeyError, TypeError:
             return 0.0, {}
 
     def _recall(self, past: list[Event], since: float, state: dict[str, Any]) -> None:

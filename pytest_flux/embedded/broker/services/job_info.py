@@ -66,7 +66,7 @@ class JobInfoService(Service):
         try:
             events = decode_eventlog(text)
             int(events[0]["context"]["userid"])
-        except (ProtocolError, LookupError, TypeError, ValueError):
+        except ProtocolError, LookupError, TypeError, ValueError:
             raise FluxError(errno.EINVAL, "error parsing eventlog") from None
         return events
 

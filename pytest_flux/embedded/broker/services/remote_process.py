@@ -96,7 +96,7 @@ class RemoteProcess:
         self._private_cwd = _make_private_directory(environ["FLUX_URI"]) if lost else None
         try:
             self._process = self._start(reactor, environ, self._private_cwd or command.cwd, local_flags)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             self._remove_private_cwd()
             raise
         self.pid = self._process.pid

@@ -207,7 +207,7 @@ def parse_value(text: str, kind: str) -> object:
     parse, what = _PARSERS[kind]
     try:
         return parse(text)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise CommandError(f"Error parsing {what}") from None
 
 
@@ -229,7 +229,7 @@ def set_value(options: Options, context: Context) -> int:
     if not kind:
         try:
             kind = _type_of(find_value(config, name))
-        except (LookupError, CommandError):
+        except LookupError, CommandError:
             raise CommandError("Type is unknown, please specify --type") from None
     value = parse_value(text, kind)
     if "" in name.split("."):

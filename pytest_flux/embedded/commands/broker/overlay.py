@@ -71,7 +71,7 @@ def fetch_topology(flux: Flux) -> Topology:
         return Topology.parse(flux.rpc("overlay.topology", {"rank": 0}, nodeid=0).get())
     except FluxError as error:
         raise CommandError(f"error fetching overlay topology: {os.strerror(error.errnum)}") from None
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         raise CommandError("error parsing topology") from None
 
 

@@ -148,7 +148,7 @@ class Extraction:
         elif encoding == "base64":
             try:
                 yield 0, b64decode(data, validate=True)
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 raise ValueError(f"{path}: could not decode base64 file data") from None
         else:
             raise ValueError(f"{path}: unknown RFC 37 encoding {encoding}")
@@ -190,7 +190,7 @@ class _Archive:
         """Return the files in the archive; None if there is no such archive."""
         try:
             return list(self.kvs.get_json(self.key))
-        except (FluxError, ValueError):
+        except FluxError, ValueError:
             return None
 
     def load(self, flags: int = 0, timeout: float | None = None) -> list[FileObject]:
@@ -201,7 +201,7 @@ class _Archive:
             raise CommandError(f"{self.key}: key was not created within timeout window") from None
         except FluxError as error:
             raise CommandError(f"KVS lookup {self.key}: {os.strerror(error.errnum)}") from None
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise CommandError(f"KVS lookup {self.key}: {os.strerror(errno.EPROTO)}") from None
 
     def remove(self, context: Context) -> None:

@@ -68,7 +68,7 @@ def choose_checkpoint(client: BlobClient) -> tuple[str, float]:
         with explaining("error fetching checkpoints"):
             value = client.checkpoints()[0]
         return str(value["rootref"]), float(value.get("timestamp", 0))
-    except (LookupError, TypeError, ValueError, AttributeError):
+    except LookupError, TypeError, ValueError, AttributeError:
         raise CommandError(f"error fetching checkpoints: {os.strerror(errno.EPROTO)}") from None
 
 
@@ -152,7 +152,7 @@ def list_checkpoints(options: Options, context: Context) -> int:
     for index, checkpoint in enumerate(checkpoints):
         try:
             print(_format(index, checkpoint, options))
-        except (TypeError, KeyError, ValueError):
+        except TypeError, KeyError, ValueError:
             raise CommandError(f"error parsing checkpoint: {os.strerror(errno.EPROTO)}") from None
     return 0
 

@@ -127,7 +127,7 @@ class Repair:
         try:
             for name in path:
                 entry = self._entries(entry).get(name)
-        except (FluxError, ProtocolError):
+        except FluxError, ProtocolError:
             return None
         return entry
 

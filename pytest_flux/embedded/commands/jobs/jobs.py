@@ -156,7 +156,7 @@ def look_into(record: JobRecord) -> Instance | None:
     try:
         with Flux(record.uri) as flux:
             return Instance(flux.jobs.stats(), Resources(flux).list())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 
@@ -328,7 +328,7 @@ class _Listing:
                 found, _ = fetch(flux, self._query, [])
                 add_instances(found, self._format.fields)
                 use(flux, found)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return
 
     def _as_json(self, records: list[JobRecord], levels: int) -> list[dict[str, Any]]:

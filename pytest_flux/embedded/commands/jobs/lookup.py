@@ -200,7 +200,7 @@ def _instance_expiration(flux: Flux) -> float:
     try:
         status = flux.rpc("resource.status", nodeid=0).get()
         return float(status["R"]["execution"].get("expiration", 0.0))
-    except (FluxError, KeyError):
+    except FluxError, KeyError:
         raise CommandError("failed to get instance expiration") from None
 
 

@@ -170,7 +170,7 @@ def find_root(flux: Flux) -> JobRecord:
         jobid = parse_fluid(flux.getattr("jobid"))
         with Flux(flux.getattr("parent-uri")) as parent:
             record = JobRecord(parent.rpc("job-list.list-id", {"id": jobid, "attrs": ["all"]}).get()["job"])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         values: dict[str, Any] = {
             "id": 0,
             "userid": int(flux.getattr("security.owner")),

@@ -254,7 +254,7 @@ class _Top:
             if job.id == self._screen.selected and job.uri:
                 try:
                     self._views.append(View(job.uri, f"{view.title}/{f58(job.id)}", None))
-                except (OSError, ValueError):
+                except OSError, ValueError:
                     return
                 self._screen.selected = None
                 return

@@ -80,7 +80,7 @@ def window_width(options: Options) -> int:
         return width
     try:
         return os.get_terminal_size(sys.stdout.fileno()).columns
-    except (OSError, ValueError):
+    except OSError, ValueError:
         columns = os.environ.get("COLUMNS", "")
         return int(columns) if columns.isdigit() else 80
 

@@ -7,7 +7,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.protocol.idset import decode_idset
@@ -17,9 +17,6 @@ from pytest_flux.protocol.options import Option
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.boot.methods import Store
     from pytest_flux.protocol.options import Options
-
-
-Result = TypeVar("Result")
 
 
 OPTIONS = (
@@ -68,7 +65,7 @@ class Client:
         self._attempt("finalize", self.store.finalize, "finalize: ")
         self._say("finalize: success")
 
-    def _attempt(self, trace: str, operation: Callable[[], Result], error_message: str) -> Result:
+    def _attempt[T](self, trace: str, operation: Callable[[], T], error_message: str) -> T:
         from pytest_flux.embedded.broker.boot.methods import BootError, Refused
 
         try:

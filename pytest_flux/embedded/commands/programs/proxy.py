@@ -163,7 +163,7 @@ def _listen(path: str, uri: str) -> None:
 def _serve_client(client: socket.socket, uri: str) -> None:
     try:
         broker = connect(uri)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         client.close()
         return
     relay([(client.fileno(), broker.fileno()), (broker.fileno(), client.fileno())])

@@ -300,7 +300,7 @@ def _wait_until_ready(flux: Flux, jobid: int, request: Request, context: Context
 def _finishes_successfully(flux: Flux, jobid: int) -> bool:
     try:
         return not flux.jobs.wait_event(jobid, "finish", timeout=_EXIT_TIMEOUT)["context"]["status"]
-    except (LookupError, TimeoutError):
+    except LookupError, TimeoutError:
         return False
 
 

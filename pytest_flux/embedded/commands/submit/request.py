@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client import jobspec as make
 from pytest_flux.client.handle import present_time
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 
 
 Jobspec = dict[str, Any]
-_Read = TypeVar("_Read")
 
 COMMON = (
     Option("bank", "B", "BANK", usage="Submit to this bank"),
@@ -181,12 +180,12 @@ class Request:
         """Return all arguments of the option."""
         return self.values.get(name, [])
 
-    def once(self, name: str, read: Callable[[list[str]], _Read]) -> _Read:
+    def once[T](self, name: str, read: Callable[[list[str]], T]) -> T:
         """Return ``read(arguments)`` for an option. Copies of this request reuse the result for equal arguments."""
         key = (name, *self.all(name))
         if key not in self._known:
             self._known[key] = read(self.all(name))
-        known: _Read = self._known[key]
+        known: T = self._known[key]
         return known
 
     def number(self, name: str) -> int | None:
@@ -211,7 +210,7 @@ class Request:
         for word in self.command:
             try:
                 filled = _fill(word, wrapped, names).split(_LIST_SEPARATOR)
-            except (IndexError, KeyError, ValueError):
+            except IndexError, KeyError, ValueError:
                 raise _refusal(f"Invalid replacement string in command: '{word}'") from None
             command += filled
         values: dict[str, list[str]] = {}
@@ -330,7 +329,7 @@ def _fill_resources(name: str, text: str, inputs: Sequence[Input], names: Mappin
     _report_resources(name)
     try:
         return _fill(text, inputs, names)
-    except (IndexError, KeyError, ValueError):
+    except IndexError, KeyError, ValueError:
         # Braces are also part of a shape's own syntax, as in ``slot{task}/core``.
         return text
 

@@ -168,5 +168,5 @@ def _unquote(line: str, delimiter: str) -> list[str]:
         return []
     try:
         return next(csv.reader([line], delimiter=delimiter, skipinitialspace=True, strict=True), [])
-    except (csv.Error, ValueError):
+    except csv.Error, ValueError:
         return []

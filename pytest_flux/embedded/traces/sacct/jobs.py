@@ -7,7 +7,6 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import tzinfo
-from typing import TypeVar
 
 from pytest_flux.embedded.traces.job import SHORTEST, TraceJob
 from pytest_flux.embedded.traces.sacct.columns import NODES, PROCESSORS, TRES, parse_header
@@ -15,8 +14,6 @@ from pytest_flux.embedded.traces.sacct.local_time import LocalTime
 from pytest_flux.embedded.traces.sacct.overlap import Overlap
 from pytest_flux.embedded.traces.sacct.rows import Aligner, Row
 from pytest_flux.protocol.errors import ProtocolError
-
-_T = TypeVar("_T")
 
 _NO_DATE = ("Unknown", "None", "")
 _UNITS = "KMGTP"
@@ -149,12 +146,12 @@ def _amount(row: dict[str, str], columns: Iterable[str], resource: str) -> int:
     return next((count for column in TRES if (count := _read(row, column, from_tres, expected))), 0)
 
 
-def _read(row: dict[str, str], column: str, convert: Callable[[str], _T], expected: str) -> _T:
+def _read[T](row: dict[str, str], column: str, convert: Callable[[str], T], expected: str) -> T:
     """Convert a value. A missing column counts as empty."""
     text = row.get(column, "")
     try:
         return convert(text)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         raise ProtocolError(f"{column} is {text[:40]!r}: expected {expected}") from None
 
 

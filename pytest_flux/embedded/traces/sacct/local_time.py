@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import math
-from datetime import timezone as fixed_zone
-from datetime import tzinfo
-
-from pytest_flux.protocol.iso_date import parse_iso_date
+from datetime import UTC, datetime, tzinfo
 
 _DISORDER = 60.0
 """sacct lists jobs by id, which is submission order give or take this many seconds."""
@@ -18,12 +15,12 @@ def find_timezone(timezone: str | tzinfo | None) -> tzinfo | None:
         return timezone
     if timezone == "UTC":
         # Minimal systems have no time zone database.
-        return fixed_zone.utc
+        return UTC
     from zoneinfo import ZoneInfo
 
     try:
         return ZoneInfo(timezone)
-    except (KeyError, ValueError, OSError, TypeError):
+    except KeyError, ValueError, OSError, TypeError:
         raise ValueError(
             f"timezone={timezone!r}: unknown time zone; expected a name such as 'America/New_York' (if this system "
             "has no time zone database, install tzdata)"
@@ -59,7 +56,7 @@ class LocalTime:
         if text.isdecimal():
             # SLURM_TIME_FORMAT=%s
             return float(text), float(text)
-        date = parse_iso_date(text)
+        date = datetime.fromisoformat(text)
         if date.tzinfo is None:
             date = date.replace(tzinfo=self._timezone)
         return date.timestamp(), date.replace(fold=1).timestamp()

@@ -22,7 +22,7 @@ from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from pytest_flux.instance.fault_injection.base import JobSelector
 

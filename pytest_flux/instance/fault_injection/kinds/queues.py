@@ -14,7 +14,7 @@ from pytest_flux.instance.fault_injection.base import REASON, Lasting
 from pytest_flux.instance.fault_injection.target import Instance
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
     from pytest_flux.client import Flux
 

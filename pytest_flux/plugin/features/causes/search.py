@@ -7,7 +7,7 @@ import math
 from collections.abc import Collection, Iterator, Sequence
 from logging import LogRecord
 from types import FrameType
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client.job_follow import JobFailed
 from pytest_flux.client.own_requests import own_requests
@@ -35,7 +35,6 @@ from pytest_flux.system.unpatched import os
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
 
-_R = TypeVar("_R")
 _Search = tuple[frozenset[str], Iterator[Finding | Unknown]]
 """The codes that a search can find, and its results."""
 
@@ -234,7 +233,7 @@ def _run_searches(instance: FluxInstance, searches: Sequence[_Search], timeout: 
         yield obstacle
 
 
-def _guarded(search: Iterator[_R]) -> Iterator[_R | Finding]:
+def _guarded[T](search: Iterator[T]) -> Iterator[T | Finding]:
     """An error in one search must neither hide the test's own, nor end the other searches."""
     try:
         yield from search

@@ -35,7 +35,7 @@ class LateUse:
         self._is_used |= interface.is_any_given(self._config) or any(map(definitions.has_flux_fixture, session.items))
 
     @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_setup(self) -> Generator[None, None, None]:
+    def pytest_runtest_setup(self) -> Generator[None]:
         """Begin an attempt. A plugin may rerun the test that has failed, and that attempt must fail too."""
         self._has_failed_attempt = False
         return (yield)

@@ -56,7 +56,7 @@ class Verifier:
             for line in lines:
                 try:
                     each = Submission(line, model)
-                except (ValueError, LookupError, TypeError):
+                except ValueError, LookupError, TypeError:
                     yield "", Verdict(unchecked="the request contains no readable jobspec")
                 else:
                     groups.setdefault((text, each.address[:-1]), []).append(each)

@@ -190,7 +190,7 @@ class InstanceRegistry:
     def _load(self, path: str) -> Record | None:
         try:
             return Record(path)
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             return None
 
     def records(self) -> list[Record]:
@@ -267,7 +267,7 @@ def _broker_of(settings: Settings) -> tuple[str, int]:
     try:
         broker = find_engine(settings.broker, outside_blocks(), dry_run=True).broker
         return broker, os.stat(broker).st_mtime_ns
-    except (LaunchError, OSError):
+    except LaunchError, OSError:
         # Ignore the error here: the attempt to start the instance will raise it again.
         return "", 0
 

@@ -8,7 +8,7 @@ import errno
 import hashlib
 import json
 import math
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
 
@@ -26,7 +26,7 @@ from tests.embedded.broker.clock.eventlogs import eventlog
 
 RUN, INACTIVE = 16, 64
 FOUR_NODES = {"fake-resources": {"nnodes": 4, "cores-per-node": 4}}
-START = datetime(2000, 1, 1, tzinfo=timezone.utc)
+START = datetime(2000, 1, 1, tzinfo=UTC)
 
 
 single = flux_instance(broker="embedded", clock="manual", conf=FOUR_NODES, scope="module", name="single")
@@ -413,7 +413,7 @@ def test_auto_can_be_held(jumping: FluxInstance) -> None:
 def test_the_start_is_an_attribute() -> None:
     attrs = {"clock.start": "2030-05-06T07:08:09"}
     with pytest_flux.start(broker="embedded", clock="manual", attrs=attrs) as instance:
-        assert instance.clock.now() == datetime(2030, 5, 6, 7, 8, 9, tzinfo=timezone.utc)
+        assert instance.clock.now() == datetime(2030, 5, 6, 7, 8, 9, tzinfo=UTC)
         assert instance.getattr("clock.mode") == "manual"
 
 
@@ -441,7 +441,7 @@ def test_clock_resumes_from_the_time_saved_in_the_statedir(tmp_path: Path) -> No
         second.clock.advance("2d")
         assert second.job(job.id).info()["t_run"] == (START + timedelta(days=5)).timestamp()
     with start(attrs={**attrs, "clock.start": "1999-01-01"}) as third:
-        assert third.clock.now() == datetime(1999, 1, 1, tzinfo=timezone.utc)
+        assert third.clock.now() == datetime(1999, 1, 1, tzinfo=UTC)
 
 
 def test_no_job_ids_are_left_after_many_years() -> None:

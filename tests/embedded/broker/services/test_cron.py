@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -43,7 +43,7 @@ def log_until(instance: FluxInstance, text: str) -> None:
 
 
 def utc(text: str) -> float:
-    return datetime.fromisoformat(text).replace(tzinfo=timezone.utc).timestamp()
+    return datetime.fromisoformat(text).replace(tzinfo=UTC).timestamp()
 
 
 @pytest.mark.slow
@@ -100,7 +100,7 @@ def test_an_hour_that_comes_twice(local_zone: Callable[[str], None]) -> None:
         first = create(instance, "datetime", EVERY_QUARTER)
         due = [first["typedata"]["next_wakeup"]]
         while due[-1] < utc("2000-10-29 02:15"):
-            instance.clock.advance_to(datetime.fromtimestamp(due[-1], timezone.utc))
+            instance.clock.advance_to(datetime.fromtimestamp(due[-1], UTC))
             due.append(entry(instance, first["id"])["typedata"]["next_wakeup"])
             # One that is added in that hour does not differ.
             assert create(instance, "datetime", EVERY_QUARTER)["typedata"]["next_wakeup"] == due[-1]

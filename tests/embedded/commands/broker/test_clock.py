@@ -71,7 +71,7 @@ def test_what_commands_write_has_the_time_of_the_instance(instance: FluxInstance
     now = instance.clock.now()
     instance.run("flux logger needle && flux kvs eventlog append test.log needle", check=True)
     (line,) = [line for line in instance.run("flux dmesg").stdout.splitlines() if line.endswith(": needle")]
-    assert datetime.fromisoformat(line.split()[0].replace("Z", "+00:00")) == now
+    assert datetime.fromisoformat(line.split()[0]) == now
     assert instance.run("flux kvs eventlog get test.log").stdout == f"{now.timestamp():.6f} needle\n"
     instance.run("flux startlog --post-start-event --test-startlog-key=test.starts", check=True)
     instance.clock.advance("2h")
