@@ -135,7 +135,13 @@ def _follow_environ(original: ModuleType, copy: ModuleType) -> None:
     """Let the copy use a dictionary that a test has put in place of ``os.environ``, as the tested code does."""
     real = copy.environ
     environ = property(lambda _: original.environ if isinstance(original.environ, dict) else real)
-    copy.__class__ = type("module", (type(copy),), {"environ": environ})
+    module_type = type(copy)
+
+    # Without this method, Python's optimizer reads a module's dictionary directly, and so bypasses the property.
+    def get_attribute(module: ModuleType, name: str) -> object:
+        return module_type.__getattribute__(module, name)
+
+    copy.__class__ = type("module", (module_type,), {"environ": environ, "__getattribute__": get_attribute})
 
 
 def _follow_tempdir(original: ModuleType, copy: ModuleType, is_directory: Callable[[str], bool]) -> None:

@@ -59,7 +59,9 @@ def test_the_environment_is_shared(monkeypatch):
     monkeypatch.setenv("SOME_NAME", "value")
     assert unpatched.os.getenv("SOME_NAME") == "value"
     with mock.patch("os.environ", {"OTHER_NAME": "other"}):
-        assert dict(unpatched.os.environ) == {"OTHER_NAME": "other"}
+        # Python optimizes a line once it has run a few times.
+        for _ in range(1000):
+            assert dict(unpatched.os.environ) == {"OTHER_NAME": "other"}
 
 
 def test_other_programs_get_the_real_modules_on_demand():
