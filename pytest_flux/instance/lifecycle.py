@@ -15,7 +15,6 @@ is replaced instead of reset:
 from __future__ import annotations
 
 import math
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -42,7 +41,7 @@ from pytest_flux.instance.stand_ins_and_faults import StandInsAndFaults
 from pytest_flux.launcher.recovery.saved_state import is_restart
 from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.protocol.fluid import write_ascii
+from pytest_flux.protocol.fluid import wants_ascii, write_ascii
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -75,8 +74,8 @@ class Lifecycle:
         parent: str | None = None,
         command: RunCommand | None = None,
     ) -> None:
-        # In an ASCII locale, write job ids without the letter ƒ.
-        write_ascii(not sys.getfilesystemencoding().startswith("utf"))
+        # Write job ids as `flux jobs` does in this locale.
+        write_ascii(wants_ascii(os.environ))
         self.settings = settings
         self.keep = self._keeps_errors = keep
         self.kept_at: str | None = None

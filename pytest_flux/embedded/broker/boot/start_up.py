@@ -25,6 +25,7 @@ from pytest_flux.environment import clock_socket, fake_node, following, scratch
 from pytest_flux.environment.command_link import link_commands
 from pytest_flux.environment.temporary_rundir import record_nested, temporary_parent
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.fluid import wants_ascii
 from pytest_flux.protocol.options import Options
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
 from pytest_flux.system.sockets import gethostname
@@ -112,10 +113,10 @@ def _jobid(name: str) -> str:
 
 
 def _encodable(ids: str) -> str:
-    """Write ``f`` for the ``ƒ`` of an enclosing instance, unless our locale can pass that letter on to programs."""
-    if sys.getfilesystemencoding() == "utf-8":
+    """Write ``f`` for the ``ƒ`` of an enclosing instance, unless our locale has that letter."""
+    if not wants_ascii(os.environ):
         return ids
-    # The environment has the letter's UTF-8 bytes, which Python has decoded with our locale.
+    # The environment has the letter's UTF-8 bytes, which Python may have decoded with our locale.
     return os.fsdecode(os.fsencode(ids.replace("ƒ", "f")).replace("ƒ".encode(), b"f"))
 
 
