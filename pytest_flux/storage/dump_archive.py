@@ -357,13 +357,22 @@ def _unxz() -> Any:  # noqa: ANN401
     return lzma.LZMADecompressor(lzma.FORMAT_XZ, memlimit=_MEMORY_MAX)
 
 
+def _unzstd() -> Any:  # noqa: ANN401
+    from compression import zstd
+
+    return zstd.ZstdDecompressor()
+
+
 _MAGIC: tuple[tuple[bytes, Callable[[], Any]], ...] = (
     (b"\x1f\x8b", _inflate),
     (b"BZh", _bunzip),
     (b"\xfd7zXZ\0", _unxz),
+    (b"\x28\xb5\x2f\xfd", _unzstd),
 )
+# Between and after its streams, zstd allows frames that readers skip, such as an index (RFC 8878, section 3.1.2).
+_LATER_MAGIC = (*(magic for magic, _ in _MAGIC), *(bytes([0x50 + kind, 0x2A, 0x4D, 0x18]) for kind in range(16)))
 _LZ4_MAGIC = b"\x04\x22\x4d\x18"
-_NOT_READ = ((b"\x28\xb5\x2f\xfd", "zstd"), (b"PK\x03\x04", "zip"), (b"\x1f\x9d", "compress"), (b"7z\xbc\xaf", "7z"))
+_NOT_READ = ((b"PK\x03\x04", "zip"), (b"\x1f\x9d", "compress"), (b"7z\xbc\xaf", "7z"))
 
 
 class _Inflater:
@@ -447,7 +456,7 @@ def _decompress(file: IO[bytes], data: bytes, make: Callable[[], Any]) -> Iterat
                 taken += len(data)
             if not data.strip(b"\0"):
                 return
-            if not any(data.startswith(magic[: len(data)]) for magic, _ in _MAGIC):
+            if not any(data.startswith(magic[: len(data)]) for magic in _LATER_MAGIC):
                 raise TrailingData("the compressed archive is damaged (other data follows it)")
             decompressor = make()
         elif decompressor.needs_input:

@@ -6,6 +6,7 @@ import gzip
 import os
 import shutil
 import subprocess
+from compression import zstd
 from pathlib import Path
 
 import pytest
@@ -24,7 +25,7 @@ CONTENTS = {
     "truncated tar": (DUMP[:300], True),
     "damaged first header": (b"x" * 512 + DUMP[512:], True),
     "truncated gzip": (gzip.compress(DUMP)[:20], True),
-    "zstd": (b"\x28\xb5\x2f\xfd...", True),
+    "zip": (b"PK\x03\x04...", True),
 }
 
 
@@ -69,7 +70,7 @@ def test_a_truncated_archive_opens_only_on_request(engine, tmp_path, length):
 @pytest.mark.slow
 @pytest.mark.system_flux
 @pytest.mark.since("0.88", "older releases do not start after a failed restore")
-@pytest.mark.parametrize("compressor", ["pzstd", "lz4 -l", "zstd"])
+@pytest.mark.parametrize("compressor", ["pzstd", "lz4 -l"])
 def test_formats_that_only_flux_reads(system_flux, tmp_path, compressor):
     if not shutil.which(compressor.split()[0]):
         pytest.skip(f"no {compressor.split()[0]} on PATH")
@@ -82,6 +83,16 @@ def test_formats_that_only_flux_reads(system_flux, tmp_path, compressor):
     os.truncate(tmp_path / "packed", 350_000)
     [fact] = damage_reported(broker=system_flux, recovery=tmp_path / "packed")
     assert "Flux has not restored it" in fact
+
+
+@pytest.mark.slow
+def test_a_dump_that_is_compressed_with_zstd(engine, tmp_path):
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.kvs.put("answer", 42)
+        flux.dump(tmp_path / "dump.tar")
+    (packed := tmp_path / "dump.tar.zst").write_bytes(zstd.compress((tmp_path / "dump.tar").read_bytes()))
+    with pytest_flux.start(broker=engine, recovery=packed) as flux:
+        assert flux.kvs.get("answer") == 42
 
 
 def test_a_restart_from_an_empty_archive(tmp_path):

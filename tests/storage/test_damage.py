@@ -11,6 +11,7 @@ import sqlite3
 import subprocess
 import sys
 import tarfile
+from compression import zstd
 from contextlib import closing
 from pathlib import Path
 
@@ -24,6 +25,7 @@ DUMP = (Path(__file__).parent.parent / "conformance" / "data" / "flux-0.88.0" / 
 with tarfile.open(fileobj=io.BytesIO(DUMP)) as _archive:
     BETWEEN = _archive.getmembers()[20].offset
 GZIP = gzip.compress(DUMP)
+SKIPPED = b"\x5e\x2a\x4d\x18\x05\0\0\0index"
 
 DAMAGED = {
     "empty": (b"", "empty"),
@@ -34,6 +36,11 @@ DAMAGED = {
     "cut, then compressed": (gzip.compress(DUMP[:BETWEEN]), "no end marker"),
     "cut gzip": (GZIP[: len(GZIP) // 2], "truncated"),
     "cut bzip2": (bz2.compress(DUMP)[:100], "truncated"),
+    "cut zstd": (zstd.compress(DUMP)[:100], "truncated"),
+    "cut after a skipped frame": (
+        zstd.compress(DUMP[:BETWEEN]) + SKIPPED + zstd.compress(DUMP[BETWEEN:])[:100],
+        "truncated",
+    ),
     "hole": (DUMP[:BETWEEN] + bytes(1024) + DUMP[BETWEEN + 1024 :], "zeros"),
 }
 NOT_DAMAGED = {
@@ -41,6 +48,8 @@ NOT_DAMAGED = {
     "gzip": GZIP,
     "tar and checksum": DUMP + b"0123abcd  dump.tar\n",
     "gzip and checksum": GZIP + b"0123abcd  dump.tar\n",
+    "zstd": zstd.compress(DUMP),
+    "zstd with a skipped frame": zstd.compress(DUMP[:BETWEEN]) + SKIPPED + zstd.compress(DUMP[BETWEEN:]),
     "zip": b"PK\x03\x04" + DUMP,
     "pzstd": b"\x50\x2a\x4d\x18" + DUMP,
     "legacy lz4": b"\x02\x21\x4c\x18" + DUMP,
