@@ -35,6 +35,7 @@ def install(library: Path) -> Path:
     for package in (embedded.parent, embedded, embedded / "broker"):
         (package / "__init__.py").touch()
     (embedded / "broker" / "main.py").write_text(MAIN)
+    shutil.copy(SCRIPT.with_name("find-python"), embedded / "libexec")
     return Path(shutil.copy(SCRIPT, embedded / "libexec"))
 
 
@@ -98,19 +99,21 @@ def test_installed_it_takes_the_python_of_its_prefix(tmp_path: Path, library: st
     assert run(script, "x") == f"{version} {script} x"
 
 
-def test_a_prefix_may_have_only_python3(tmp_path: Path) -> None:
+def test_installed_for_a_user_it_takes_the_python_of_that_version(tmp_path: Path) -> None:
     script = install(tmp_path / "lib/python3.99/site-packages")
-    python = fake_python(tmp_path / "bin/python3")
-    assert run(script, "x") == f"{python} {script} x"
+    fake_python(tmp_path / "bin/python3")
+    python = fake_python(tmp_path / "path/python3.99")
+    assert run(script, "x", PATH=f"{python.parent}:{os.environ['PATH']}") == f"{python} {script} x"
     assert run(script, "x", PYTEST_FLUX_PYTHON="/bin/echo") == f"{script} x"
 
 
-def test_elsewhere_it_takes_the_python_on_the_path(tmp_path: Path) -> None:
+def test_elsewhere_it_does_not_take_the_python_on_the_path(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     # As deep as an installed one, above which there is a bin as well: it has nothing to say.
     script = install(tmp_path / "a/b/c")
     fake_python(tmp_path / "bin/python3")
     python = fake_python(tmp_path / "path/python3")
-    assert run(script, "x", PATH=f"{python.parent}:{os.environ['PATH']}") == f"{python} {script} x"
+    assert run(script, "x", PATH=f"{python.parent}:{os.environ['PATH']}") == ""
+    assert "keep PYTEST_FLUX_PYTHON in the environment" in capfd.readouterr().err
 
 
 def test_called_by_a_relative_path(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Mapping
 
 from pytest_flux.environment import child_environment, command_link, python_path, scratch
@@ -68,6 +69,8 @@ def environ(rundir: str, base: Mapping[str, str]) -> dict[str, str]:
         "FLUX_CONNECTOR_PATH": LIBEXEC,
         "FLUX_EXEC_PATH": _exec_path(base),
         "FLUX_MODULE_PATH": LIBEXEC,
+        # The scripts in those directories need it.
+        "PYTEST_FLUX_PYTHON": sys.executable,
     }
     child_environment.contribute(result, "flux", command_directory(rundir))
     python_path.add_bindings(result)
