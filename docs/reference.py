@@ -294,7 +294,7 @@ To repeat the comparison, build flux-core with its test programs, including thos
 ``libpmi``, ``libsubprocess`` and ``t``. Configure it with a prefix that has no Fluxion, or its test instances try to
 load that. For the embedded broker, put the directory of our ``flux-broker`` first in ``FLUX_EXEC_PATH_PREPEND``.
 
-The following suites run unmodified on the embedded broker with the ``bindings`` extra. Every test has the same
+The following suites run unmodified on the embedded broker with the Python bindings. Every test has the same
 outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too.
 
 .. list-table::

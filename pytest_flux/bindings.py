@@ -23,6 +23,7 @@ from importlib import import_module, util
 from types import ModuleType
 
 from pytest_flux.environment import bindings_choice, child_environment, login_node, python_path
+from pytest_flux.environment.bindings_remedy import install_command
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from pytest_flux.system.unpatched import _thread, os
 
@@ -82,8 +83,7 @@ def _directories_for(environ: Mapping[str, str]) -> list[str]:
     # Prefer the wheel's Python files for the replacement, because the installed ones may be too old for it.
     if installed and "flux" not in sys.modules and not (_installed_version() and bindings_choice.wants_replacement()):
         return [directory(), *installed]
-    of_children = child_environment.entries(environ, "PYTHONPATH")
-    return [place for place in python_path.directories(environ) if place in of_children]
+    return python_path.directories(environ) if directory() in child_environment.entries(environ, "PYTHONPATH") else []
 
 
 def _extend_path(places: Sequence[str]) -> list[str]:
@@ -146,8 +146,7 @@ def check() -> str:
     need = f"pytest-flux needs flux-python {OLDEST} or newer for `import flux`"
     version = _installed_version()
     if version is None:
-        way = "pip install 'pytest-flux[bindings]' (no wheel for the platform: flux-start --install-bindings)"
-        raise ImportError(f"flux-python is not installed; {need}: {way}")
+        raise ImportError(f"flux-python is not installed; {need}: {install_command()}")
     if parse_release(version) < parse_release(OLDEST):
         raise ImportError(f"flux-python {version} is installed; {need}: pip install 'flux-python>={OLDEST}'")
     if parse_release(version)[:2] > parse_release(FLUX_PYTHON)[:2]:
@@ -160,7 +159,7 @@ def _installed_version() -> str | None:
     if version := _version_on_path():
         return version
     files = python_path.find_files(os.environ)
-    return python_path.FLUX_PYTHON if files and files not in sys.path else None
+    return python_path.version_in(files) if files and files not in sys.path else None
 
 
 def _version_on_path() -> str | None:
@@ -224,7 +223,10 @@ def _has_real_bindings() -> bool:
         spec = util.find_spec("flux")
     except ValueError:
         return False
-    root = os.path.dirname(os.path.dirname(spec.origin)) if spec is not None and spec.origin else ""
+    package = os.path.dirname(spec.origin) if spec is not None and spec.origin else ""
+    if child_environment.is_in_any_installation(package, python_path.FALLBACK):
+        package = python_path.own_package() or ""
+    root = os.path.dirname(package)
     names = os.listdir(root) if root else []
     return "_flux" in names and not any(name.startswith("flux_python-") for name in names)
 

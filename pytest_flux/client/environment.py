@@ -104,11 +104,7 @@ def complete_for_real_brokers(environ: dict[str, str], inside: Mapping[str, str]
     if (command := _find_command(inside)) is not None:
         directory = os.path.dirname(os.path.realpath(command))
         keep_directories(environ, list(dict.fromkeys([*kept_directories(environ), directory])))
-    # The files of --install-bindings must not hide the bindings of the installed Flux.
-    bindings = python_path.directories(environ)
-    if len(bindings) > 1 and python_path.own_package() is not None:
-        bindings = [python_path.STAND_IN]
-    child_environment.contribute(environ, "bindings", *bindings)
+    python_path.add_bindings(environ)
 
 
 def _is_embedded(inside: Mapping[str, str]) -> bool:

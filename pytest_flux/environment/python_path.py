@@ -7,11 +7,15 @@ We add this directory to PYTHONPATH, as ``flux env`` of an installed Flux does: 
 conflict with the `_flux` in the wheel of ``flux-python``.
 
 The directory must come first on the path: otherwise Python would find the `_flux` of the wheel. Our `_flux` does not
-hide an installed Flux (see ``bindings_choice.py``). These directories must contain nothing but `_flux`, and `flux`
-for platforms without a wheel, because they come before everything that users have installed.
+hide an installed Flux (see ``bindings_choice.py``). It must contain nothing else, because it comes before everything
+that users have installed.
 
-``flux-start --install-bindings`` puts these files in the user's data directory, where every Python of that user finds
-them. The Python that runs the command also gets a copy on its own path, so that it does not depend on HOME.
+A program may run in a Python that has no `flux`, such as a tool's own environment. So if we have the Python files,
+``LIBRARIES`` tells where, and a second directory on PYTHONPATH has a module that uses them as a last resort.
+
+``flux-start --install-bindings`` puts the files in the user's data directory, where every Python of that user finds
+them. The Python that runs the command also gets a copy on its own path, so that it does not depend on HOME. Both are
+used only if the environment has no `flux` of its own.
 
 Launcher, brokers and commands import this module, so it must be cheap to import.
 """
@@ -22,17 +26,22 @@ import sys
 
 from pytest_flux.environment import child_environment
 from pytest_flux.protocol.release import FOLLOWED
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, MutableMapping
+    from collections.abc import Iterator, Mapping, MutableMapping
 
 FLUX_PYTHON = FOLLOWED
-"""The version of `flux-python` that ``flux-start --install-bindings`` installs."""
+"""The version of `flux-python` that ``flux-start --install-bindings`` installs by default."""
 
-FILES = f"pytest-flux/flux-python-{FLUX_PYTHON}"
-"""The place of those files, in the user's data directory or in site-packages."""
+DEPENDENCIES = {"yaml": "pyyaml", "ply": "ply"}
+"""The packages that the Python files import, with their distributions."""
+
+LIBRARIES = "PYTEST_FLUX_LIBRARIES"
+"""The variable that lists our directories with `flux` and its dependencies."""
+
+_FILES = "pytest-flux/flux-python-"
 
 NO_FLUX = 69
 """Exit code of the program that loads Python modules if ``import flux`` fails: EX_UNAVAILABLE of sysexits.h."""
@@ -40,16 +49,39 @@ NO_FLUX = 69
 STAND_IN = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded", "bindings", "path")
 """The directory that contains our ``_flux``."""
 
+FALLBACK = os.path.join(os.path.dirname(STAND_IN), "fallback")
+"""The directory with the module that looks for `flux` in ``LIBRARIES``."""
+
+
+def files_of(version: str) -> str:
+    """The place of the downloaded files of a release, in the user's data directory or in site-packages."""
+    return _FILES + version
+
+
+def data_home(environ: Mapping[str, str]) -> str:
+    """The user's data directory."""
+    return environ.get("XDG_DATA_HOME") or f"{environ.get('HOME') or os.path.expanduser('~')}/.local/share"
+
+
+def version_file(environ: Mapping[str, str]) -> str:
+    """The file with the release that ``--install-bindings`` has installed last."""
+    return os.path.join(data_home(environ), "pytest-flux/flux-python.version")
+
 
 def installed_files(environ: Mapping[str, str]) -> str:
-    """The directory that ``flux-start --install-bindings`` fills with the Python files of `flux-python`."""
-    data = environ.get("XDG_DATA_HOME") or f"{environ.get('HOME') or os.path.expanduser('~')}/.local/share"
-    return os.path.join(data, FILES)
+    """The directory in the user's data directory with the release of `flux-python` that is in use."""
+    try:
+        with open(version_file(environ), "rb") as file:
+            version = os.fsdecode(file.read().strip())
+    except OSError:
+        version = FLUX_PYTHON
+    return os.path.join(data_home(environ), files_of(version))
 
 
-def holds_files(place: str) -> bool:
-    """Whether an entry of a search path names the files of ``--install-bindings``."""
-    return str(place).endswith(f"/{FILES}")
+def version_in(place: str) -> str:
+    """The release in an entry of a search path that names files of ``--install-bindings``; otherwise empty."""
+    _, found, version = str(place).rpartition(f"/{_FILES}")
+    return version if found and "/" not in version else ""
 
 
 def has_package(directory: str) -> bool:
@@ -57,41 +89,61 @@ def has_package(directory: str) -> bool:
     return os.path.isfile(f"{directory}/flux/__init__.py")
 
 
-def find_files(environ: Mapping[str, str]) -> str | None:
-    """The files of ``--install-bindings``, if there are any, for a program with this environment."""
+def own_package() -> str | None:
+    """The directory of the package `flux` that this Python has without ``--install-bindings``, or None."""
+    packages = (f"{place}/flux" for place in sys.path if place and not version_in(place))
+    return next((package for package in packages if os.path.isfile(f"{package}/core/handle.py")), None)
+
+
+def find_library(environ: Mapping[str, str]) -> str | None:
+    """The directory that contains the package `flux` for a program with this environment, if there is one."""
+    if package := own_package():
+        return os.path.dirname(package)
+    return next(filter(has_package, _other_libraries(environ)), None)
+
+
+def _other_libraries(environ: Mapping[str, str]) -> Iterator[str]:
+    yield from filter(version_in, sys.path)
     # Tests change HOME and XDG_DATA_HOME, so also use the values that pytest has started with.
     snapshot = getattr(sys.modules.get("pytest_flux._safeguards"), "SNAPSHOT", None)
-    places = list(sys.path)
     for each in (environ, os.environ, *([snapshot.environ] if snapshot else [])):
-        places += [*child_environment.entries(each, "PYTHONPATH"), installed_files(each)]
-    return next(filter(has_package, filter(holds_files, dict.fromkeys(places))), None)
+        yield from child_environment.entries(each, LIBRARIES)[:1]
+        yield installed_files(each)
+
+
+def find_files(environ: Mapping[str, str]) -> str | None:
+    """The files of ``--install-bindings``, if this Python is to use them."""
+    library = find_library(environ)
+    return library if library and version_in(library) else None
 
 
 def directories(environ: Mapping[str, str]) -> list[str]:
-    """The directories that must be on PYTHONPATH to import `flux`, in order."""
+    """The directories that must be on this process's ``sys.path`` to import `flux`, in order."""
     files = find_files(environ)
     return [STAND_IN, files] if files else [STAND_IN]
 
 
 def add_bindings(environ: MutableMapping[str, str]) -> None:
-    """Let the programs of an embedded instance import `flux`."""
-    child_environment.contribute(environ, "bindings", *directories(environ))
+    """Let the programs of an instance import `flux`, in any Python."""
+    library = find_library(environ)
+    if library is None:
+        child_environment.contribute(environ, "bindings", STAND_IN)
+        return
+    child_environment.contribute(environ, "bindings", STAND_IN, FALLBACK)
+    packages = [place for place in sys.path if str(place).endswith("-packages")]
+    places = [library, *packages, *child_environment.entries(environ, LIBRARIES)]
+    environ[LIBRARIES] = os.pathsep.join(dict.fromkeys(map(str, places)))
 
 
 def remove_bindings(environ: MutableMapping[str, str]) -> None:
     """Undo :func:`add_bindings`."""
     ours = filter(_is_of_bindings, child_environment.entries(environ, "PYTHONPATH"))
     child_environment.withdraw(environ, "bindings", *ours)
+    environ.pop(LIBRARIES, None)
 
 
 def _is_of_bindings(place: str) -> bool:
-    return child_environment.is_in_any_installation(place, STAND_IN) or holds_files(place)
-
-
-def own_package() -> str | None:
-    """The directory of the package `flux` that this Python has without ``--install-bindings``, or None."""
-    packages = (f"{place}/flux" for place in sys.path if place and not holds_files(place))
-    return next((package for package in packages if os.path.isfile(f"{package}/core/handle.py")), None)
+    return child_environment.is_in_any_installation(place, STAND_IN, FALLBACK)
 
 
 def prefer_installed() -> None:

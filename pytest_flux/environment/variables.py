@@ -23,6 +23,7 @@ FOR_USERS = {
 INTERNAL = {
     "Instances": {
         "PYTEST_FLUX_PYTHON": "The Python that runs embedded brokers and our commands.",
+        "PYTEST_FLUX_LIBRARIES": "Where a Python that lacks ``flux`` and its dependencies finds ours.",
         "PYTEST_FLUX_ASKED": "A command that the embedded ``flux`` lacks, and the programs it was passed on to.",
         "PYTEST_FLUX_BIN": (
             "The directory of the ``flux`` command that the instances of a pytest run share, or a link to an "

@@ -194,9 +194,11 @@ OPTIONS = (
     ),
     Option(
         "install-bindings",
+        argument="[VERSION]",
+        optional=True,
         exact=True,
         group=3,
-        usage="Install the files for `import flux' on a platform without a wheel, and exit",
+        usage="Install the files for `import flux' where flux-python has no wheel, as on Python 3.15, and exit",
     ),
     Option(
         "report",
@@ -386,7 +388,8 @@ def _choose_engine(spec: LaunchSpec) -> Engine:
 
 def _prepare_machine(options: Options) -> int:
     """Carry out --link and --install-bindings, which do not start an instance. Raises LaunchError."""
-    from pytest_flux.launcher.linking import install_bindings, link
+    from pytest_flux.launcher.install_bindings import install_bindings
+    from pytest_flux.launcher.linking import link
 
     directory = options.get("link")
     if options.has("link"):
@@ -398,7 +401,7 @@ def _prepare_machine(options: Options) -> int:
     if directory is not None:
         link(_expand_home(directory, may_be_new=True), options.get("attach"))
     if options.has("install-bindings"):
-        install_bindings()
+        install_bindings(options.get("install-bindings"))
     return 0
 
 

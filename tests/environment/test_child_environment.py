@@ -20,6 +20,7 @@ from pytest_flux.environment.child_environment import (
     STARTUP,
     contribute,
 )
+from pytest_flux.environment.python_path import FALLBACK
 
 PACKAGE = Path(pytest_flux.__file__).parent
 SITE = {"conf": {"fake-resources": {"nnodes": 2, "cores-per-node": 2}}, "clock": "auto"}
@@ -63,7 +64,7 @@ def test_every_route_gives_the_same_environment(request, monkeypatch, tmp_path, 
         names = {"/user": "user", NODE_COMMANDS: "node", CLOCK_COMMANDS: "clock"}
         names |= {os.path.dirname(program.path): program.name for program in programs}
         names |= {place: "flux" for place in instance.env["PATH"].split(":") if os.path.exists(f"{place}/flux")}
-        python_path = f"{bindings.directory()}:/user"
+        python_path = f"{bindings.directory()}:{FALLBACK}:/user"
         if "conf" in settings:
             # Our sitecustomize gives Python programs the host names of the site.
             python_path = f"{STARTUP}:{python_path}"

@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from pytest_flux.environment.bindings_remedy import install_command
 from tests.findings.support import avoids, produces
 
 pytestmark = pytest.mark.slow
@@ -83,7 +84,7 @@ def test_advice_fits_the_place_of_the_failure(pytester, run_pytest):
     assert having("inside `with flux_instance.environ():`") == outside
     assert having("[outside-environ]") == {*outside, "replaced_environment"}
     assert having("[no-flux-uri]") == {"guest", "program_of_guest"}
-    assert having("pytest-flux[bindings]") == {"bindings"}
+    assert having(install_command()) == {"bindings"}
 
 
 def test_a_module_that_needs_an_instance_is_told_about_the_setting(pytester, run_pytest, monkeypatch):

@@ -291,6 +291,11 @@ DIFFERENCES = {
         STRICT,
         "Commands and brokers reject files with a byte order mark, which flux-core rejects or silently misreads.",
     ),
+    "no trailing comma in an inline table": Difference(
+        STRICT,
+        "TOML files must not have a comma at the end of an inline table, as in `{ b = 1, }`.",
+        "It is accepted.",
+    ),
     "Spectrum MPI is not preloaded": Difference(
         COSMETIC, "`-o mpi=spectrum` adds IBM's library to `LD_PRELOAD` only if the library is installed."
     ),
@@ -473,7 +478,7 @@ DIFFERENCES = {
     ),
     "submission plugins": Difference(
         STRICT,
-        "Submission plugins need the `bindings` extra.",
+        "Submission plugins need the Python bindings.",
         since="0.77",
     ),
     "ambiguous files are rejected": Difference(

@@ -16,18 +16,17 @@ from pytest_flux.environment import command_link, login_node, python_path, scrat
 
 def bindings_directory() -> str:
     """Return the directory. Without an embedded instance or the package `flux`, it has only our ``_flux``."""
-    files = python_path.find_files(os.environ)
-    package = f"{files}/flux" if files else python_path.own_package()
+    library = python_path.find_library(os.environ)
     scheme, _, socket = login_node.instance_uri(os.environ).partition("://")
     commands = f"{scratch.bin_parent(os.path.dirname(socket))}/bin"
     if os.pathsep in commands:
         # PYTHONPATH cannot name that directory.
         commands = os.environ.get(command_link.VARIABLE, commands)
     with suppress(OSError):
-        if package is not None and scheme == "local" and is_flux_script(f"{commands}/flux"):
+        if library is not None and scheme == "local" and is_flux_script(f"{commands}/flux"):
             directory = f"{commands}/{scratch.BINDINGS_LINKS}"
             os.makedirs(directory, exist_ok=True)
-            for name, target in (("flux", package), ("_flux", f"{python_path.STAND_IN}/_flux")):
+            for name, target in (("flux", f"{library}/flux"), ("_flux", f"{python_path.STAND_IN}/_flux")):
                 with suppress(FileExistsError):
                     os.symlink(os.path.realpath(target), f"{directory}/{name}")
             return directory

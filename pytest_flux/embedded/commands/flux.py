@@ -184,7 +184,9 @@ def _try_site_plugins(name: str, arguments: Sequence[str]) -> None:
             become_python([os.path.join(os.path.dirname(_PY_RUNNER), "submit-with-plugins"), name, *arguments])
         )
     elif plugins:
-        _print_error(f"{plugins[0]} is not loaded: submission plugins need pip install 'pytest-flux[bindings]'")
+        from pytest_flux.environment.bindings_remedy import install_command
+
+        _print_error(f"{plugins[0]} is not loaded: submission plugins need {install_command()}")
 
 
 def _execute(path: str, words: list[str], verbose: bool) -> str:

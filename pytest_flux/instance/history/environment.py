@@ -34,7 +34,15 @@ _AUTOMATIC = re.compile(
 _SET_BY_JOB_SHELL = re.compile(r"TMPDIR|CUDA_DEVICE_ORDER|(CUDA|ROCR)_VISIBLE_DEVICES|(SLURM|I_MPI_PMI)_.*")
 _LIBRARIES_OF_FLUX = re.compile(r"/lib(64)?/flux(/|$)")
 _PACKAGE = os.path.dirname(os.path.dirname(os.path.dirname(__file__)))
-_ON_SEARCH_PATHS = (CLOCK_COMMANDS, NODE_COMMANDS, SHELL_RC, SSH_COMMANDS, STARTUP, python_path.STAND_IN)
+_ON_SEARCH_PATHS = (
+    CLOCK_COMMANDS,
+    NODE_COMMANDS,
+    SHELL_RC,
+    SSH_COMMANDS,
+    STARTUP,
+    python_path.STAND_IN,
+    python_path.FALLBACK,
+)
 
 
 def changes(

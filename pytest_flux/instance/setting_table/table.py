@@ -367,7 +367,7 @@ OF_RUN = (
         Flag(),
         False,
         "site",
-        "enable `import flux` without libflux (pip install 'pytest-flux[bindings]')",
+        "enable `import flux` without libflux, also before an instance starts",
     ),
     Setting(
         "keep_programs",

@@ -84,7 +84,9 @@ def explain_collection(report: pytest.CollectReport) -> None:
     if info is None:
         return
     if any(map(lacks_bindings, chain_of(info.value))):
-        way = "--flux-bindings lets modules import it without an instance (pip install 'pytest-flux[bindings]')"
+        from pytest_flux.environment.bindings_remedy import install_command
+
+        way = f"--flux-bindings lets modules import it without an instance ({install_command()})"
         report.sections.append(("flux: import flux", way))
     # An open block means that the module has had an instance.
     if not environ_changes.open_blocks and _lacks_instance(info.value, report.capstderr):
@@ -105,8 +107,7 @@ def _lacks_instance(error: BaseException, stderr: str) -> bool:
 
 def _right_forms(error: BaseException) -> Iterator[str]:
     places = [(frame.f_code, line) for frame, line in walk_tb(error.__traceback__)]
-    # Python 3.10 raises AttributeError for `with`.
-    if isinstance(error, (TypeError, AttributeError)) and _calls.intersection(places[-1:]):
+    if isinstance(error, TypeError) and _calls.intersection(places[-1:]):
         yield _CONTEXT_MANAGER
     elif isinstance(error, pytest.fail.Exception):
         # pytest names the function in declarations.py.

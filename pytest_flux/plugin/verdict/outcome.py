@@ -67,7 +67,9 @@ def _replace_error(phase: Phase, call: pytest.CallInfo[None]) -> None:
     if phase.interruption:
         end = partial(pytest.fail, escape(phase.interruption), pytrace=False)
     elif errors is not None and isinstance(phase.error, errors.BindingsError):
-        end = partial(skips.skip, str(phase.error), "install Flux's Python bindings, or 'pytest-flux[bindings]'")
+        from pytest_flux.environment.bindings_remedy import install_command
+
+        end = partial(skips.skip, str(phase.error), install_command())
     else:
         return
     call.excinfo = pytest.CallInfo.from_call(end, call.when).excinfo

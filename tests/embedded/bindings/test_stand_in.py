@@ -25,6 +25,7 @@ from pytest_flux.embedded.bindings.opening import open_handle
 from pytest_flux.embedded.bindings.reactor import Reactor, TimerWatcher
 from pytest_flux.embedded.bindings.wire import Wire
 from pytest_flux.environment import python_path
+from pytest_flux.environment.bindings_remedy import install_command
 from pytest_flux.protocol.message import REQUEST
 from pytest_flux.protocol.release import FOLLOWED
 from tests.embedded.bindings.sides import instance_of, our_client
@@ -53,7 +54,7 @@ def test_an_old_version_is_refused(monkeypatch: pytest.MonkeyPatch, version: str
         return version
 
     monkeypatch.setattr(metadata, "version", versions)
-    way = "pytest-flux[bindings]" if version is None else "flux-python>=0.82"
+    way = install_command() if version is None else "flux-python>=0.82"
     with pytest.raises(ImportError, match=f"pip install '{re.escape(way)}'") as caught:
         bindings.check()
     assert (version or "is not installed") in str(caught.value)
@@ -120,7 +121,7 @@ def test_a_missing_function_says_so_when_it_is_called() -> None:
 
 
 def _headers() -> list[tuple[library.Library, str]]:
-    root = Path(python_path.own_package() or f"{python_path.find_files(os.environ)}/flux").parent
+    root = Path(python_path.find_library(os.environ))
     files = [file for place in ("src", "_flux") for file in (root / place).glob("*_preproc.h")]
     texts = {file.name: file.read_text(encoding="utf-8") for file in files}
     names = {

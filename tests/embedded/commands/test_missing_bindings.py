@@ -1,4 +1,4 @@
-"""Without the bindings, `flux python` names their extra if, and only if, ``import flux`` ends the program."""
+"""Without the bindings, `flux python` says how to install them if, and only if, ``import flux`` ends the program."""
 
 import os
 import subprocess
@@ -6,12 +6,14 @@ import sys
 
 import pytest
 
+from pytest_flux.environment.bindings_remedy import install_command
+
 pytestmark = pytest.mark.slow
 
 FLUX_PYTHON = """
 import sys
 from pytest_flux.embedded.commands.programs.env import become_python, python_path
-python_path.own_package = python_path.find_files = lambda *_: None
+python_path.find_library = lambda *_: None
 become_python(sys.argv[1:])
 """
 HIDE = "import sys; sys.modules['flux'] = None\n"
@@ -26,9 +28,9 @@ def run(source, *options, **variables):
     ("source", "code", "is_named"),
     [("import flux", 1, True), ("import absent", 1, False), ("try: import flux\nexcept ImportError: pass", 0, False)],
 )
-def test_only_a_fatal_import_names_the_extra(source, code, is_named):
+def test_only_a_fatal_import_names_the_remedy(source, code, is_named):
     done = run(source)
-    assert (done.returncode, "pytest-flux[bindings]" in done.stderr) == (code, is_named)
+    assert (done.returncode, f"needs the bindings: {install_command()}" in done.stderr) == (code, is_named)
 
 
 def test_the_program_sees_no_difference(tmp_path):

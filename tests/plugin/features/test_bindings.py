@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from pytest_flux.environment.bindings_remedy import install_command
 from tests.plugin.conftest import Run
 
 WRONG = "Metadata-Version: 2.1\nName: flux-python\nVersion: 0.75.0\n"
@@ -119,8 +120,6 @@ def test_an_old_version_is_one_usage_error(
     (tmp_path / "flux" / "__init__.py").touch()
     if path == "PYTHONPATH":
         monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    elif pytest.version_tuple < (7, 4):
-        pytest.skip("pytest adds to sys.path after plugins have looked at it")
     else:
         pytester.makeini(f"[pytest]\npythonpath = {tmp_path}\n")
     result = run("def test(): pass", "--flux-bindings")
@@ -146,4 +145,4 @@ def test_the_error_for_a_missing_wheel_says_how_to_install_it(pytester: pytest.P
     )
     result = pytester.runpytest_subprocess("-p", "hide", "--flux-bindings")
     assert result.ret == pytest.ExitCode.USAGE_ERROR
-    assert "pip install 'pytest-flux[bindings]'" in result.stderr.str()
+    assert install_command() in result.stderr.str()

@@ -31,6 +31,7 @@ from pytest_flux.embedded.broker.core.defaults import LIBEXEC
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.broker.overlay.peers import Pending
 from pytest_flux.embedded.reactor.program import Program, find_program, spawn
+from pytest_flux.environment.bindings_remedy import install_command
 from pytest_flux.environment.python_path import NO_FLUX
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import REQUEST, ROLE_OWNER, Message, encode_json, random_uuid
@@ -324,7 +325,7 @@ class ModuleProcesses:
             if code == 0:
                 module.reason += " but did not report module status"
             if code == NO_FLUX:
-                module.reason = "`import flux` fails: pip install 'pytest-flux[bindings]'"
+                module.reason = f"`import flux` fails: {install_command()}"
         self._end(module)
 
     def _end(self, module: ModuleProcess) -> None:

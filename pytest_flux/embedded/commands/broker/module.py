@@ -20,6 +20,7 @@ from pytest_flux.embedded.commands.arguments import ArgumentCommand
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, naming, reason
 from pytest_flux.embedded.commands.event_format import TRACE_OPTIONS, trace
 from pytest_flux.environment import python_path
+from pytest_flux.environment.bindings_remedy import install_command
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
 
@@ -238,9 +239,7 @@ def _modprobe(**settings: bool) -> Any:  # noqa: ANN401 - Flux has no types
     try:
         from flux.modprobe import Modprobe
     except ImportError as error:
-        raise CommandError(
-            f"{error}: modprobe requires the flux Python package: pip install 'pytest-flux[bindings]'"
-        ) from None
+        raise CommandError(f"{error}: modprobe requires the flux Python package: {install_command()}") from None
     return Modprobe(**settings).configure_modules()
 
 

@@ -54,7 +54,7 @@ def python(options: Options, context: Context) -> int:
 def become_python(words: list[str]) -> str:
     """Run the instance's Python interpreter, which can import the package flux. Return the error if that fails."""
     _add_python_path()
-    if python_path.own_package() is None and python_path.find_files(os.environ) is None and _runs_our_site(words):
+    if python_path.find_library(os.environ) is None and _runs_our_site(words):
         child_environment.contribute(os.environ, "bindings", _NO_BINDINGS)
     program = os.environ.get("PYTEST_FLUX_PYTHON") or sys.executable
     return f"execvp ({program}): {become(program, [program, *words])}"

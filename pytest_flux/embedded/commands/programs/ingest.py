@@ -8,6 +8,7 @@ import sys
 from pytest_flux.embedded.cli_plugins import has_bindings
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.programs.env import become_python
+from pytest_flux.environment.bindings_remedy import install_command
 from pytest_flux.protocol.options import Option, Options
 
 _WORKER = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(__file__))), "libexec", "job-worker")
@@ -24,7 +25,7 @@ def run_plugins(options: Options, context: Context) -> int:
         sys.stdout.write(context.command.parser().help())
         return 0
     if not has_bindings():
-        raise CommandError("plugins need Flux's Python bindings: pip install 'pytest-flux[bindings]'")
+        raise CommandError(f"plugins need Flux's Python bindings: {install_command()}")
     raise CommandError(become_python([_WORKER, context.command.name.removeprefix("job-"), *options.arguments]))
 
 

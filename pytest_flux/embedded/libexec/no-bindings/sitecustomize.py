@@ -1,4 +1,4 @@
-"""Name the missing extra if a program of `flux python` dies of ``import flux`` (pytest-flux).
+"""Say how to install the bindings if a program of `flux python` dies of ``import flux`` (pytest-flux).
 
 A module named `flux` could raise a better error, but programs that look for the bindings would find it. So we only
 look at the uncaught exception, and otherwise leave no trace: not on the search paths, and not in ``sys.excepthook``.
@@ -14,21 +14,23 @@ _HERE = os.path.dirname(os.path.abspath(__file__))
 _PACKAGE = os.path.normpath(f"{_HERE}/../../..")
 
 
-def _explain() -> None:
+def _explain(command: str) -> None:
     error = getattr(sys, "last_value", None)
     if isinstance(error, ModuleNotFoundError) and error.name == "flux":
-        print("flux-python: `import flux` needs the bindings: pip install 'pytest-flux[bindings]'", file=sys.stderr)
+        print(f"flux-python: `import flux` needs the bindings: {command}", file=sys.stderr)
 
 
-def _leave_python_path() -> None:
+def _prepare() -> None:
     """Use the copy of the package that has put us there. Unless it was loaded before, forget it afterwards."""
     modules, finders = set(sys.modules), list(sys.meta_path)
     package = type(sys)("pytest_flux")
     package.__path__ = [_PACKAGE]
     is_borrowed = sys.modules.setdefault(package.__name__, package) is package
     try:
+        from pytest_flux.environment.bindings_remedy import install_command
         from pytest_flux.environment.child_environment import withdraw
 
+        atexit.register(_explain, install_command())
         withdraw(os.environ, "bindings", _HERE)
     finally:
         if is_borrowed:
@@ -37,9 +39,8 @@ def _leave_python_path() -> None:
                 del sys.modules[name]
 
 
-atexit.register(_explain)
 sys.path[:] = [place for place in sys.path if place != _HERE]
-_leave_python_path()
+_prepare()
 # Give way to the module that this one hides. If there is none, `site` expects this ImportError.
 del sys.modules[__name__]
 __import__("sitecustomize")

@@ -10,6 +10,7 @@ from traceback import walk_tb
 from pytest_flux.client.job_follow import JobFailed
 from pytest_flux.client.story import suggest_words
 from pytest_flux.clock.errors import ClockError, NothingDue, was_moving_clock
+from pytest_flux.environment.bindings_remedy import install_command
 from pytest_flux.findings import Finding
 from pytest_flux.findings.error_chain import chain_of
 from pytest_flux.findings.exceptions import describe
@@ -34,19 +35,17 @@ _OF_GUEST = Finding(
     "let Flux find the instance, as flux.Flux() does; if the code only runs in allocations, use role='owner'",
 )
 _PASS_THE_ENVIRON = "pass env=flux_instance.env to the process, or keep PATH and FLUX_URI in its own environment"
-_INSTALL_BINDINGS = (
-    "without an installed Flux, pip install 'pytest-flux[bindings]'; a program must keep the instance's PYTHONPATH"
-)
+_INSTALL_BINDINGS = f"without an installed Flux, {install_command()}; a program must keep the instance's PYTHONPATH"
 _NO_BINDINGS = Finding(
     "no-bindings",
     "Flux's Python bindings cannot be imported",
     "import flux inside `with flux_instance.environ():`, or pass --flux-bindings; without an installed Flux, both "
-    "need pip install 'pytest-flux[bindings]'",
+    f"need {install_command()}",
 )
 # --flux-bindings affects only pytest's own process.
 _NO_BINDINGS_IN_PROGRAM = _NO_BINDINGS._replace(
     remedy="run the program inside `with flux_instance.environ():`; without an installed Flux, that needs "
-    "pip install 'pytest-flux[bindings]'"
+    f"{install_command()}"
 )
 _BLOCKED_BINDINGS = Finding(
     "blocked-bindings",

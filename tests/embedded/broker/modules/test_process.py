@@ -13,6 +13,7 @@ import pytest_flux
 from pytest_flux import FluxInstance
 from pytest_flux.client import Flux
 from pytest_flux.embedded.broker.modules.process import find_module
+from pytest_flux.environment.bindings_remedy import install_command
 from pytest_flux.protocol.errors import FluxError
 
 DEADLINE = 60.0
@@ -137,7 +138,7 @@ def test_bindings_that_are_missing(path: str, tmp_path: Path, monkeypatch: pytes
     with pytest_flux.start(size=1, broker="embedded") as instance:
         request = {"path": path, "args": []}
         errnum, text = _refusal(lambda: instance.rpc("module.load", request, timeout=DEADLINE))
-    assert (errnum, text) == (errno.EINVAL, "`import flux` fails: pip install 'pytest-flux[bindings]'")
+    assert (errnum, text) == (errno.EINVAL, f"`import flux` fails: {install_command()}")
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ import pytest
 import pytest_flux
 from pytest_flux.embedded.commands.flux import main
 from pytest_flux.embedded.commands.programs import ingest
+from pytest_flux.environment.bindings_remedy import install_command
 
 PLUGIN = """
 from flux.job.frobnicator import FrobnicatorPlugin
@@ -66,4 +67,4 @@ def test_plugins(engine, tmp_path):
 def test_without_the_bindings(monkeypatch, capsys):
     monkeypatch.setattr(ingest, "has_bindings", lambda: False)
     assert main(["job-validator", "--jobspec-only"]) == 1
-    assert "pip install 'pytest-flux[bindings]'" in capsys.readouterr().err
+    assert install_command() in capsys.readouterr().err

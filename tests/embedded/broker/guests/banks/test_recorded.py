@@ -26,7 +26,7 @@ def site():
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.title)
 def test_snippet(site, script):
     if "flux python" in script.text and importlib.util.find_spec("flux") is None:
-        pytest.skip("needs pytest-flux[bindings]")
+        pytest.skip("flux-python is not installed")
     if script.text.startswith(BUSY):
         site.other_users.submit("10m", urgency="hold", name="true")
         site.other_users.submit("10m", nodes=1, exclusive=True, name="sleep").wait("RUN")
