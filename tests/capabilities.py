@@ -105,11 +105,6 @@ subprocess.run(["unshare", "-Urm", "true"], check=True)
 from pytest_flux.embedded.broker.resource.discovery import core_count
 sys.exit(core_count() < 2)
 """,
-    # Before 3.12.4, Python cannot start in this locale if an editable install has a non-ASCII path.
-    "Python for the C locale": """
-import os
-os.execve(sys.executable, [sys.executable, "-c", ""], {**os.environ, "LC_ALL": "C"})
-""",
     # On Linux, trio takes epoll for granted. The lane macos-like removes it.
     "backend for trio": """
 import select

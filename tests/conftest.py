@@ -82,14 +82,6 @@ def pytester(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pyte
     return pytester
 
 
-@pytest.fixture(autouse=pytest.version_tuple < (7, 1))
-def _same_options() -> Iterator[None]:
-    """In pytest 7.0, `pytester` and `monkeypatch` undo their changes to PYTEST_ADDOPTS in either order."""
-    options = os.environ["PYTEST_ADDOPTS"]
-    yield
-    os.environ["PYTEST_ADDOPTS"] = options
-
-
 @pytest.fixture(scope="session")
 def template(no_leaks_of_the_session: None) -> Iterator[Template]:
     """What inner sessions are forked from."""

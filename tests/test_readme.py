@@ -29,9 +29,6 @@ _VARIES = (
     (re.compile(r"\d+\.\d+s$", re.MULTILINE), "SECONDS"),
     (re.compile(r"/tmp/flux-\w+"), "/tmp/flux-XXXXXX"),
     (re.compile(r"^E +$", re.MULTILINE), "E"),
-    # pytest 7 writes these two differently.
-    (re.compile(r", (?=configfile: )"), "\n"),
-    (re.compile(r"<bound method \w+\.(\w+) of <.*?>>"), r"\1"),
     # Of sessions of pytest: their header, and whatever is as long as something in it.
     (re.compile(r"\(/.*/pytest_flux/embedded/"), "(PACKAGE/embedded/"),
     (re.compile(r"^platform .*", re.MULTILINE), "PLATFORM"),

@@ -18,7 +18,7 @@ _PROGRAM = """\
 import gc
 import sys
 gc.set_threshold(50_000)
-if not getattr(sys.flags, "safe_path", False):
+if not sys.flags.safe_path:
     del sys.path[0]
 {import_site}parent = {parent}
 try:

@@ -77,7 +77,7 @@ class ForkServer:
                 stdin=subprocess.DEVNULL,
                 pass_fds=(theirs.fileno(),),
                 env=warm_python.environ(),
-                # Do not inherit our working directory: if it was removed, Python 3.13 cannot import anything.
+                # Do not inherit our working directory: if it was removed, Python cannot import anything.
                 # Sessions change to the user's directory.
                 cwd="/",
                 # Instances must not get the signals that a terminal sends to its foreground group.

@@ -13,7 +13,7 @@ from pytest_flux.system.unpatched import os
 _PROGRAM = """\
 import gc, sys
 gc.disable()
-if not getattr(sys.flags, "safe_path", False):
+if not sys.flags.safe_path:
     del sys.path[0]
 sys.path += [place for place in {path!r} if place not in sys.path]
 from importlib.util import module_from_spec, spec_from_file_location

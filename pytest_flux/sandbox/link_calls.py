@@ -12,8 +12,6 @@ from functools import update_wrapper
 from types import BuiltinFunctionType, FrameType, ModuleType
 
 _FUNCTIONS = ("chmod", "chown", "lchown", "link", "removexattr", "setxattr", "utime")
-_PLAIN_LINK_KEEPS_SYMLINK = sys.platform == "linux" and sys.version_info < (3, 14)
-"""Without options, ``os.link()`` then calls link(2), which does not follow its source."""
 
 
 class _Wrapper:
@@ -34,9 +32,6 @@ class _Wrapper:
 
     def __call__(self, /, *arguments: object, **options: object) -> object:
         __tracebackhide__ = True
-        if self._function.__name__ == "link" and not options and _PLAIN_LINK_KEEPS_SYMLINK:
-            # Make the default explicit, so that the call cannot do more than the hook has allowed.
-            options = {"follow_symlinks": False}
         if options.get("follow_symlinks", self._function.__name__ != "lchown"):
             return self._function(*arguments, **options)
         return _call_on_link(self._function, *arguments, **options)

@@ -82,9 +82,7 @@ def socket_paths(pid: int) -> list[str]:
     import psutil
 
     try:
-        process = psutil.Process(pid)
-        ask = process.net_connections if hasattr(process, "net_connections") else process.connections
-        return [str(connection.laddr) for connection in ask("unix")]
+        return [str(connection.laddr) for connection in psutil.Process(pid).net_connections("unix")]
     except (psutil.Error, OSError):
         return []
 

@@ -118,9 +118,7 @@ def _keywords(name, annotation):
         table = annotation.removeprefix("Unpack[").removesuffix("]")
         types, defaults = getattr(pytest_flux, table).__annotations__, _DEFAULTS[table]
     for keyword, hint in types.items():
-        # Older versions of Python lack some keywords of Popen.
-        if keyword in defaults or name != "FluxInstance.run":
-            yield Parameter(keyword, _kinds(hint), defaults[keyword])
+        yield Parameter(keyword, _kinds(hint), defaults[keyword])
 
 
 def _kinds(annotation):

@@ -115,7 +115,6 @@ def test_another_version_on_pythonpath_is_ignored(tree: Tree, rundir: Path, trap
     assert told["file"] == f"{tree.root}/pytest_flux/embedded/commands/flux.py"
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="Python 3.11 has it first")
 def test_the_script_works_with_pythonsafepath(tree: Tree, rundir: Path, trap: Path) -> None:
     tree.write_script(rundir)
     told = run_script(rundir, trap, PYTHONSAFEPATH="1")

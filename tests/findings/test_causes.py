@@ -201,7 +201,6 @@ def test_an_exception_that_python_cannot_format_is_named():
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(pytest.version_tuple < (8, 4), reason="pytest itself replaces the hook in each phase")
 def test_a_fixture_keeps_its_own_hook_for_threads(pytester, run_pytest):
     pytester.makepyfile("""
         import threading

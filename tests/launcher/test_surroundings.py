@@ -55,7 +55,6 @@ def run(
     "name",
     ["it's $HOME", ".", *(pytest.param(name, marks=pytest.mark.slow) for name in ("with a blank", "ünï", "x" * 200))],
 )
-@pytest.mark.needs("Python for the C locale")
 def test_places_for_temporary_files(place: Path, name: str) -> None:
     (place / name).mkdir(exist_ok=True)
     # A relative one must do for programs that go elsewhere.

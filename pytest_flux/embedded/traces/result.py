@@ -33,15 +33,10 @@ def _text(cell: str) -> str:
 def _write_table(file: IO[str], jobs: Iterable[ReplayedJob]) -> int:
     """Write jobs as CSV, and return their number."""
     writer = csv.writer(file, lineterminator="\n")
-    # Older Pythons quote a carriage return only if it is part of the line terminator, but readers end a row there.
-    quoting_writer = csv.writer(file, lineterminator="\n", quoting=csv.QUOTE_NONNUMERIC)
     writer.writerow(_TABLE)
     count = 0
     for job in jobs:
-        if "\r" in f"{job.name}{job.user}":
-            quoting_writer.writerow(_row(job))
-        else:
-            writer.writerow(_row(job))
+        writer.writerow(_row(job))
         count += 1
     return count
 

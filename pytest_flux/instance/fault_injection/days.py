@@ -143,7 +143,7 @@ class Day:
                 yield
                 faults.check()
         except BaseException as error:
-            _add_note(error, f"{self!r}\n{tell(faults.history)}".rstrip())
+            error.add_note(f"{self!r}\n{tell(faults.history)}".rstrip())
             raise
 
 
@@ -153,9 +153,3 @@ def _with_mock(conf: object, runtime: str) -> dict[str, Any]:
         raise TypeError(f"bad_day(): conf={conf!r}: expected a mapping, because mock= is given")
     tables = dict(conf or {})
     return {**tables, "exec": {**tables.get("exec", {}), "mock": runtime}}
-
-
-def _add_note(error: BaseException, text: str) -> None:
-    """Add a note to an exception, except in Python 3.10, which has no notes."""
-    if hasattr(error, "add_note"):
-        error.add_note(text)

@@ -6,6 +6,7 @@ import json
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
+from itertools import batched
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client.hints import Hinting
@@ -269,8 +270,7 @@ class JobDetails(Hinting):
 def read_details[D: JobDetails](jobs: Sequence[D]) -> list[tuple[D, _Current]]:
     """Read many jobs of the test's instance, without a round trip for each. Leave out the unreadable ones."""
     found = []
-    for start in range(0, len(jobs), _PIPELINE):
-        batch = jobs[start : start + _PIPELINE]
+    for batch in batched(jobs, _PIPELINE, strict=False):
         lookups = {job: job._source.send_lookup(job.id, _KEYS) for job in batch if job._final is None}
         for job in batch:
             try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from itertools import batched
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client import waiting
@@ -128,8 +129,8 @@ class OtherUsers:
         listed = flux.rpc("job-manager.list", {"max_entries": 0}, nodeid=0).get()["jobs"]
         # Waiting jobs are listed first, so none of them starts on the nodes of a canceled one.
         jobids = [job["id"] for job in listed if job["userid"] in SIMULATED_USERIDS]
-        for start in range(0, len(jobids), _WINDOW):
-            job_sync.begin_cancel(flux, jobids[start : start + _WINDOW])
+        for batch in batched(jobids, _WINDOW, strict=False):
+            job_sync.begin_cancel(flux, batch)
         # An epilog may keep the nodes for longer, or until a manual clock is moved.
         with waiting.real_time, suppress(TimeoutError):
             for jobid in jobids[-1:]:

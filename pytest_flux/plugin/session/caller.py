@@ -11,7 +11,5 @@ from pytest_flux import _host
 
 def is_pytest_the_program() -> bool:
     """Whether this is the ``pytest`` command or a worker of pytest-xdist. Call it from a hook, in the main thread."""
-    # Before pytest 9.1, the command calls main() too, through console_main().
-    callers = [frame.f_back for frame, _ in walk_stack(None) if frame.f_code is pytest.main.__code__]
-    is_called = any(each is None or each.f_globals is not pytest.main.__globals__ for each in callers)
+    is_called = any(frame.f_code is pytest.main.__code__ for frame, _ in walk_stack(None))
     return not is_called and not _host.is_nested()

@@ -63,11 +63,7 @@ def fail_session(session: pytest.Session, reason: str) -> NoReturn:
 
 def raw_ini(config: pytest.Config, name: str) -> object:
     """A setting that ``getini()`` rejects, as it was written, for an error that shows it. Fallback: None."""
-    # pytest 9 has renamed the table, and wraps its values. Before pytest 8, it lacks those of --override-ini.
-    values = vars(config).get("_inicfg", vars(config).get("inicfg", {}))
-    overrides = dict(text.partition("=")[::2] for text in config.getoption("override_ini") or ())
-    raw = overrides.get(name, values.get(name))
-    return getattr(raw, "value", raw)
+    return getattr(vars(config).get("_inicfg", {}).get(name), "value", None)
 
 
 def tmp_path_factory(config: pytest.Config) -> pytest.TempPathFactory | None:
@@ -183,24 +179,14 @@ def set_argument(definition: Any, name: str, *, is_requested: bool) -> None:  # 
 def definitions_of(item: Any, name: str) -> list[pytest.FixtureDef[object]]:  # noqa: ANN401
     """The definitions of a name, the nearest last, for a test that need not request it. Fallback: none."""
     with suppress(AttributeError, TypeError):
-        node = item if pytest.version_tuple >= (8, 1) else item.nodeid
         declared = item._fixtureinfo.name2fixturedefs.get(name)
-        return list(declared or item.session._fixturemanager.getfixturedefs(name, node))
+        return list(declared or item.session._fixturemanager.getfixturedefs(name, item))
     return []
 
 
 def definition_of(item: Any, name: str) -> pytest.FixtureDef[object] | None:  # noqa: ANN401
     """The fixture or parameter that a name means for a test. Fallback: None."""
     return next(reversed(definitions_of(item, name)), None)
-
-
-def set_nodeid(item: Any, nodeid: str) -> None:  # noqa: ANN401
-    """Rename a test, because pytest-xdist before 3.9 reads its group from the id. Fallback: it has no group."""
-    with suppress(AttributeError):
-        if hasattr(item, "_id"):
-            item._id = type(item._id).parse(nodeid)
-        else:
-            item._nodeid = nodeid
 
 
 def failure_text(path: str, line: int, text: str) -> Any:  # noqa: ANN401
@@ -285,7 +271,7 @@ def adding_junit_output(config: pytest.Config, report: pytest.TestReport, text: 
 
 
 def failed_subtests(config: pytest.Config) -> dict[Any, int]:
-    """The number of failed subtests by test, which a rerun must reset. Fallback, as before pytest 9: empty."""
+    """The number of failed subtests by test, which a rerun must reset. Fallback: empty."""
     with suppress(ImportError, KeyError):
         from _pytest.subtests import failed_subtests_key
 

@@ -25,11 +25,9 @@ def add_options(parser: pytest.Parser) -> None:
         kind = setting.kind
         group = parser.getgroup(f"flux-{setting.group}", f"Flux: {GROUPS[setting.group]}")
         arguments = {**kind.argparse, "metavar": kind.metavar} if kind.metavar else kind.argparse
-        # If a test module loads us, pytest 7 only sets the defaults that are explicit.
         group.addoption(setting.option, dest=setting.key, default=None, help=setting.help, **arguments)
         if setting.has_ini:
-            is_unknown = kind.ini_type in ("int", "float") and pytest.version_tuple < (8, 4)
-            ini_type: Any = "string" if is_unknown else kind.ini_type
+            ini_type: Any = kind.ini_type
             parser.addini(setting.key, setting.help, ini_type, default=[] if kind.is_repeatable else None)
 
 

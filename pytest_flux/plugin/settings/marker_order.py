@@ -18,7 +18,6 @@ import pytest
 from pytest_flux.plugin.session import pytest_private
 
 Node = pytest.Item | pytest.Collector
-_ParameterSet = type(pytest.param())
 
 
 def nearest_first(node: Node, name: str) -> list[pytest.Mark]:
@@ -103,7 +102,7 @@ def _of_selected(test: pytest.Function, names: list[str], candidates: object) ->
         # Search by identity, because pytest renumbers the indices of direct parameters.
         selected = [id(pytest_private.parameters_of(test).get(name)) for name in names]
         for candidate in candidates:
-            if isinstance(candidate, _ParameterSet) and list(map(id, candidate.values)) == selected:
+            if isinstance(candidate, pytest.ParameterSet) and list(map(id, candidate.values)) == selected:
                 yield from _unpack(list(candidate.marks))
 
 
@@ -120,13 +119,7 @@ def _declared(node: object, name: str) -> list[list[pytest.Mark]]:
             return [own + outer]
         return [own, function, outer]
     if isinstance(node, pytest.Class):
-        places = [_unpack(vars(base).get("pytestmark", [])) for base in node.obj.__mro__]
-        if pytest.version_tuple < (7, 2):
-            # These releases copy the inherited markers into the list of a decorated class.
-            for index, place in enumerate(places):
-                inherited = [marker for later in places[index + 1 :] for marker in later]
-                place[:] = [marker for marker in place if not _is_in(marker, inherited)]
-        return places
+        return [_unpack(vars(base).get("pytestmark", [])) for base in node.obj.__mro__]
     if isinstance(node, pytest.Module):
         return [_unpack(getattr(node.obj, "pytestmark", []))]
     return []

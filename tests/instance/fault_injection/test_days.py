@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sys
 import threading
 import time
 from datetime import UTC, datetime, timedelta
@@ -192,7 +191,6 @@ def test_a_correct_campaign_survives_the_faults() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="exceptions have no notes")
 @pytest.mark.heavy
 def test_a_planted_mistake_is_found() -> None:
     days = []

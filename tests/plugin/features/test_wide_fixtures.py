@@ -134,9 +134,8 @@ def test_a_marker_that_reaches_no_instance(notices, engine):
         @pytest.mark.flux(fresh=True, clock=["auto", "manual"])
         def test_fresh(single): pass
     """
-    # pytest 7 gives a parametrized fixture the scope of the fixture that it overrides, so there the marker applies.
-    sizes = [(f"test_sizes[size={size}]", IGNORED) for size in (2, 3) if pytest.version_tuple >= (8,)]
-    found = notices(source, passed=7 - len(sizes), failed=1 + len(sizes))
+    sizes = [(f"test_sizes[size={size}]", IGNORED) for size in (2, 3)]
+    found = notices(source, passed=5, failed=3)
     assert list(found) == [*sizes, ("test_fresh", IGNORED)]
     assert "fresh=True, clock=['auto', 'manual'] does not" in found["test_fresh", IGNORED]
 

@@ -118,7 +118,6 @@ def test_the_printed_command_opens_the_instance(run: Run, which: str, pytester: 
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(pytest.version_tuple < (9,), reason="subtests came with pytest 9")
 def test_dumps_have_what_came_after_a_subtest(run: Run) -> None:
     result = run(
         """

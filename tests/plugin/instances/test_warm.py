@@ -6,7 +6,6 @@ import re
 
 import pytest
 
-from pytest_flux.plugin.features.xdist.groups import has_groups_in_ids
 from tests.plugin.conftest import Run
 
 pytest.importorskip("xdist", reason="pytest-xdist is not installed")
@@ -79,21 +78,25 @@ def test_loadgroup_groups_tests_by_their_settings(run: Run) -> None:
 
 GROUPS = """
 import pytest
+import xdist
+
+xdist.__version__ = "3.8.0"
+
+@pytest.mark.flux(scope="session")
+def test_shared(flux_instance): pass
+
+def test_private(flux_instance): pass
 
 @pytest.mark.xdist_group("g")
-def test_bad(): assert 0
-
-@pytest.mark.xdist_group("g")
-def test_good(): pass
+def test_own_group(): pass
 """
 
 
 @pytest.mark.slow
-def test_groups_are_in_ids_only_if_need_be(run: Run) -> None:
-    """With ``--dist=loadgroup``, test ids get a group suffix only if xdist needs it, since ``--lf`` matches ids."""
+def test_an_older_xdist_fails_only_the_tests_whose_groups_it_would_lose(run: Run) -> None:
     result = run(GROUPS, "-n1", "--dist=loadgroup")
-    result.assert_outcomes(passed=1, failed=1)
-    result.stdout.fnmatch_lines([f"FAILED test_it.py::test_bad{'@g' if has_groups_in_ids() else ''} - assert 0"])
+    result.assert_outcomes(passed=2, errors=1)
+    result.stdout.fnmatch_lines(["*setup of test_shared*", "*pytest-xdist 3.8.0 cannot keep*'pytest-xdist>=3.9'"])
 
 
 @pytest.mark.slow

@@ -62,11 +62,10 @@ def test_macos_is_called_untested(monkeypatch, system, more):
 
 
 @pytest.mark.parametrize("is_grouped", [False, True])
-def test_groups_are_made_and_named_after_other_plugins(monkeypatch, is_grouped):
+def test_groups_are_made_after_other_plugins(monkeypatch, is_grouped):
     groups = mock.Mock()
-    for name in ("group", "name_groups"):
-        monkeypatch.setattr(xdist_groups, name, getattr(groups, name))
+    monkeypatch.setattr(xdist_groups, "group", groups.group)
     for _ in xdist_groups.pytest_collection_modifyitems(mock.Mock(**{"option.loadgroup": is_grouped}), []):
         groups.other_plugins()
-    expected = ["other_plugins", "group", "name_groups"] if is_grouped else ["other_plugins"]
+    expected = ["other_plugins", "group"] if is_grouped else ["other_plugins"]
     assert [call[0] for call in groups.mock_calls] == expected

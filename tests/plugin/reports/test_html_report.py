@@ -131,7 +131,6 @@ def test_older_data_of_a_shared_instance_may_arrive_last(run: Run, pytester: pyt
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(pytest.version_tuple < (9,), reason="subtests came with pytest 9")
 def test_a_skipped_subtest_skips_no_test(run: Run, pytester: pytest.Pytester) -> None:
     source = """
         import pytest

@@ -325,8 +325,6 @@ def test_only_directories_of_failures_are_kept(run: Run, monkeypatch: pytest.Mon
 @pytest.mark.parametrize("workers", [[], ["-n1"]], ids=["alone", "xdist"])
 def test_the_summary_on_ci_has_first_lines(run: Run, monkeypatch: pytest.MonkeyPatch, workers: list[str]) -> None:
     monkeypatch.setenv("CI", "true")
-    # pytest 7.0 cuts the lines even on CI.
-    monkeypatch.setenv("COLUMNS", "200")
     source = """
         import pytest
 
@@ -371,7 +369,6 @@ def test_facts_for_junit(run: Run, pytester: pytest.Pytester) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(pytest.version_tuple < (9,), reason="subtests came with pytest 9")
 def test_facts_are_there_once_with_subtests(run: Run, pytester: pytest.Pytester) -> None:
     source = """
         def test(flux_instance, subtests):

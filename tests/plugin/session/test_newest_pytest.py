@@ -12,8 +12,6 @@ import pytest
 
 from pytest_flux.plugin.session import pytest_private as private
 
-pytestmark = pytest.mark.skipif(pytest.version_tuple < (9, 2), reason="older releases may need the fallbacks")
-
 
 @pytest.fixture
 def kept_request(request):
@@ -200,11 +198,6 @@ def test_definitions_of(request):
 def test_definition_of(request, kept_request):
     for name in ("kept_request", "outer"):
         assert private.definition_of(request.node, name).argname == name
-
-
-def test_set_nodeid(item):
-    private.set_nodeid(item, f"{item.nodeid}@group")
-    assert item.nodeid.endswith("::test_it@group")
 
 
 def test_failure_text():

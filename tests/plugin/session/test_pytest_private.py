@@ -74,7 +74,6 @@ def test_the_fallbacks_for_missing_attributes():
     pytest_private.renew(item)
     pytest_private.repeat_lookup(item, object(), "a")
     pytest_private.set_argument(object(), "a", is_requested=True)
-    pytest_private.set_nodeid(item, "other")
     pytest_private.add_early_path(config, "tests")
     pytest_private.shorten_summary(object())
     pytest_private.remove_traceback_note(object())

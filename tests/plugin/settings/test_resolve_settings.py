@@ -284,7 +284,6 @@ def test_ids_of_parameters_can_be_read(run: Run) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(pytest.version_tuple < (7, 4), reason="pytest shows frames of causes that are to be hidden")
 def test_errors_of_users_are_not_explained_with_our_source(run: Run) -> None:
     result = run(
         """
@@ -355,7 +354,6 @@ def test_rundir_hosts_wrap_and_recovery(run: Run, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(pytest.version_tuple < (9, 0), reason="TOML files have types since pytest 9")
 def test_toml_with_types(run: Run, pytester: pytest.Pytester) -> None:
     (pytester.path / "pyproject.toml").write_text(
         "[tool.pytest]\nflux_size = 2\nflux_strict = true\nflux_shared = false\nflux_timeout = 30.5\n"

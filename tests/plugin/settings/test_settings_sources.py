@@ -64,7 +64,7 @@ def test_sandbox_copy_takes_only_paths(value):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("table", ["tool.pytest.ini_options", *["tool.pytest"] * (pytest.version_tuple >= (9,))])
+@pytest.mark.parametrize("table", ["tool.pytest.ini_options", "tool.pytest"])
 def test_toml_arrays(pytester, run, dry, table):
     pytester.makefile(".toml", a='[[resource.config]]\nhosts = "n1"\ncores = "0"', b="")
     pytester.makepyprojecttoml(f"""

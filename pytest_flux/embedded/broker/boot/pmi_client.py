@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from itertools import batched
 
 from pytest_flux.protocol import pmi
 from pytest_flux.protocol.errors import ProtocolError
@@ -81,8 +82,7 @@ class PmiClient:
         # then boot two and a half times as fast. Other servers may not support this, so send them single requests.
         size = 64 if self.name == FLUX_START else 1
         values: list[str | None] = []
-        for start in range(0, len(keys), size):
-            batch = keys[start : start + size]
+        for batch in batched(keys, size, strict=False):
             self._send(b"".join(pmi.encode("get", kvsname=self.name, key=key) for key in batch))
             for _ in batch:
                 try:

@@ -25,6 +25,7 @@ from __future__ import annotations
 import hashlib
 from bisect import bisect_right
 from collections.abc import Iterator, Mapping
+from itertools import batched
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.kvs.long_value import LONG, LongValue
@@ -101,10 +102,7 @@ def _chunks(entries: dict[str, TreeObject]) -> list[_Chunk]:
     if len(names) <= _CHUNK:
         return [_Chunk({name: entries[name] for name in names})] if names else []
     # Only fill half of each chunk, so that the next entries do not split it.
-    size = _CHUNK // 2
-    return [
-        _Chunk({name: entries[name] for name in names[start : start + size]}) for start in range(0, len(names), size)
-    ]
+    return [_Chunk({name: entries[name] for name in batch}) for batch in batched(names, _CHUNK // 2, strict=False)]
 
 
 class Entries(Mapping[str, TreeObject]):

@@ -40,7 +40,7 @@ _POLL = 0.1
 
 def guard_exit(owners: dict[threading.Thread, pytest.Item]) -> None:
     """Limit the time for which these threads, each with its test, can block the exit."""
-    # Python has no public hook before its joins, and 3.12 starts no thread during its exit.
+    # Python has no public hook before its joins, and starts no thread during its exit.
     if register := getattr(threading, "_register_atexit", None):
         guard = _Guard(owners)
         with suppress(RuntimeError):

@@ -83,7 +83,7 @@ def _has_lost_faults(request: pytest.FixtureRequest) -> bool:
 
 
 def pytest_flux_before_wide_fixture(request: pytest.FixtureRequest) -> None:
-    """Guard each finalizer separately. pytest 7 keeps only the first error of a teardown, and drops the others."""
+    """Guard each finalizer separately, so that the error of one does not decide about those of the others."""
     pytest_private.wrap_finalizers(request, partial(_finalize, request))
 
 
@@ -136,9 +136,8 @@ def _is_of_cleanup(error: BaseException, commands: Commands) -> bool:
     """Whether a request or a command that had the instance has failed, and its error hides no failed check."""
     if any(map(_is_of_check, chain_of(error))):
         return False
-    # Python 3.10 has no class for groups of exceptions.
-    if members := getattr(error, "exceptions", ()):
-        return all(_is_of_cleanup(each, commands) for each in members)
+    if isinstance(error, BaseExceptionGroup):
+        return all(_is_of_cleanup(each, commands) for each in error.exceptions)
     # Flux's bindings raise plain built-in errors, so only their origin tells them from those of files.
     modules = [str(frame.f_globals.get("__name__")) for frame, _ in walk_tb(error.__traceback__)]
     is_of_client = any(

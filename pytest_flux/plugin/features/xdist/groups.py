@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Generator
 
 import pytest
 
 from pytest_flux.plugin.session import definitions, pytest_private
 from pytest_flux.plugin.settings import options
+
+_IS_GROUPED = pytest.StashKey[bool]()
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -18,7 +19,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         return (yield)
     result = yield
     group(items)
-    name_groups(items)
     return result
 
 
@@ -34,9 +34,24 @@ def group(items: list[pytest.Item]) -> None:
         ):
             needs = resolve_settings.of_item(item)
             if needs is not None and not needs.is_fresh and not _is_independent(item):
-                # Remove special characters: before pytest-xdist 3.9, the name of the group becomes a part of the
-                # test's id.
-                item.add_marker(pytest.mark.xdist_group(_plain(describe(needs.settings))))
+                item.add_marker(pytest.mark.xdist_group(describe(needs.settings)))
+                item.stash[_IS_GROUPED] = True
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Fail a test whose group pytest-xdist has not seen. Before 3.9, it reads the groups before we can add ours."""
+    if _IS_GROUPED in item.stash:
+        from xdist import __version__ as version
+
+        from pytest_flux.protocol.release import parse_release
+
+        if parse_release(version)[:2] < (3, 9):
+            pytest.fail(
+                f"--dist=loadgroup: pytest-xdist {version} cannot keep the tests that share an instance in one "
+                "worker; run pip install 'pytest-xdist>=3.9'",
+                pytrace=False,
+            )
 
 
 def _is_independent(item: pytest.Item) -> bool:
@@ -68,27 +83,3 @@ def _is_private(item: pytest.Item, definition: pytest.FixtureDef[object]) -> boo
         if needs is None or names_paths(needs.settings):
             return False
     return definition.scope == "function"
-
-
-def has_groups_in_ids() -> bool:
-    """Whether pytest-xdist reads the group of a test from its id. Since 3.9, workers send the groups separately."""
-    from importlib.metadata import version
-
-    return tuple(map(int, re.findall(r"\d+", version("pytest-xdist"))[:2])) < (3, 9)
-
-
-def name_groups(items: list[pytest.Item]) -> None:
-    """Add the names of groups to the ids of tests if pytest-xdist needs them there, but has not added them."""
-    if not has_groups_in_ids():
-        return
-    for item in items:
-        marks = list(item.iter_markers("xdist_group"))
-        names = {str(mark.args[0] if mark.args else mark.kwargs.get("name", "default")) for mark in marks}
-        suffix = f"@{'_'.join(sorted(names))}"
-        # Old releases add only the name of the nearest marker.
-        if names and not item.nodeid.endswith((suffix, *(f"@{name}" for name in names))):
-            pytest_private.set_nodeid(item, item.nodeid + suffix)
-
-
-def _plain(text: str) -> str:
-    return re.sub(r"[^\w=.,:-]+", "", text)

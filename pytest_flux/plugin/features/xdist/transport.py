@@ -53,8 +53,8 @@ _KEEPALIVE = 60
 # Children of a killed process may still hold its locks. Wait at most _DYING seconds for the locks, and test
 # them every _INTERVAL seconds.
 _DYING, _INTERVAL = 5.0, 0.05
-# Exceptions of multiprocessing for a wrong key or wrong data. Old versions use assertions.
-_FAILURES = (OSError, EOFError, AuthenticationError, ValueError, AssertionError)
+# Exceptions of multiprocessing for a wrong key or wrong data.
+_FAILURES = (OSError, EOFError, AuthenticationError, ValueError)
 
 
 class Guest(NamedTuple):

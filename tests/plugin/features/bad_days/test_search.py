@@ -285,7 +285,6 @@ def test_each_run_starts_afresh(run: Run) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(pytest.version_tuple < (9,), reason="subtests are new in pytest 9")
 def test_subtests(run: Run) -> None:
     result = run(
         """

@@ -101,7 +101,6 @@ def test_last_test_of_a_module_is_a_culprit_too(run: Run) -> None:
         "def test(flux_instance): flux_instance.kvs.put('left', '1')\n", "--flux-scope=module", "--flux-strict"
     )
     result.assert_outcomes(passed=1, errors=1)
-    # Before pytest 7.3, a summary line of an error ends with the name of the test.
     result.stdout.fnmatch_lines(["flux: leaked state: flux_instance: KVS key left", "ERROR test_it.py::test*"])
 
 
