@@ -24,13 +24,14 @@ README = """
 STUB = r"""#!/bin/sh
 call="${0##*/} $*"
 case $call in
-"python3 -c "*) echo 11 ;;
-"python3.13 -c "*) [ -z "$ONE_PYTHON" ] || exit 1 ;;
-"python3.13 --version") echo Python 3.13 ;;
-python3.*" -c "*) exit 1 ;;
-*" -m venv "*)
+python3.*" -c "*) [ "${0##*/}" != "$MISSING" ] && echo "$0" || exit 1 ;;
+"python3 -m venv "*)
     mkdir -p "$3/bin"
-    for name in flux-start lint-imports mypy pip pytest python ruff; do ln -sf "$0" "$3/bin/$name"; done ;;
+    target=$(readlink "$0")
+    echo "Python ${WRONG_VERSION:-${target##*/python}}.1" >"$3/version"
+    for name in flux-start lint-imports mypy pip pytest python ruff; do ln -sf "$target" "$3/bin/$name"; done ;;
+"python --version") cat "${0%/*}/../version" ;;
+"pytest -m readme") echo "$SKIPPED" ;;
 flux-start*) printf 'local://%s\n' $URIS ;;
 *" tests.lanes gvisor "*) echo "lane gvisor: skipped, no runsc on PATH" ;;
 *" tests.lanes elsewhere "*) echo "lane elsewhere: exit code 0" ;;
@@ -47,13 +48,13 @@ def run_ci(tmp_path):
     shutil.copy(ROOT / ".ci" / "run", checkout / ".ci")
     (checkout / ".ci" / "install-packages").write_text('exit "$INSTALL_STATUS"\n')
     (checkout / "README.rst").write_text(README)
+    (checkout / ".python-version").write_text("3.14\n")
     stubs.mkdir()
-    (stubs / "python3").write_text(STUB)
+    for version in ("3.14", "3.15"):
+        (stubs / f"python{version}").write_text(STUB)
     (stubs / "git").write_text("#!/bin/sh\nprintf 'README.rst\\0deleted.py\\0'\n")
     for stub in stubs.iterdir():
         stub.chmod(0o755)
-    for minor in range(10, 16):
-        (stubs / f"python3.{minor}").symlink_to("python3")
 
     def run(*arguments, **variables):
         environ = {"PATH": f"{stubs}:{os.environ['PATH']}", "HOME": str(tmp_path), "TMPDIR": str(tmp_path)}
@@ -71,31 +72,37 @@ GVISOR = "not run: lane gvisor: skipped, no runsc on PATH"
 FLUX = "not run: 0 quick and 0 slow tests that need a real Flux (PYTEST_FLUX_SYSTEM is not set)"
 
 
+def on_both(gate):
+    return [f"README on {version}: {gate}" for version in ("3.14", "3.15")]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("variables", "gate"),
+    ("variables", "gates"),
     [
-        ({"FAILING": "flux-start*"}, "README: an instance"),
-        ({"URIS": "a b c c"}, "README: an instance"),
-        ({"FAILING": "pytest -m readme"}, "README: the tests"),
-        ({"FAILING": "*tests.lanes elsewhere *"}, "lane elsewhere"),
-        ({"FAILING": "pip *hatchling"}, "install all extras"),
-        ({"FAILING": "mypy*"}, "types"),
-        ({"FAILING": "*compileall*"}, "quick tests of Python 3.13"),
-        ({"FAILING": "pytest *slow and not heavy and not soak"}, "slow tests"),
+        ({"FAILING": "flux-start "}, on_both("an instance")),
+        ({"URIS": "a b c c"}, on_both("an instance")),
+        ({"FAILING": "pytest -m readme"}, on_both("the tests")),
+        ({"FAILING": "*--install-bindings"}, ["README on 3.15: the bindings"]),
+        ({"SKIPPED": "   12 flux-python is not installed"}, on_both("no skips for the bindings")),
+        ({"WRONG_VERSION": "3.14"}, ["README on 3.15: the version"]),
+        ({"FAILING": "*tests.lanes elsewhere *"}, ["lane elsewhere"]),
+        ({"FAILING": "pip *hatchling"}, ["install all extras"]),
+        ({"FAILING": "mypy*"}, ["types"]),
+        ({"FAILING": "*older_python*"}, ["types for older Pythons"]),
+        ({"FAILING": "pytest *slow and not heavy and not soak"}, ["slow tests"]),
     ],
 )
-def test_a_failure_fails_the_run(run_ci, variables, gate):
-    assert run_ci(**variables) == (1, [GVISOR, FLUX, f"FAILED: {gate} (exit 1)"])
+def test_a_failure_fails_the_run(run_ci, variables, gates):
+    assert run_ci(**variables) == (1, [GVISOR, FLUX, *(f"FAILED: {gate} (exit 1)" for gate in gates)])
 
 
 @pytest.mark.slow
 def test_the_summary_names_what_did_not_run(run_ci):
     packages = "not run: the tests that need a missing package of .ci/packages (the installation failed)"
-    python = "not run: quick tests of a second Python (no other supported version is installed)"
-    others = "not run: the lanes, a second Python, the linters and the site (.ci/run tests)"
-    assert run_ci(INSTALL_STATUS="1", ONE_PYTHON="1") == (0, [packages, GVISOR, python, FLUX])
-    assert run_ci("tests", FAILING="mypy*") == (0, [others, FLUX])
+    others = "not run: the lanes, the other Python, the linters and the site (.ci/run 3.15)"
+    assert run_ci(INSTALL_STATUS="1") == (0, [packages, GVISOR, FLUX])
+    assert run_ci("3.15", FAILING="mypy*", MISSING="python3.14") == (0, [others, FLUX])
 
 
 def test_a_tag_is_published_only_after_the_tests():
@@ -116,12 +123,6 @@ def test_the_release_check_runs_the_named_steps_and_reports_all_failures(monkeyp
     with pytest.raises(SystemExit):
         check.main(["typo"])
     assert "unknown step 'typo'" in capsys.readouterr().err
-
-
-def test_the_release_check_says_that_it_has_not_tested_windows(monkeypatch, capsys, tmp_path):
-    monkeypatch.setenv("PATH", str(tmp_path))
-    check.main(["windows"])
-    assert capsys.readouterr().out.endswith("steps passed: none\nnot run: windows\n")
 
 
 @pytest.mark.slow

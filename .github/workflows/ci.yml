@@ -15,48 +15,35 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.14", "3.15"]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
-      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+      - uses: actions/setup-python@6d4fd22b20465ccc0f7354476588e8df7c9ca0e0 # v7.1.0
         with:
-          python-version: ${{ matrix.python }}
+          python-version: |
+            3.15
+            3.14
       - name: Packages and user namespaces
         run: sudo bash .ci/prepare-runner
-      - name: All gates on one Python, and the tests on the others
-        run: bash .ci/run ${{ matrix.python != '3.13' && 'tests' || '' }}
+      - name: All gates on one Python, and the tests on the other
+        run: bash .ci/run ${{ matrix.python != '3.14' && matrix.python || '' }}
 
   coverage:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
-      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+      - uses: actions/setup-python@6d4fd22b20465ccc0f7354476588e8df7c9ca0e0 # v7.1.0
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - name: Packages and user namespaces
         run: sudo bash .ci/prepare-runner
       - name: Tests, measured
         run: |
           python3 -m pip install tox
           tox -e coverage
-
-  oldest-versions:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 40
-    steps:
-      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
-      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
-        with:
-          python-version: "3.10"
-      - name: Packages and user namespaces
-        run: sudo bash .ci/prepare-runner
-      - name: pytest 7.0, pluggy 1.2, pytest-xdist 2.5
-        run: |
-          python3 -m pip install tox
-          tox -e oldest
 
   windows:
     runs-on: windows-2025
@@ -66,9 +53,9 @@ jobs:
         shell: bash
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
-      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+      - uses: actions/setup-python@6d4fd22b20465ccc0f7354476588e8df7c9ca0e0 # v7.1.0
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - name: Install from source
         run: python -m pip install '.[bindings,clock,faults,lz4,words]' pytest-xdist
       - name: Flux tests are skipped, and all others pass
@@ -85,9 +72,9 @@ jobs:
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
-      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+      - uses: actions/setup-python@6d4fd22b20465ccc0f7354476588e8df7c9ca0e0 # v7.1.0
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - name: Install from source
         run: python -m pip install -e '.[test]'
       - name: The tutorial's instance
@@ -125,7 +112,9 @@ jobs:
         run: |
           apt-get -qq update
           apt-get -qq install -y --no-install-recommends python3-venv
-          python3 -m venv .venv
+          # The image's Python, for which its Flux is built, is too old for us.
+          python3 -m venv /opt/uv && /opt/uv/bin/pip install uv
+          /opt/uv/bin/uv venv --seed .venv
           .venv/bin/pip install -e '.[test]'
       - name: The quick tests, with a real Flux on PATH
         run: .venv/bin/pytest -n logical -m "not slow"

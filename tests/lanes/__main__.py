@@ -5,7 +5,6 @@ elsewhere   another time zone, locale, shell and terminal, long paths with space
 gvisor      the sandbox of cloud services, by Debian's runsc, as root; slow, so give it a few files at a time
 hardened    /tmp with noexec, /proc with hidepid=2 and subset=pid, no file locks, and no sockets in the checkout
 user        an ordinary user: root becomes `nobody`, who must be able to read the checkout and its environment
-windows     not our tests, but the installation and a user's tests in a Windows Python under Wine; takes no arguments
 NAME        this Python without what ``NAME.txt`` lists: oldkernel, macos-like, musl-like, conda-like
 NAME+NAME   this Python without what either lists
 
@@ -16,7 +15,6 @@ from __future__ import annotations
 
 import os
 import pwd
-import shutil
 import site
 import subprocess
 import sys
@@ -26,7 +24,6 @@ from pathlib import Path
 from tests.lanes.elsewhere import elsewhere
 from tests.lanes.hardened import harden
 from tests.lanes.support import ROOT, SYSTEM_PATH, Missing, as_nobody, find, pythons
-from tests.lanes.windows import windows
 
 HERE = Path(__file__).parent
 IMITATED = sorted(path.stem for path in HERE.glob("*.txt"))
@@ -98,26 +95,11 @@ def _share_packages(python: str, place: Path, *startup: str) -> str:
     return f"{place}/bin/python"
 
 
-def run_windows() -> int:
-    """Run the lane that does not run our tests. Where Wine is installed, any other missing program is an error."""
-    if not shutil.which("wine"):
-        print("lane windows: skipped, no wine on PATH")
-        return 0
-    with tempfile.TemporaryDirectory(prefix="lane-") as directory:
-        windows(Path(directory))
-    print("lane windows: exit code 0")
-    return 0
-
-
 def main(lane: str, *arguments: str) -> int:
     """Run pytest in a lane, and print its result."""
-    if lane == "windows":
-        if arguments:
-            sys.exit(f"the lane windows takes no arguments, got {' '.join(arguments)}")
-        return run_windows()
     makers = {"conda": conda, "elsewhere": elsewhere, "gvisor": gvisor, "hardened": hardened, "user": user}
     if lane not in makers and not set(lane.split("+")) <= set(IMITATED):
-        sys.exit(f"{lane}: no such lane; there are {', '.join([*makers, 'windows', *IMITATED])}")
+        sys.exit(f"{lane}: no such lane; there are {', '.join([*makers, *IMITATED])}")
     if lane == "elsewhere":
         arguments = ("-p", elsewhere.__module__, *arguments)
     with tempfile.TemporaryDirectory(prefix="lane-") as directory:

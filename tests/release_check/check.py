@@ -36,10 +36,6 @@ class StepFailed(Exception):
     pass
 
 
-class NotRun(Exception):
-    """This machine lacks an optional program that a step needs."""
-
-
 def run(*argv, **options):
     print("$", shlex.join(map(str, argv)), flush=True)
     done = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, timeout=600, **options)
@@ -170,20 +166,12 @@ def run_endings(_scratch):
             yield from run_tox("system", "-m", "soak and system_flux", "tests/endings", flux=flux, sampled=sampled)
 
 
-def run_windows(_scratch):
-    if not shutil.which("wine"):
-        raise NotRun("no wine on PATH")
-    return run_tox("windows")
-
-
 STEPS = {
     "readme": check_readme,
     "system": run_system_tests,
     "endings": run_endings,
-    "oldest": lambda _: run_tox("oldest"),
     "heavy": lambda _: run_tox("heavy"),
     "elsewhere": lambda _: run_tox("elsewhere"),
-    "windows": run_windows,
 }
 """Each takes a scratch directory and returns its problems, so that one run reports all failures."""
 
@@ -196,7 +184,7 @@ def main(arguments=None):
         parser.error(f"unknown step {unknown[0]!r}; valid steps: {', '.join(STEPS)}")
     if seed := os.environ.get(sampling.VARIABLE, pytest_flux.__version__):
         print(f"on a real Flux, the combinations and the corpus are sampled ({sampling.VARIABLE}={seed})", flush=True)
-    problems, not_run, seconds = [], [], {}
+    problems, seconds = [], {}
     with tempfile.TemporaryDirectory(prefix="release-") as scratch:
         for name in names:
             started = time.monotonic()
@@ -204,10 +192,6 @@ def main(arguments=None):
                 found = list(STEPS[name](Path(scratch)))
             except StepFailed as error:
                 found = [str(error)]
-            except NotRun as reason:
-                print(f"=== {name}: not run, {reason}", flush=True)
-                not_run.append(name)
-                continue
             seconds[name] = time.monotonic() - started
             print(f"=== {name}: {'; '.join(found) or 'passed'} ({seconds[name]:.0f} s)", flush=True)
             problems += [f"{name}: {problem}" for problem in found]
@@ -215,10 +199,7 @@ def main(arguments=None):
         print(f"{duration:5.0f} s  {name}", flush=True)
     if problems:
         sys.exit("\n".join(["release check failed:", *problems]))
-    passed = ", ".join(name for name in names if name not in not_run) or "none"
-    print("release check passed" if len(names) == len(STEPS) else f"steps passed: {passed}")
-    if not_run:
-        print(f"not run: {', '.join(not_run)}")
+    print("release check passed" if len(names) == len(STEPS) else f"steps passed: {', '.join(names)}")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,9 @@
-"""In an imitation of Windows, Flux tests skip and all others run. The lane ``windows`` uses a real Windows Python."""
+"""In an imitation of Windows, Flux tests skip and all others run."""
 
 import shutil
 import sys
+from pathlib import Path
+from xml.etree import ElementTree
 
 import pytest
 
@@ -9,7 +11,9 @@ import pytest_flux
 from pytest_flux import faults
 from pytest_flux.system.unsupported import faults as replaced_faults
 from pytest_flux.system.unsupported import placeholders
-from tests.lanes.windows import SUITE, misjudged
+from tests import lanes
+
+SUITE = Path(lanes.__file__).with_name("windows_suite.py")
 
 IMITATION = """
 import os, select, signal, socket, sys
@@ -37,6 +41,17 @@ def python(pytester, monkeypatch):
 def run(python):
     main = "sys.exit(pytest.main())"
     return lambda *options: python(main, "-s", "-rs", "-Werror", "--strict-markers", "-p", "flux", *options)
+
+
+def misjudged(junit):
+    """The tests in a JUnit report with a wrong outcome. Exactly those named ``test_flux_*`` must skip."""
+    cases = list(ElementTree.parse(junit).iter("testcase"))
+    wrong = []
+    for case in cases:
+        needs_flux = case.get("name").startswith("test_flux_")
+        if [child.tag for child in case] != (["skipped"] if needs_flux else []):
+            wrong.append(case.get("name"))
+    return wrong if cases else ["no tests ran"]
 
 
 @pytest.mark.slow
@@ -97,7 +112,6 @@ def test_importing_flux_skips_if_we_provide_the_bindings(pytester, run, ini, con
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(pytest.version_tuple < (8,), reason="older versions do not collect directories")
 def test_a_conftest_that_imports_flux_skips_only_its_directory(pytester, run):
     conftest = "import sys; sys.modules['flux'] = None; import flux"
     test = "def test_it(): pass"
