@@ -54,8 +54,8 @@ def test_an_old_version_is_refused(monkeypatch: pytest.MonkeyPatch, version: str
         return version
 
     monkeypatch.setattr(metadata, "version", versions)
-    way = install_command() if version is None else "flux-python>=0.82"
-    with pytest.raises(ImportError, match=f"pip install '{re.escape(way)}'") as caught:
+    way = install_command() if version is None else "pip install 'flux-python>=0.82'"
+    with pytest.raises(ImportError, match=re.escape(way)) as caught:
         bindings.check()
     assert (version or "is not installed") in str(caught.value)
 

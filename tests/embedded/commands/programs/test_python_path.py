@@ -72,7 +72,7 @@ def test_another_python_imports_flux_with_only_get_path_on_pythonpath(tmp_path):
     ("value", "added", "removed"), [(f"/a::{OURS}:/b", f"{OURS}:/a::/b", "/a::/b"), ("", OURS, None)]
 )
 def test_the_value_keeps_what_users_have(value, added, removed, monkeypatch):
-    monkeypatch.setattr(python_path, "find_files", lambda _: None)
+    monkeypatch.setattr(python_path, "find_library", lambda _: None)
     environ = {"PYTHONPATH": value}
     python_path.add_bindings(environ)
     assert environ["PYTHONPATH"] == added
