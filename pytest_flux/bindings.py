@@ -223,10 +223,7 @@ def _has_real_bindings() -> bool:
         spec = util.find_spec("flux")
     except ValueError:
         return False
-    package = os.path.dirname(spec.origin) if spec is not None and spec.origin else ""
-    if child_environment.is_in_any_installation(package, python_path.FALLBACK):
-        package = python_path.own_package() or ""
-    root = os.path.dirname(package)
+    root = os.path.dirname(os.path.dirname(spec.origin)) if spec is not None and spec.origin else ""
     names = os.listdir(root) if root else []
     return "_flux" in names and not any(name.startswith("flux_python-") for name in names)
 

@@ -5,6 +5,9 @@ from __future__ import annotations
 import glob
 from collections.abc import Mapping
 
+from pytest_flux.environment import python_path
+from pytest_flux.system.unpatched import os
+
 COMMANDS = ("alloc", "batch", "bulksubmit", "run", "submit")
 """The commands that load the plugins."""
 
@@ -19,6 +22,4 @@ def find_cli_plugins(environ: Mapping[str, str]) -> list[str]:
 
 def has_bindings() -> bool:
     """Whether Flux's Python package is installed. Plugins import it."""
-    from importlib.util import find_spec
-
-    return find_spec("flux") is not None
+    return python_path.find_library(os.environ) is not None

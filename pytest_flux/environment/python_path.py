@@ -11,7 +11,8 @@ hide an installed Flux (see ``bindings_choice.py``). It must contain nothing els
 that users have installed.
 
 A program may run in a Python that has no `flux`, such as a tool's own environment. So if we have the Python files,
-``LIBRARIES`` tells where, and a second directory on PYTHONPATH has a module that uses them as a last resort.
+``LIBRARIES`` tells where, and a second directory on PYTHONPATH has a ``sitecustomize`` that uses them as a last
+resort.
 
 ``flux-start --install-bindings`` puts the files in the user's data directory, where every Python of that user finds
 them. The Python that runs the command also gets a copy on its own path, so that it does not depend on HOME. Both are
@@ -50,7 +51,7 @@ STAND_IN = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__
 """The directory that contains our ``_flux``."""
 
 FALLBACK = os.path.join(os.path.dirname(STAND_IN), "fallback")
-"""The directory with the module that looks for `flux` in ``LIBRARIES``."""
+"""The directory with the ``sitecustomize`` that looks for `flux` in ``LIBRARIES``."""
 
 
 def files_of(version: str) -> str:

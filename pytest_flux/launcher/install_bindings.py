@@ -60,14 +60,14 @@ def install_bindings(release: str | None = None) -> None:
         print(f"The bindings also need {' and '.join(lacking)}: {pip_command(*lacking)}")
 
 
-def tested_versions() -> list[str]:
+def pinned_versions() -> list[str]:
     """The releases whose hashes we have, the oldest first."""
     return sorted((name.removesuffix(".txt") for name in os.listdir(REQUIREMENTS)), key=parse_release)
 
 
 def _tested_version(release: str) -> str:
     """Complete ``0.85`` to the version of the wheel. Raises LaunchError."""
-    versions = tested_versions()
+    versions = pinned_versions()
     for version in reversed(versions):
         if release in (version, version.rpartition(".")[0]):
             return version
@@ -105,6 +105,11 @@ def _add_to_this_python(directory: str, version: str) -> None:
                 _make_portable(draft)
         _write_line(f"{packages}/pytest-flux-bindings.pth", python_path.files_of(version))
     except OSError as error:
+        if other := next((place for place in sys.path if python_path.version_in(place) not in ("", version)), None):
+            raise LaunchError(
+                f"--install-bindings: this Python still uses the bindings in {other}, because {packages} cannot be "
+                f"changed ({error.strerror or error}); run the command as its owner, or use another environment"
+            ) from None
         print(f"Cannot copy them to {packages} ({error.strerror or error}), so only pytest-flux will find them.")
     else:
         print(f"{sys.executable} has its own copy in {copy}.")

@@ -16,7 +16,15 @@ from pytest_flux.system.unpatched import os
 _PACKAGE = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 _TEMPORARY = ("/tmp", "/dev/shm")
 _OF_SYSTEM = ("/bin/sh", "/usr/bin/env", "/lib", "/lib64", "/etc/passwd", "/dev/null", "/proc", "/sys")
-_PATH_VARIABLES = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH", "VIRTUAL_ENV", "CONDA_PREFIX", "HOME")
+_PATH_VARIABLES = (
+    "PATH",
+    "PYTHONPATH",
+    "PYTEST_FLUX_LIBRARIES",
+    "LD_LIBRARY_PATH",
+    "VIRTUAL_ENV",
+    "CONDA_PREFIX",
+    "HOME",
+)
 _MODULE_VARIABLES = ("MODULEPATH", "MODULESHOME")
 
 

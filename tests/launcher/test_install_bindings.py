@@ -96,7 +96,14 @@ def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
     assert f"--target {directory}" in done.stdout
     assert sorted(os.listdir(directory)) == ["_flux", "flux", info]
     assert os.path.isfile(f"{directory}/_flux/_core_preproc.h")
-    ran = machine.run(*install[:-1], "-s1", "--broker=embedded", sys.executable, "-S", "-c", "import flux")
+    ran = machine.run(
+        *install[:-1],
+        "-s1",
+        "--broker=embedded",
+        python_without_the_wheel(machine.home / "other"),
+        "-c",
+        "import flux",
+    )
     assert (ran.stdout, ran.stderr) == (f"b'{FOLLOWED}'\n", "")
     assert "already" in machine.run(*install, **pip).stdout
     # The Python that ran the command has them as it would have the wheel.
@@ -166,6 +173,15 @@ def test_the_release_that_was_installed_last_is_in_use(places, monkeypatch):
         assert (places["packages"] / "pytest-flux-bindings.pth").read_text() == f"{files}\n"
 
 
+def test_a_copy_of_another_release_that_cannot_be_replaced(places, monkeypatch):
+    places["packages"].touch()
+    monkeypatch.setattr(sys, "path", [place for place in sys.path if not python_path.version_in(place)])
+    sys.path.append(f"/environment/{python_path.files_of(FOLLOWED)}")
+    installer.install_bindings()
+    with pytest.raises(LaunchError, match="still uses the bindings in /environment/"):
+        installer.install_bindings("0.85")
+
+
 @pytest.mark.parametrize("release", ["0.81", "0", "", "../0.85"])
 def test_a_release_that_is_not_tested(places, release):
     with pytest.raises(LaunchError, match=rf"invalid --install-bindings=.*; valid values: 0\.82\.0, .*{FOLLOWED}$"):
@@ -211,7 +227,7 @@ def test_pip_is_found_outside_the_environment(tmp_path: Path, monkeypatch: pytes
 
 
 def test_each_tested_release_is_pinned() -> None:
-    versions = installer.tested_versions()
+    versions = installer.pinned_versions()
     minors = range(int(OLDEST.split(".")[1]), int(FOLLOWED.split(".")[1]) + 1)
     assert versions == [f"0.{minor}.0" for minor in minors]
     for version in versions:

@@ -24,7 +24,7 @@ def test_ruff_has_the_files_of_the_import_contract():
     ("name", "minor"),
     [
         ("clock/startup/sitecustomize.py", 6),
-        ("embedded/bindings/fallback/flux.py", 6),
+        ("embedded/bindings/fallback/sitecustomize.py", 6),
         ("embedded/bindings/path/_flux/__init__.py", 6),
         ("embedded/pedantic/host_names.py", 8),
     ],

@@ -57,9 +57,11 @@ def test_other_packages_stay_hidden(empty):
 
 
 @pytest.mark.slow
-def test_the_directory_of_flux_env_is_enough(empty):
+def test_the_output_of_flux_env_is_enough(empty):
     with pytest_flux.start(broker="embedded") as instance:
-        script = f'PYTHONPATH=$(flux config builtin python_path) {empty} -c "import flux.job"'
+        script = (
+            f'text=$(flux env); unset PYTHONPATH PYTEST_FLUX_LIBRARIES; eval "$text"; {empty} -c "import flux.job"'
+        )
         assert instance.run(script).stderr == ""
 
 
@@ -78,16 +80,44 @@ print(round((time.time() - started) / 3600), socket.gethostname(), flux.Flux().a
 
 
 @pytest.mark.slow
+def test_a_program_that_does_not_use_flux_borrows_nothing(empty):
+    with pytest_flux.start(broker="embedded") as instance:
+        assert output_of(instance, empty, "import importlib.util as util; print(util.find_spec('yaml'))") == "None\n"
+
+
+@pytest.mark.slow
+def test_a_directory_named_flux_does_not_hide_the_bindings(empty, tmp_path):
+    (tmp_path / "flux").mkdir()
+    with pytest_flux.start(broker="embedded") as instance:
+        assert instance.run([empty, "-c", "import flux.job"], cwd=tmp_path).stderr == ""
+
+
+EDITABLE = """
+import sys
+from importlib.machinery import PathFinder
+
+class Finder:
+    def find_spec(name, path, target=None):
+        return PathFinder.find_spec(name, [{source!r}]) if name == {name!r} else None
+
+sys.meta_path.append(Finder)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_editable", [False, True])
 @pytest.mark.parametrize("name", ["flux", "yaml"])
-def test_the_packages_of_the_environment_come_first(tmp_path, name):
+def test_the_packages_of_the_environment_come_first(tmp_path, name, is_editable):
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path], check=True)
     [packages] = tmp_path.glob("lib/python*/site-packages")
-    (packages / name).mkdir()
-    (packages / name / "__init__.py").write_text("import _flux\nfrom . import part")
-    (packages / name / "part.py").write_text("origin = 'own'")
-    source = f"import _flux, {name}; print({name}.part.origin, {name}.__file__)"
+    own = (tmp_path / "source" if is_editable else packages) / name
+    own.mkdir(parents=True)
+    (own / "__init__.py").write_text("safe_load = None")
+    # This also shows that the environment's own sitecustomize runs.
+    (packages / "sitecustomize.py").write_text(EDITABLE.format(source=str(tmp_path / "source"), name=name))
+    source = f"import flux, importlib.util as util; print(*util.find_spec({name!r}).submodule_search_locations)"
     with pytest_flux.start(broker="embedded") as instance:
-        assert output_of(instance, tmp_path / "bin/python", source) == f"own {packages / name}/__init__.py\n"
+        assert output_of(instance, tmp_path / "bin/python", source) == f"{own}\n"
 
 
 @pytest.mark.slow

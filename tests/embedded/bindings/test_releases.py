@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from pytest_flux import bindings
-from pytest_flux.launcher.install_bindings import _install_newest_wheel, tested_versions
+from pytest_flux.launcher.install_bindings import _install_newest_wheel, pinned_versions
 from pytest_flux.launcher.spec import LaunchError
 from tests.embedded.bindings.parts import parts_of, run_parts
 from tests.embedded.bindings.sides import Client, instance_of
@@ -17,7 +17,7 @@ from tests.embedded.bindings.sides import Client, instance_of
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("release", tested_versions())
+@pytest.mark.parametrize("release", pinned_versions())
 @pytest.mark.heavy
 def test_other_releases_of_flux_python_work(release: str, tmp_path: Path, capsys) -> None:
     instance_client = Client(

@@ -82,9 +82,9 @@ import xdist
 
 xdist.__version__ = "3.8.0"
 
-@pytest.mark.flux(scope="session")
 def test_shared(flux_instance): pass
 
+@pytest.mark.flux(fresh=True)
 def test_private(flux_instance): pass
 
 @pytest.mark.xdist_group("g")
@@ -94,7 +94,7 @@ def test_own_group(): pass
 
 @pytest.mark.slow
 def test_an_older_xdist_fails_only_the_tests_whose_groups_it_would_lose(run: Run) -> None:
-    result = run(GROUPS, "-n1", "--dist=loadgroup")
+    result = run(GROUPS, "--flux-scope=session", "-n1", "--dist=loadgroup")
     result.assert_outcomes(passed=2, errors=1)
     result.stdout.fnmatch_lines(["*setup of test_shared*", "*pytest-xdist 3.8.0 cannot keep*'pytest-xdist>=3.9'"])
 

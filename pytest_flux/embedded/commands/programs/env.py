@@ -15,7 +15,7 @@ from pytest_flux.environment import child_environment, fake_node, python_path
 if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 
-_PATHS = ("PATH", "PYTHONPATH")
+_PATHS = ("PATH", "PYTHONPATH", python_path.LIBRARIES)
 _NO_BINDINGS = os.path.normpath(f"{python_path.STAND_IN}/../../libexec/no-bindings")
 """The directory with a ``sitecustomize`` that explains a failed ``import flux``."""
 

@@ -9,7 +9,7 @@ import pytest
 from pytest_flux.plugin.session import definitions, pytest_private
 from pytest_flux.plugin.settings import options
 
-_IS_GROUPED = pytest.StashKey[bool]()
+_FIXTURES = frozenset(("flux_instance", "flux_instance_factory"))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -35,23 +35,25 @@ def group(items: list[pytest.Item]) -> None:
             needs = resolve_settings.of_item(item)
             if needs is not None and not needs.is_fresh and not _is_independent(item):
                 item.add_marker(pytest.mark.xdist_group(describe(needs.settings)))
-                item.stash[_IS_GROUPED] = True
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Fail a test whose group pytest-xdist has not seen. Before 3.9, it reads the groups before we can add ours."""
-    if _IS_GROUPED in item.stash:
-        from xdist import __version__ as version
+    """Fail a Flux test whose group pytest-xdist has not seen. Before 3.9, it misses those that hooks add."""
+    if not pytest_private.is_grouping(item.config) or _FIXTURES.isdisjoint(getattr(item, "fixturenames", ())):
+        return
+    from xdist import __version__ as version
 
-        from pytest_flux.protocol.release import parse_release
+    from pytest_flux.protocol.release import parse_release
 
-        if parse_release(version)[:2] < (3, 9):
-            pytest.fail(
-                f"--dist=loadgroup: pytest-xdist {version} cannot keep the tests that share an instance in one "
-                "worker; run pip install 'pytest-xdist>=3.9'",
-                pytrace=False,
-            )
+    # Those releases append the groups that they have seen to the test's id.
+    is_lost = item.get_closest_marker("xdist_group") is not None and "@" not in item.nodeid.rpartition("]")[2]
+    if is_lost and parse_release(version)[:2] < (3, 9):
+        pytest.fail(
+            f"--dist=loadgroup: pytest-xdist {version} cannot keep the tests that share an instance in one worker; "
+            "run pip install 'pytest-xdist>=3.9'",
+            pytrace=False,
+        )
 
 
 def _is_independent(item: pytest.Item) -> bool:

@@ -81,14 +81,9 @@ def _load() -> None:
     spec.loader.exec_module(module)
 
 
-def _prepare_python_files() -> None:
-    from pytest_flux.embedded.bindings import libraries, rlimits
-
-    libraries.lend()
-    rlimits.keep_signed()
-
-
 if not _hand_over():
     _load()
     __path__ = pkgutil.extend_path(__path__, __name__)
-    _prepare_python_files()
+    from pytest_flux.embedded.bindings import rlimits as _rlimits
+
+    _rlimits.keep_signed()
