@@ -40,6 +40,8 @@ smartquotes = False
 extensions = ["sphinx.ext.autodoc"]
 autodoc_member_order = "bysource"
 autodoc_preserve_defaults = True
+# To read them, Sphinx would assign the annotations of a TypedDict, whose subclasses then lose the inherited keys.
+autodoc_use_type_comments = False
 maximum_signature_line_length = 90
 python_use_unqualified_type_names = True
 

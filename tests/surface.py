@@ -46,6 +46,7 @@ import sys
 from sphinx.application import Sphinx
 
 settings = {"extensions": ["sphinx.ext.autodoc"], "root_doc": "api", "include_patterns": ["api.rst"]}
+settings["autodoc_use_type_comments"] = False
 app = Sphinx(sys.argv[1], None, sys.argv[2], sys.argv[2], "dummy", settings, status=None)
 app.build()
 print(*(name.removeprefix("pytest_flux.") for name in app.env.domains["py"].objects))
