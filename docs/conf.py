@@ -7,6 +7,7 @@ file or section that does not exist is a warning.
 
 from __future__ import annotations
 
+import inspect
 import os
 import pydoc
 import sys
@@ -48,6 +49,12 @@ python_use_unqualified_type_names = True
 html_theme = "furo"
 html_title = f"pytest-flux {version}"
 html_copy_source = False
+
+# These classes name their public module, in whose file Python would look for their source at the line of their
+# definition. Assigning the module again makes it forget that line.
+for _kind in filter(inspect.isclass, (getattr(pytest_flux, name) for name in pytest_flux.__all__)):
+    if _kind.__module__ == pytest_flux.__name__:
+        _kind.__module__ = pytest_flux.__name__
 
 _log = logging.getLogger(__name__)
 
