@@ -339,8 +339,8 @@ DIFFERENCES = {
     ),
     "input for a job that has ended": Difference(
         LENIENT,
-        "A job may finish with up to 4 MiB of its input left. This is reported from 128 KiB, or if the job had "
-        "finished before `flux job attach` started.",
+        "A job may finish with up to 4 MiB of its input left, unless it had finished before `flux job attach` "
+        "started. This is reported from 128 KiB.",
         "The command often fails, and the more input is left, the more often.",
         lost="t2607 10",
     ),

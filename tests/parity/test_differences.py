@@ -21,7 +21,7 @@ from pytest_flux.client.jobspec import from_command, set_option
 from pytest_flux.embedded.broker.resource.config import decode_config
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.fluid import f58plain, kvs_key
+from pytest_flux.protocol.fluid import kvs_key
 from tests.embedded.postmortem.instances import shell
 from tests.parity.differences import DIFFERENCES, differs
 
@@ -317,10 +317,7 @@ def _disconnected() -> None:
 
 @_shows("input for a job that has ended")
 def _late_input(instance: FluxInstance) -> None:
-    jobs = instance.client.jobs
-    job_id = jobs.submit(from_command(["echo", "done"]))
-    jobs.result(job_id, timeout=DEADLINE)
-    attached = instance.run(["flux", "job", "attach", f58plain(job_id)], input="late")
+    attached = instance.run(["flux", "run", "echo", "done"], input="x" * 1_000_000)
     assert attached.stdout == "done\n"
 
 

@@ -24,7 +24,7 @@ CASES = {
     ),
     "input after the end": Case(
         "input for a job that has ended",
-        "echo late >input; flux job attach $(flux submit --wait-event=clean true) <input",
+        "head -c 4000000 /dev/zero >input; flux run true <input",
         "stdin not accepted",
         is_rejected=False,
     ),

@@ -15,15 +15,24 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize("is_pedantic", [False, True])
 @pytest.mark.parametrize("source", ["head -c {} /dev/zero |", "head -c {} /dev/zero >input; <input"])
-def test_only_a_large_input_fails_the_command(tmp_path, source, is_pedantic):
+def test_input_for_a_job_that_was_over_fails_the_command(tmp_path, source, is_pedantic):
     with pytest_flux.start(broker="embedded", pedantic=is_pedantic) as flux:
-        job = flux.submit(["true"])
+        job = flux.submit(["echo", "done"])
         job.wait()
-        for size, exit_code in ((0, 0), (2, 0), (4_000_000, 0), (5_000_000, 1)):
-            with recorded() as found:
-                done = flux.run(f"{source.format(size)} flux job attach {job}", cwd=tmp_path)
+        for size, exit_code in ((0, 0), (2, 1), (5_000_000, 1)):
+            done = flux.run(f"{source.format(size)} flux job attach {job}", cwd=tmp_path)
             assert (done.returncode, "stdin not accepted by job" in done.stderr) == (exit_code, bool(exit_code))
-            assert ("not-portable" in {each.code for each in found}) == (size > 0 and not exit_code), size
+            assert done.stdout == "done\n"
+        flux.run(f"{source.format(2)} flux job attach --read-only {job}", cwd=tmp_path, check=True)
+
+
+@pytest.mark.parametrize("is_pedantic", [False, True])
+def test_only_a_large_input_fails_the_command_that_has_submitted_the_job(is_pedantic):
+    with pytest_flux.start(broker="embedded", pedantic=is_pedantic) as flux:
+        with recorded() as found:
+            flux.run("for i in 1 2 3 4 5; do echo x | flux run true || exit; done", check=True)
+        assert "not-portable" not in {each.code for each in found}
+        assert "stdin not accepted by job" in flux.run("cat /dev/zero | flux run true").stderr
 
 
 def test_a_writer_that_pauses_does_not_keep_the_command_waiting():
@@ -34,5 +43,5 @@ def test_a_writer_that_pauses_does_not_keep_the_command_waiting():
         with open(reader, "rb") as stdin, open(writer, "wb", buffering=0) as pipe, flux.environ():
             pipe.write(bytes(4096))
             assert (
-                subprocess.run(["flux", "job", "attach", str(int(job.id))], stdin=stdin, timeout=60).returncode == 0
+                subprocess.run(["flux", "job", "attach", str(int(job.id))], stdin=stdin, timeout=60).returncode == 1
             )

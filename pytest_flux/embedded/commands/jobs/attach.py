@@ -473,9 +473,10 @@ class AttachSession:
             late += len(self._piped.held)
         if self._stdin is not None:
             late += self._stdin.count_unread(_MOST_LATE_INPUT)
-        if late > _MOST_LATE_INPUT:
+        # It nearly always fails if the job was over before the command began.
+        if late > _MOST_LATE_INPUT or (late and self._was_over):
             self._failure = CommandError("stdin not accepted by job")
-        elif late >= BUFFER_SIZE or (late and self._was_over):
+        elif late >= BUFFER_SIZE:
             pedantic.mention("input for a job that has ended")
 
     def _end_stdin(self) -> None:
