@@ -15,6 +15,7 @@ from pytest_flux.client.jobspec import from_command
 from pytest_flux.embedded.broker.races import requester_windows
 from pytest_flux.embedded.broker.races.default_tracker import DefaultRaces
 from pytest_flux.embedded.broker.races.steps import LOSS, RELEASE, SCHEDULE, SERVICES, START
+from pytest_flux.protocol.job_state import FLAG_WAITABLE
 from tests.embedded.pedantic.scripted_broker import CLIENT, OTHER, ScriptedBroker
 
 FIXTURE = 0
@@ -145,3 +146,18 @@ def test_a_nested_instance_has_no_races(instance):
     if os.path.exists("/proc/self"):
         assert instance.run(command, check=True).stdout == "True\n"
         instance.cancel_all()
+
+
+@pytest.mark.parametrize("is_pedantic", [False, True])
+@pytest.mark.parametrize("reason", ["watched", "epilog"])
+@pytest.mark.slow
+def test_finish_stays_in_the_eventlog_if_flux_core_has_committed_it(reason, is_pedantic):
+    epilog = {"plugins": [{"load": "perilog.so"}], "epilog": {"command": ["true"]}}
+    conf = {"job-manager": epilog} if reason == "epilog" else {}
+    with pytest_flux.start(broker="embedded", conf=conf, pedantic=is_pedantic) as own, Flux(own.uri) as flux:
+        job = flux.jobs.submit(from_command(["true"]), flags=FLAG_WAITABLE)
+        waiting = flux.rpc("job-manager.wait", {"id": job})
+        if reason == "watched":
+            flux.jobs.wait_event(job, "finish")
+        waiting.get()
+        assert '"finish"' in flux.jobs.lookup(job, "eventlog")["eventlog"]

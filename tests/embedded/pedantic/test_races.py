@@ -89,6 +89,15 @@ def eventlog_after_wait(flux, directory, correct):
 
 
 @race("eventlogs are committed at once")
+def finish_after_wait(flux, directory, correct):
+    job = _submit(flux, "true", flags=FLAG_WAITABLE)
+    flux.jobs.wait(job)
+    if correct:
+        flux.jobs.wait_event(job, "clean")
+    return '"finish"' in flux.jobs.lookup(job, "eventlog")["eventlog"]
+
+
+@race("eventlogs are committed at once")
 def eventlog_after_cancel(flux, directory, correct):
     job = _submit(flux, "true", urgency=0)
     flux.jobs.wait_event(job, "priority")

@@ -79,6 +79,8 @@ class Callbacks:
         """All tasks have ended. ``status`` is the shells' highest wait status. Not called if no task started."""
         self.cancel_timer()
         self._start.post(self.job, "finish", {"status": status})
+        if races.active is not None and not self.job.perilogs:
+            races.active.finished(self.job.id)
 
     def released(self, ranks: str = "all", *, final: bool = True) -> None:
         """The job has released resources. ``final`` means that it has released all, and its logs are complete."""

@@ -21,7 +21,7 @@ The others are outdated answers:
 
 EVENTLOG
     The job manager responds to `submit`, `wait`, `raise`, `urgency`, `memo` and `update` before it has committed
-    the events.
+    the events. Unless the job has an epilog, that commit also contains ``finish``.
 KVS
     See ``stale``.
 
@@ -62,6 +62,8 @@ class Races(ABC):
         self._latest = 0
         # The window during which an eventlog is outdated, its job, and the first event that is missing.
         self._lag: tuple[Window | None, int, str] = None, 0, ""
+        # The latest job whose `finish` event may share a commit with `clean`, because no client has read it.
+        self._unread_finish = 0
 
     @property
     def holds_steps(self) -> bool:
@@ -134,10 +136,19 @@ class Races(ABC):
     def hide_event(self, job_id: int, name: str, request: Message | None = None) -> None:
         """Hide an event that was just posted. ``request`` is about to be answered because of the event."""
 
+    def finished(self, job_id: int) -> None:
+        """Record that a job's tasks have ended, and that no epilog delays its remaining events."""
+        self._unread_finish = job_id
+
+    def _note_read(self, job_id: int) -> None:
+        if self._unread_finish == job_id:
+            self._unread_finish = 0
+
     def holds_watcher(self, job_id: int, resume: Callable[[], None]) -> bool:
         """Whether a job's main eventlog has a hidden event. If so, call ``resume`` when watchers may have it."""
         window = self._windows.get(EVENTLOG)
         if window is None or self._lag[:2] != (window, job_id):
+            self._note_read(job_id)
             return False
         window.steps.append(resume)
         return True
@@ -146,8 +157,15 @@ class Races(ABC):
         """Return the part of a job's eventlog that flux-core would have committed by now."""
         window, lagging, name = self._lag
         if window is None or job_id != lagging or window not in map(self._windows.get, (SCHEDULE, EVENTLOG)):
+            self._note_read(job_id)
             return text
-        position = text.rfind(f'"name":"{name}"')
+        first = name
+        if self._unread_finish == job_id:
+            if name == "clean":
+                first = "finish"
+            else:
+                self._note_read(job_id)
+        position = text.rfind(f'"name":"{first}"')
         if position < 0:
             return text
         if window is self._windows.get(EVENTLOG):
