@@ -43,6 +43,13 @@ _COMMANDS = {
         127,
         'flux job status $(flux batch -n1 --env="PATH=$PWD/bin:$PATH" --wrap :)',
     ),
+    "job without flux": (
+        "flux run --env=PATH=$PWD/bin /bin/sh -c 'flux getattr size'",
+        127,
+        """flux run --env="PATH=$PWD/bin:$PATH" /bin/sh -c 'flux getattr size'""",
+    ),
+    "batch job without cores": ("flux batch -n1 -c0 --dry-run --wrap :", 1, "flux submit -c0 --dry-run true"),
+    "allocation without cores": ("flux alloc -n1 -c0 --dry-run true", 1, "flux alloc -n1 --dry-run true"),
     "pgrep by queue": ("flux pgrep -q batch sleep", 2, "flux run true && flux pgrep -a true"),
     "pkill by queue": ("flux pkill --queue=batch sleep", 2, "flux submit sleep inf && flux pkill sleep"),
 }

@@ -15,17 +15,16 @@ _PACKAGED = frozenset(("/bin", "/usr/bin"))
 """Where a cluster has `flux` if it was installed from a package."""
 
 
-def with_our_flux(environ: dict[str, str], rundir: str, command: object = None) -> dict[str, str]:
+def with_our_flux(environ: dict[str, str], rundir: str) -> dict[str, str]:
     """Return ``environ`` with the `flux` of the broker in ``rundir``, unless the submitter has chosen another.
 
-    If ``command`` is that of a batch job or an allocation, it gets no `flux` that it would lack on any cluster.
+    The job gets no `flux` that it would lack on any cluster.
     """
     login_node.add_connector_path(environ, defaults.LIBEXEC)
     if "PATH" not in environ:
         return environ
     found = first_on_path("flux", environ["PATH"])
-    is_nested = isinstance(command, list) and command[:2] == ["flux", "broker"]
-    if is_nested and found is None and _PACKAGED.isdisjoint(map(os.path.normpath, environ["PATH"].split(os.pathsep))):
+    if found is None and not _could_have_flux(environ["PATH"]):
         return environ
     if found is not None and found != f"{scratch.bin_parent(rundir)}/bin/flux" and _is_temporary(found, rundir):
         # The job comes from another instance, as with `flux --parent`, and may outlive that instance's `flux`.
@@ -37,6 +36,13 @@ def with_our_flux(environ: dict[str, str], rundir: str, command: object = None) 
     if found is None or (not is_from_inside and found == first_on_path("flux", os.environ.get("PATH", os.defpath))):
         return defaults.environ(rundir, environ)
     return environ
+
+
+def _could_have_flux(path: str) -> bool:
+    """Whether an installed `flux` might be on a search path: as a package, or as the one that started the broker."""
+    places = set(map(os.path.normpath, path.split(os.pathsep)))
+    inherited = map(os.path.normpath, os.environ.get("PATH", os.defpath).split(os.pathsep))
+    return not _PACKAGED.isdisjoint(places) or places.issuperset(inherited)
 
 
 @lru_cache(maxsize=32)

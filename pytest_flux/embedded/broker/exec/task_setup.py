@@ -313,8 +313,7 @@ def job_environ(
     """The environment for all tasks of a shell: that of the jobspec, and the variables of flux-environment(7)."""
     given = jobspec["attributes"].get("system", {}).get("environment")
     environ = {name: _value_of(name, value) for name, value in given.items()} if isinstance(given, dict) else {}
-    command = jobspec["tasks"][0].get("command")
-    environ = with_clock(with_our_flux(environ, attributes.get("rundir") or "", command), os.environ)
+    environ = with_clock(with_our_flux(environ, attributes.get("rundir") or ""), os.environ)
     environ.pop("FLUX_PROXY_REMOTE", None)
     remove_flagged(environ)
     log_out(environ)

@@ -73,9 +73,11 @@ def make_nested(request: Request, build: Callable[..., Jobspec], **how: Any) -> 
     options = [word for text in request.all("broker-opts") for word in text.split(",")]
     if request.has("dump") and request.get("dump") != "":
         options.append(f"-Scontent.dump={request.get('dump') or _DUMP}")
+    # Unlike `flux submit`, flux-core's `flux batch` and `flux alloc` do not take 0 for the default.
+    cores = request.number("cores-per-slot")
     jobspec = build(
         slots=slots,
-        cores_per_slot=request.number("cores-per-slot") or 1,
+        cores_per_slot=1 if cores is None else cores,
         gpus_per_task=request.number("gpus-per-slot") or 0,
         nodes=nodes,
         exclusive=exclusive,

@@ -23,7 +23,7 @@ def root(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     ("given", "submitter", "expected"),
     [
-        ("missing", "own", "own missing"),
+        ("missing", "own", "missing"),
         ("installed", "other", "own installed"),
         ("installed own", "own", "installed own"),
         ("chosen", "other", "chosen"),
@@ -40,10 +40,13 @@ def test_a_job_gets_our_flux_unless_another_was_chosen(root, given, submitter, e
     assert job_path.with_our_flux(environ, f"{root}/own")["PATH"] == path_of(expected)
 
 
-@pytest.mark.parametrize(("path", "gets_ours"), [("/app/bin", False), ("/app/bin:/usr/bin/", True)])
-def test_a_batch_job_gets_our_flux_only_if_a_cluster_could_have_one(root, monkeypatch, path, gets_ours):
+@pytest.mark.parametrize(
+    ("path", "gets_ours"), [("/app/bin", False), ("/app/bin:/usr/bin/", True), ("/app/bin:/b:/a/", True)]
+)
+def test_a_job_gets_our_flux_only_if_a_cluster_could_have_one(root, monkeypatch, path, gets_ours):
     monkeypatch.setattr(job_path, "first_on_path", lambda name, path: None)
-    environ = job_path.with_our_flux({"PATH": path}, f"{root}/own", ["flux", "broker", "script"])
+    monkeypatch.setenv("PATH", "/a:/b")
+    environ = job_path.with_our_flux({"PATH": path}, f"{root}/own")
     assert (environ["PATH"] != path) == gets_ours
 
 
