@@ -182,13 +182,17 @@ def _optional(kvs: DumpKvs, key: str) -> bytes | None:
     try:
         return kvs.get(key)
     except FluxError as error:
-        # A damaged value must not pass for a missing one.
-        if error.errnum == errno.ENOENT and not isinstance(error.__cause__, DamagedBlob):
+        # A key whose data is lost must not pass for one that was never written.
+        if error.errnum == errno.ENOENT and not isinstance(error, _LostBlob):
             return None
         raise
 
 
 # The key-value store of a dump.
+
+
+class _LostBlob(FluxError):
+    """A blob is missing or damaged, although the tree refers to it."""
 
 
 class _Blobs:
@@ -203,7 +207,11 @@ class _Blobs:
         try:
             return self._backing.load(digest)
         except DamagedBlob as error:
-            raise FluxError(errno.ENOENT, error.text) from error
+            raise _LostBlob(errno.ENOENT, error.text) from error
+        except FluxError as error:
+            if error.errnum != errno.ENOENT:
+                raise
+            raise _LostBlob(errno.ENOENT, error.text or f"the blob {digest.hex()} is missing") from None
 
 
 def store_empty_directory(backing: SqliteBacking) -> str:
@@ -339,7 +347,7 @@ class Dump:
 
             self.problems += copy_state(find_statedir(self.path), self._directory)
             return
-        from pytest_flux.storage.damage import find_packed_statedir
+        from pytest_flux.storage.damage import NO_KEYS, find_archive_damage, find_packed_statedir
         from pytest_flux.storage.dump_archive import unpack
 
         with open(self.path, "rb") as file:
@@ -354,6 +362,8 @@ class Dump:
         self.problems += restored.skipped
         if restored.problem:
             self.problems.append(f"{restored.problem}: only {restored.keys} keys were read")
+        elif not restored.keys and not packed and (damage := find_archive_damage(self.path)) not in ("", NO_KEYS):
+            self.problems.append(f"{self.path}: {damage}")
 
     def _open(self) -> None:
         from pytest_flux.storage.content_sqlite import SqliteBacking

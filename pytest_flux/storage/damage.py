@@ -33,6 +33,7 @@ _OTHER_SIGNATURES = (b"0707", b"\x50\x2a\x4d\x18", b"\x02\x21\x4c\x18", b"\x89LZ
 _SQLITE_SIGNATURE = b"SQLite format 3\0"
 _SQLITE_HEADER_SIZE = 100
 _MOST_FILES_OF_A_STATEDIR = 100
+_STARTS_WITH_ZEROS = "the archive is damaged: it starts with zeros"
 _NO_TABLES = "the database has no tables; if it is a copy, also copy the file content.sqlite-wal"
 
 
@@ -55,6 +56,11 @@ def find_archive_damage(path: str) -> str:
 
 def _is_tar(start: bytes | bytearray) -> bool:
     return start.startswith(_TAR_SIGNATURE, _TAR_SIGNATURE_OFFSET)
+
+
+def _has_lost_start(content: bytearray) -> bool:
+    """Whether zeros stand in place of the first header. Any reader of tar takes them for the end of the archive."""
+    return content.startswith(bytes(BLOCK))
 
 
 def _examine_end(end: bytes | bytearray) -> str:
@@ -96,6 +102,8 @@ def _examine_members(file: IO[bytes]) -> str:
             for piece in pieces:
                 content += piece
                 if len(content) > EXAMINED_MAX:
+                    if _has_lost_start(content):
+                        return _STARTS_WITH_ZEROS
                     return _examine_large(content, pieces) if _is_tar(content) else ""
     except UnsupportedFormat:
         raise
@@ -109,7 +117,8 @@ def _examine_content(content: bytearray) -> str:
     # A crash can leave a file that has its size, but only zeros.
     if not content.strip(b"\0"):
         return NO_KEYS if len(content) in _SIZES_WITHOUT_KEYS else "the archive is empty"
-    if _TAR_SIGNATURE not in content[:PIECE] or content.startswith(_OTHER_SIGNATURES):
+    is_tar = _TAR_SIGNATURE in content[:PIECE] and not content.startswith(_OTHER_SIGNATURES)
+    if not (is_tar or _has_lost_start(content)):
         return ""
     try:
         for _ in read_archive(io.BytesIO(content), size_limit=0, check_end=True):

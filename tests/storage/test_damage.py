@@ -41,6 +41,7 @@ DAMAGED = {
         zstd.compress(DUMP[:BETWEEN]) + SKIPPED + zstd.compress(DUMP[BETWEEN:])[:100],
         "truncated",
     ),
+    "lost start": (bytes(2 * PIECE) + DUMP, "zeros"),
     "hole": (DUMP[:BETWEEN] + bytes(1024) + DUMP[BETWEEN + 1024 :], "zeros"),
 }
 NOT_DAMAGED = {
@@ -84,6 +85,12 @@ def test_archives_over_the_limit(tmp_path, monkeypatch):
     whole = gzip.compress(members * 2 + bytes(1024))
     assert examine(tmp_path, whole) == examine(tmp_path, whole + b"checksum\n") == ""
     assert "no end marker" in examine(tmp_path, whole[: len(whole) * 9 // 10])
+
+
+@pytest.mark.parametrize("compress", [bytes, gzip.compress])
+def test_zeros_over_the_limit(tmp_path, monkeypatch, compress):
+    monkeypatch.setattr(damage, "EXAMINED_MAX", PIECE)
+    assert "zeros" in examine(tmp_path, compress(bytes(3 * PIECE)))
 
 
 def pack(names, mode="w", size=10):

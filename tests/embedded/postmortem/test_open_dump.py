@@ -129,3 +129,24 @@ def test_part_of_an_archive(tmp_path: Path) -> None:
         assert dump.problems[0].startswith("the archive is truncated: after ")
         assert dump.kvs.get("a.small") == b"1"
         assert len(dump.jobs()) < len(JOBS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["guest.output", "guest"])
+def test_lost_output_is_not_empty_output(tmp_path: Path, name: str) -> None:
+    with pytest_flux.start(broker="embedded", statedir=tmp_path) as flux:
+        job = flux.submit(["seq", "2000"])
+        job.check()
+    with pytest_flux.open_dump(tmp_path) as dump:
+        assert dump.job(job.id).stdout.endswith(b"2000\n")
+        digest = decode_blobref(dump.kvs.get_treeobj(kvs_key(job.id, name))["data"][-1])
+    with closing(sqlite3.connect(tmp_path / "content.sqlite")) as database, database:
+        assert database.execute("DELETE FROM objects WHERE hex(hash) = ?", (digest.hex().upper(),)).rowcount == 1
+    with pytest_flux.open_dump(tmp_path) as dump, pytest.raises(ProtocolError, match=r"guest\.output: .*missing"):
+        dump.job(job.id).output()
+
+
+def test_a_dump_of_zeros_has_a_problem(tmp_path: Path) -> None:
+    (tmp_path / "dump.tar").write_bytes(bytes(1 << 16))
+    with pytest_flux.open_dump(tmp_path / "dump.tar") as dump:
+        assert dump.problems == [f"{tmp_path}/dump.tar: the archive is empty"]
