@@ -8,6 +8,8 @@ from typing import Any
 
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.job_state import OUR_MOCK
+from pytest_flux.protocol.limits import MAX_INPUT
+from pytest_flux.system.bounded_input import read_all
 from pytest_flux.system.unpatched import open, os
 
 Jobspec = dict[str, Any]
@@ -246,7 +248,7 @@ def add_file(jobspec: Jobspec, name: str, data: str | dict[str, Any], *, mode: i
 def add_path(jobspec: Jobspec, name: str, path: str) -> None:
     """Add a copy of an existing file to the job's directory. Raises OSError."""
     with open(path, "rb") as file:
-        data = file.read()
+        data = read_all(file, path, MAX_INPUT)
         mode = os.fstat(file.fileno()).st_mode
     try:
         text, encoding = data.decode(), "utf-8"

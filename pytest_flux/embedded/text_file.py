@@ -7,19 +7,31 @@ import sys
 from typing import Any
 
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.limits import MAX_INPUT
 from pytest_flux.protocol.text import decode_plain_text, decode_verbatim
+from pytest_flux.system.bounded_input import read_all
 from pytest_flux.system.unpatched import open, os
+
+
+def read_bytes(path: str | os.PathLike[str]) -> bytes:
+    """The content of a file. Raises OSError; EFBIG beyond MAX_INPUT."""
+    with open(path, "rb") as file:
+        return read_all(file, os.fspath(path), MAX_INPUT)
+
+
+def read_stdin_bytes() -> bytes:
+    """All of standard input. Raises OSError; EFBIG beyond MAX_INPUT."""
+    return read_all(sys.stdin.buffer, "stdin", MAX_INPUT)
 
 
 def read_text(path: str | os.PathLike[str]) -> str:
     """The text of a file. Raises OSError, ProtocolError."""
-    with open(path, "rb") as file:
-        return decode_plain_text(file.read(), os.fspath(path))
+    return decode_plain_text(read_bytes(path), os.fspath(path))
 
 
 def read_stdin() -> str:
     """The text on standard input, with its carriage returns, as in flux-core. Raises OSError, ProtocolError."""
-    return decode_verbatim(sys.stdin.buffer.read(), "stdin")
+    return decode_verbatim(read_stdin_bytes(), "stdin")
 
 
 def read_input(path: str) -> str:

@@ -89,6 +89,9 @@ MAX_PARTS = 1 << 12
 MAX_JSON = 1 << 27
 """Bytes that a JSON text may need in memory, besides its strings, once it is expanded."""
 
+MAX_INPUT = 255 << 20
+"""Bytes of a file, or of stdin, that a command reads whole. No more would fit into the payload of a message."""
+
 MAX_CONFIG_FILE = 64 << 20
 """Bytes of a file with a configuration or with resources."""
 

@@ -6,6 +6,8 @@ import errno
 import os
 import stat
 
+from pytest_flux.system.bounded_input import read_all
+
 
 def open_regular(path: str) -> int:
     """Open a regular file for reading. Raises OSError; EINVAL for FIFOs, devices, and other files that may block."""
@@ -24,7 +26,4 @@ def read_regular(path: str, limit: int) -> bytes:
 def read_bounded(source: str | int, limit: int) -> bytes:
     """As :func:`read_regular`, for any path or descriptor. This may block, so it is only for the broker's start."""
     with open(source, "rb") as file:
-        data = file.read(limit + 1)
-    if len(data) > limit:
-        raise OSError(errno.EFBIG, f"longer than the limit of {limit} bytes")
-    return data
+        return read_all(file, None, limit)

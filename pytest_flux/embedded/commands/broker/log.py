@@ -19,6 +19,7 @@ from pytest_flux.embedded.commands.command import (
     wants_color,
 )
 from pytest_flux.embedded.commands.event_format import HumanTimes
+from pytest_flux.embedded.text_file import read_stdin_bytes
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.stdlog import (
@@ -144,7 +145,7 @@ def logger(options: Options, context: Context) -> int:
     severity = (options.get("severity", "notice") or "").lower()
     if severity not in SEVERITY_NAMES:
         raise CommandError("invalid severity: Use emerg|alert|crit|err|warning|notice|info|debug")
-    text = " ".join(options.arguments) if options.arguments else os.fsdecode(sys.stdin.buffer.read())
+    text = " ".join(options.arguments) if options.arguments else os.fsdecode(read_stdin_bytes())
     level = SEVERITY_NAMES.index(severity)
     appname = options.get("appname", "logger") or "logger"
     with context.open() as flux:

@@ -13,10 +13,11 @@ from pytest_flux.client.handle import instance_time
 from pytest_flux.client.kvs import PRIMARY, Kvs
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, naming
 from pytest_flux.embedded.commands.stdio import write
-from pytest_flux.embedded.text_file import read_stdin
+from pytest_flux.embedded.text_file import read_stdin, read_stdin_bytes
 from pytest_flux.protocol.blobref import decode_blobref, encode_blobref
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.json_value import compact
+from pytest_flux.protocol.limits import MAX_INPUT
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.text import numbered_lines
@@ -117,13 +118,21 @@ def store(options: Options, context: Context) -> int:
     with context.open() as flux:
         client = BlobClient(flux, bypass=options.has("bypass-cache"))
         client.learn_hash()
-        data = sys.stdin.buffer.read()
-        size = size or len(data) or 1
-        for start in range(0, len(data) or 1, size):
+        for blob in _read_blobs(size):
             with naming("error storing blob"):
-                ref = client.store(data[start : start + size])
+                ref = client.store(blob)
             print(ref)
     return 0
+
+
+def _read_blobs(size: int) -> Iterator[bytes]:
+    """Stdin in pieces of ``size`` bytes, or whole if that is 0. An empty input is one empty blob."""
+    if not 0 < size <= MAX_INPUT:
+        yield read_stdin_bytes()
+        return
+    yield (blob := sys.stdin.buffer.read(size))
+    while len(blob) == size and (blob := sys.stdin.buffer.read(size)):
+        yield blob
 
 
 def flush(options: Options, context: Context) -> int:

@@ -14,6 +14,7 @@ from pytest_flux.client.kvs import NO_MERGE, READDIR, SYNC, Kvs, value_of
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, naming, print_error
 from pytest_flux.embedded.commands.kvs.namespace import NAMESPACE, open_kvs
 from pytest_flux.embedded.commands.stdio import encode, write
+from pytest_flux.embedded.text_file import read_stdin_bytes
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.errors import FluxError
@@ -413,7 +414,7 @@ def put(options: Options, context: Context) -> int:
 
 def _put(transaction: Transaction, key: str, value: bytes, options: Options) -> None:
     if value == b"-" and (options.has("treeobj") or options.has("raw")):
-        value = sys.stdin.buffer.read()
+        value = read_stdin_bytes()
     if options.has("treeobj"):
         transaction.put_entry(key, treeobj.load_treeobj(value))
     elif options.has("append"):

@@ -25,7 +25,7 @@ from pytest_flux.embedded.commands.submit.request import (
     make_jobspec,
 )
 from pytest_flux.embedded.commands.submit.watch import Destination, Progress, WatchSession
-from pytest_flux.embedded.text_file import read_input
+from pytest_flux.embedded.text_file import read_bytes, read_input, read_stdin_bytes
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
@@ -330,10 +330,9 @@ def _read_inputs(path: str, separator: str | None) -> list[str]:
         text = read_input(path)
     elif path == "-":
         # The output of `find -print0` is not text: it has NULs, and names in any encoding.
-        text = os.fsdecode(sys.stdin.buffer.read())
+        text = os.fsdecode(read_stdin_bytes())
     else:
-        with open(path, "rb") as file:
-            text = os.fsdecode(file.read())
+        text = os.fsdecode(read_bytes(path))
     inputs = [item for item in text.split(separator) if item]
     if any(item.endswith("\r") for item in inputs):
         explain("`flux bulksubmit` keeps the carriage returns of its standard input; pass --sep='\\r\\n'")
