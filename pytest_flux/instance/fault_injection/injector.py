@@ -197,6 +197,21 @@ class Faults:
                 self._raise_pending_error(caught_in)
                 self._plan.check_conditions()
 
+    def _check_quietly(self) -> None:
+        """Internal: check the conditions, if there are any, and keep an error for the next :meth:`check`."""
+        if not self._plan.conditions:
+            return
+        # A request to a broker that another program has suspended would delay the caller until the timeout.
+        if self._flux.is_suspended:
+            self._plan.report_unchecked("rank 0 does not respond")
+            return
+        try:
+            self.check()
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:  # noqa: BLE001 - such as that of pytest.fail()
+            self._error = error
+
     def _raise_pending_error(self, caught_in: CodeType | tuple[CodeType, ...] | None) -> None:
         codes = caught_in if isinstance(caught_in, tuple) else (caught_in,)
         with waiting.real_time, self._lock:

@@ -24,6 +24,7 @@ class _Injector(Protocol):
 
     def _undo(self, spared: set[object], *, releases_jobs: bool) -> None: ...
     def _check_again(self) -> None: ...
+    def _check_quietly(self) -> None: ...
     def _report_pending_error(self) -> bool: ...
 
 
@@ -92,6 +93,6 @@ class Owners:
         """Put back the last broken condition, whose error has not failed a test after all."""
         self._faults._check_again()
 
-    def report_kill(self) -> None:
-        """Say that the conditions have missed their last check, if there are any."""
-        self._faults._plan.report_unchecked("the instance was killed")
+    def check_before_kill(self) -> None:
+        """Give the conditions their last check in this run of the brokers."""
+        self._faults._check_quietly()

@@ -77,6 +77,8 @@ class Instance(Protocol):
     @property
     def is_running(self) -> bool: ...  # noqa: D102
     @property
+    def is_suspended(self) -> bool: ...  # noqa: D102
+    @property
     def client(self) -> Flux: ...  # noqa: D102
     @property
     def clock(self) -> InstanceClock: ...  # noqa: D102

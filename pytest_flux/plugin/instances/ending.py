@@ -120,11 +120,11 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
 
 
 def pytest_flux_before_kill(item: pytest.Item, instance: FluxInstance) -> None:
-    """Unlike ``stop()``, ``kill()`` checks nothing."""
+    """Unlike ``stop()``, ``kill()`` raises no error of a stand-in or condition, so keep these for the verdict."""
     added = instance.lifecycle.added
     _uses_of(item).failed_stand_ins += [program for program in added.programs if program._errors]
     if added.owners is not None and current.is_before_verdict(item.config):
-        added.owners.report_kill()
+        added.owners.check_before_kill()
 
 
 def pytest_flux_before_orderly_stop(instance: FluxInstance, error: BaseException | None) -> None:

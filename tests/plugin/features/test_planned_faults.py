@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.findings.support import avoids, produces
 from tests.plugin.conftest import Run
 
@@ -168,3 +170,40 @@ def test_each_step_counts_the_times_of_its_marker_from_its_own_start(run: Run) -
         """
     )
     result.assert_outcomes(passed=2)
+
+
+@pytest.mark.slow
+def test_conditions_are_checked_before_a_kill(run):
+    result = run(
+        """
+        import threading, pytest, pytest_flux
+
+        @pytest.fixture(params=["fixture", "start"])
+        def flux(request, flux_instance_factory, tmp_path):
+            start = flux_instance_factory if request.param == "fixture" else pytest_flux.start
+            with start(broker="embedded", statedir=tmp_path) as flux:
+                yield flux
+
+        def crash(flux, is_broken):
+            thread, state = threading.current_thread(), {"is_broken": is_broken}
+            state["is_armed"] = False
+            # Only a call in the test's thread sees the violation, which is gone after the restart.
+            flux.faults.always(lambda _: not (threading.current_thread() is thread and all(state.values())))
+            state["is_armed"] = True
+            flux.kill()
+            assert not flux.is_running
+            state["is_armed"] = False
+            flux.start()
+            flux.submit(["true"]).check()
+
+        def test_correct(flux):
+            crash(flux, False)
+
+        def test_wrong(flux):
+            crash(flux, True)
+        """,
+        "-rf",
+    )
+    result.assert_outcomes(passed=2, failed=2)
+    result.stdout.fnmatch_lines(["FAILED *::test_wrong*"] * 2)
+    result.stdout.no_fnmatch_line("*not-examined*")

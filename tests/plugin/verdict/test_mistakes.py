@@ -50,6 +50,7 @@ def test_stand_in_bypassed(flux_instance):
 
 def test_not_examined(flux_instance):
     flux_instance.faults.always(lambda _: True)
+    flux_instance.brokers[0].stop()
     flux_instance.kill()
 
 @pytest.mark.flux_faults(kill(job=1))
