@@ -1,8 +1,9 @@
 """Choose the broker of an instance, and skip the test if no broker can serve it.
 
 A path, ``system`` and ``embedded`` are obeyed, and the hook ``pytest_flux_engine`` translates other names. ``auto``
-means the installed Flux, unless the instance has fake nodes, a marker or a feature asks for the embedded broker, or
-that Flux cannot provide the settings. ``flux-start`` shares the last rule, which is in ``launcher/requirements.py``.
+means the installed Flux, unless the instance has fake nodes, a marker, a filter or a feature asks for the embedded
+broker, or that Flux cannot provide the settings. ``flux-start`` shares the last rule, which is in
+``launcher/requirements.py``.
 
 The choice is final. Running a test again on another broker would let the second run see the memory and files of the
 first, and pass for that reason.
@@ -19,6 +20,7 @@ import pytest
 
 from pytest_flux.client.hints import nearest
 from pytest_flux.environment.environ_changes import outside_blocks
+from pytest_flux.findings.codes import ERROR, MISTAKE, OF_CALLS
 from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.instance.settings import Settings, SettingsError, describe
 from pytest_flux.launcher.engine import find_engine
@@ -29,6 +31,7 @@ from pytest_flux.plugin.session.skips import USE_EMBEDDED, skip
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.tracebacks import is_plain
 from pytest_flux.plugin.settings import options, resolve_settings
+from pytest_flux.plugin.verdict import filters
 from pytest_flux.system.unpatched import os, shutil
 
 __tracebackhide__ = is_plain
@@ -60,7 +63,7 @@ def with_preference(settings: Settings, config: pytest.Config, item: pytest.Item
 
 
 def for_start(settings: Settings, config: pytest.Config) -> Settings:
-    """Apply :func:`preferring_embedded` and ``flux_embed_sites`` to the settings of ``pytest_flux.start()``."""
+    """Apply :func:`preferring_embedded`, ``flux_embed_sites`` and filters to the settings of ``start()``."""
     return _embedded_if_auto(settings) if _is_preferred(settings, config) else settings
 
 
@@ -68,8 +71,18 @@ def _is_preferred(settings: Settings, config: pytest.Config) -> bool:
     """Whether the options of the run ask for the embedded broker."""
     if config.stash.get(_IS_PREFERRED, False):
         return True
+    # Unlike the marker's settings, its filters also apply to the instances that the test function starts.
+    state = state_of(config)
+    if settings.broker == "auto" and _needs_failed_calls(config, state.item if state.is_called else None):
+        return True
     # Real brokers run no programs on fake nodes. A conftest may call start() before pytest has parsed all options.
     return settings.has_fake_nodes and bool(options.early_value(config, "embed_sites"))
+
+
+def _needs_failed_calls(config: pytest.Config, item: pytest.Item | None) -> bool:
+    """Whether filters would fail a test on real brokers, which record no failed commands and requests."""
+    kinds = filters.kinds_of(config, item)
+    return any(kinds[code] == ERROR for code in OF_CALLS) and kinds["not-examined"] in (ERROR, MISTAKE)
 
 
 def _is_marked(settings: Settings, config: pytest.Config, item: pytest.Item | None) -> bool:
@@ -80,13 +93,29 @@ def _is_marked(settings: Settings, config: pytest.Config, item: pytest.Item | No
     # because another would lack what earlier tests have done.
     if item is None or state.is_called or not settings.restore:
         return False
-    if not config.hook.pytest_flux_needs_embedded(item=item, settings=settings):
+    if not (
+        config.hook.pytest_flux_needs_embedded(item=item, settings=settings) or _needs_failed_calls(config, item)
+    ):
         return False
     # Other settings would make a wide fixture start again, so change them only if that changes the broker.
+    return _gets_installed_flux(settings)
+
+
+def _gets_installed_flux(settings: Settings) -> bool:
+    """Whether ``broker="auto"`` stands for real brokers, unless there is a reason to prefer the embedded one."""
     with contextlib.suppress(LaunchError):
         is_auto = with_capable_broker(settings).broker == "auto"
         return is_auto and find_engine("auto", outside_blocks(), dry_run=True).kind != "embedded"
     return False
+
+
+def has_passed_over_flux(settings: Settings, config: pytest.Config, item: pytest.Item) -> bool:
+    """Whether ``flux_embed_sites`` has kept a test from an installed Flux that supports its settings."""
+    if settings.broker != "embedded" or not settings.has_fake_nodes or not options.value_of(config, "embed_sites"):
+        return False
+    if options.value_of(config, "broker") != "auto" or "broker" in resolve_settings.marked(item):
+        return False
+    return _gets_installed_flux(dataclasses.replace(settings, broker="auto"))
 
 
 @contextlib.contextmanager

@@ -22,7 +22,7 @@ from pytest_flux.instance.log import LAUNCHER, NORMAL_BOOT, by_writer, without_b
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import broker_choice, users
 from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 from pytest_flux.plugin.session import current, pytest_private
 from pytest_flux.plugin.session.state import state_of
@@ -40,6 +40,10 @@ from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 __tracebackhide__ = is_plain
 _LAST_JOBS = pytest.StashKey["dict[PooledInstance, list[tuple[str, str]]]"]()
 _FAILED_BROKER = pytest.StashKey[str]()
+_USE_SYSTEM = (
+    'chosen because the instance has fake nodes; if the test needs the installed Flux, use broker="system" or '
+    "flux_embed_sites = false"
+)
 _MOST_JOBS, _MOST_JOBS_IF_VERBOSE = 3, 100
 _JOB_TIMEOUT = 2.0
 _MOST_LOG = 100_000
@@ -82,7 +86,12 @@ def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> No
 def pytest_flux_instance_failed(config: pytest.Config, settings: Settings) -> None:
     """Remember the broker of an instance that has not started, because no test will hold that instance."""
     if (item := current.current_item(config)) is not None:
-        item.stash[_FAILED_BROKER] = _describe_broker(settings.broker)
+        item.stash[_FAILED_BROKER] = _describe_broker(settings.broker) + _explain_choice(settings, item)
+
+
+def _explain_choice(settings: Settings, item: pytest.Item) -> str:
+    """The embedded broker's errors cannot say how to get flux-core, because it does not know why it was chosen."""
+    return f", {_USE_SYSTEM}" if broker_choice.has_passed_over_flux(settings, item.config, item) else ""
 
 
 def _is_cleaned_up(item: pytest.Item, name: str) -> bool:
@@ -112,7 +121,7 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
             for title, text in (*_faults(pooled), *jobs):
                 evidence.add_section(Position.JOBS, title, shorten(text, is_verbose=verbose))
             if not pooled.is_log_shown:
-                for title, text in _logs(pooled, _start_of(item, pooled), item.config):
+                for title, text in _logs(pooled, item):
                     evidence.add_section(Position.LOGS, title, shorten(text, is_verbose=verbose))
 
 
@@ -187,11 +196,12 @@ def _jobs_if_any(
         yield from _quietly(lambda: list(_jobs(item, pooled, phase)), [])
 
 
-def _logs(pooled: PooledInstance, since: float, config: pytest.Config) -> Iterator[tuple[str, str]]:
+def _logs(pooled: PooledInstance, item: pytest.Item) -> Iterator[tuple[str, str]]:
     """The engine, and the output of brokers and launcher since the test began."""
-    instance, name = pooled.instance, pooled.name
+    instance, name, since, config = pooled.instance, pooled.name, _start_of(item, pooled), item.config
     is_brief = instance.lifecycle.run.has_started and not is_verbose(config)
-    yield f"flux: broker ({name})", _engine(instance, is_brief=is_brief)
+    reason = "" if "broker" in (pooled.keywords or {}) else _explain_choice(instance.settings, item)
+    yield f"flux: broker ({name})", _engine(instance, is_brief=is_brief) + reason
     writers = by_writer(_quietly(lambda: instance.lifecycle.run.log_since(pooled.mark, since), ""))
     trace = [line for line in writers.get(LAUNCHER, []) if _PMI in line]
     for writer, lines in without_boots(writers).items():

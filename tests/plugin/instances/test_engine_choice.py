@@ -265,3 +265,49 @@ def test_a_planned_fault_replaces_no_instance_that_keeps_its_state(run):
             assert steps.kvs.get("key") == b"value"
         """
     run(source, "--flux-broker=auto").assert_outcomes(passed=2)
+
+
+ENGINES = """
+    import pytest, pytest_flux
+
+    def test_fixture(flux_instance):
+        print("\\nfixture", flux_instance.lifecycle.engine())
+
+    @pytest.mark.flux(findings="error:request-failed")
+    def test_marked(flux_instance, flux_instance_factory):
+        with pytest_flux.start() as own:
+            instances = flux_instance, flux_instance_factory(), own
+            print("\\nmarked", *{each.lifecycle.engine() for each in instances})
+    """
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("filters", "plain", "marked"),
+    [
+        ("default", "system", "embedded"),
+        ("error:command-failed", "embedded", "embedded"),
+        ("error:command-failed,ignore:not-examined", "system", "system"),
+    ],
+)
+def test_filters_for_failed_calls_choose_the_broker_that_records_them(run, filters, plain, marked):
+    result = run(ENGINES, "--flux-broker=auto", f"--flux-findings={filters}", "-s")
+    result.assert_outcomes(passed=2)
+    assert {f"fixture {plain}", f"marked {marked}"} <= set(result.outlines)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("keywords", "is_named"), [("", True), (", broker='embedded'", False), (", clock='manual'", False)]
+)
+def test_the_report_of_a_site_says_how_to_get_the_installed_flux(run, keywords, is_named):
+    source = f"""
+        import pytest
+
+        @pytest.mark.flux(conf={{"fake-resources": {{"nnodes": 8}}}}{keywords})
+        def test_it(flux_instance):
+            assert False
+        """
+    result = run(source, "--flux-broker=auto")
+    result.assert_outcomes(failed=1)
+    assert ('use broker="system" or flux_embed_sites = false' in result.stdout.str()) == is_named

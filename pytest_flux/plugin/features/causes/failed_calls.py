@@ -67,6 +67,7 @@ def add_to_passed_test(phase: Phase, instances: Mapping[FluxInstance, str], erro
                 phase.hidden_errors.append(finding)
         if instance.lifecycle.engine() != "embedded":
             reason = "only embedded instances that were started for tests record failed commands and requests"
+            reason += '; use broker="embedded"'
             unknown.append(Unknown(OF_CALLS, reason))
         elif table.is_lost:
             unknown.append(Unknown(OF_CALLS, "the record of failed commands and requests could not be read"))
