@@ -51,6 +51,11 @@ the form of each option.
 
 In an option or ini key, a path may start with ``~``. ``flux_recovery`` also takes ``true`` and ``false``. If the
 value of ``flux_recovery`` or ``flux_cluster`` names an existing path, it is not read as a flag or split at commas.
+Spaces around commas are ignored. A path that does not exist is rejected if it starts with a quote, or looks like two
+paths, as ``/a /b`` does.
+
+In an ``.ini`` or ``.cfg`` file, a comment needs a line of its own. A value is rejected if it has a space before ``#``
+or ``;``, unless that is inside quotes. Give such a value in a TOML file, or on the command line.
 
 {tables}
 Paths and inheritance
@@ -178,6 +183,8 @@ To filter for one test, class or module, use the marker, as in
 ``@pytest.mark.flux(findings="default:rejected-submission")``. It takes one filter or a list of them. The filters from
 the ini file and the command line apply first, then those of the module, the class and the test.
 
+{of_failures}
+
 {retired}
 
 Notices
@@ -251,7 +258,7 @@ A test that relies on one of these differences can pass on the embedded broker a
 Lenient and reported
 --------------------
 
-If a test relies on one of these differences, pytest's summary names it under "may not pass on a real Flux", and
+If a test relies on one of these differences, pytest's summary has a `notice <findings.rst#notices>`_, and
 ``flux-start`` prints the same message on stderr. The test passes, even with ``-W error``, because a correct test may
 do the same. To fail it, use a `filter <findings.rst#filtering>`_. `Pedantic mode <proof.rst#pedantic-mode>`_ removes
 `some <limits.rst#pedantic-mode>`_ of these differences.
@@ -390,7 +397,13 @@ def _findings() -> str:
         meaning = textwrap.fill(code.meaning, 114, break_on_hyphens=False)
         entries[code.kind] += f"``{name}``\n{textwrap.indent(meaning, '    ')}\n"
     retired = f"Filters may also name these codes, which no longer occur: {_names(codes.RETIRED)}."
-    return FINDINGS.format(retired=textwrap.fill(retired, 118, break_on_hyphens=False), **entries)
+    of_failures = (
+        "``error:`` is rejected for the causes that are found in the exception or the variables of a failed or stuck "
+        f"test: {_names(codes.OF_FAILURES)}."
+    )
+    for name, text in (("retired", retired), ("of_failures", of_failures)):
+        entries[name] = textwrap.fill(text, 118, break_on_hyphens=False)
+    return FINDINGS.format(**entries)
 
 
 def _environment() -> str:

@@ -21,6 +21,14 @@ OBSERVED = "observed"
 """The title of all causes."""
 OF_CALLS = frozenset({"command-failed", "request-failed"})
 """The causes that come from the table of ``failed_calls.py``, and need no search."""
+OF_FAILURES = frozenset(
+    {
+        *("blocked-bindings", "deadlock", "future-failed", "no-bindings", "no-flux-uri", "outside-environ"),
+        *("program-failed", "thread-finished", "unsplit-command", "virtual-timeout"),
+    }
+)
+"""The causes that are found in the exception or the variables of a failed or stuck test. No filter can make them
+errors, because a test that has returned has neither."""
 _NOT_PORTABLE = "may not pass on a real Flux"
 
 PEDANTIC_OPTION = "--flux-pedantic"
@@ -76,9 +84,12 @@ CODES = {
     "job-not-portable": _leniency(
         "A bulk submission has used ``--resources-shape`` or ``--resources-json``, which flux-core ignores there.",
     ),
-    "output-file-shared": _leniency(
+    "output-file-shared": Code(
+        NOTICE,
+        "output that a real Flux would lose",
         "Jobs had the same ``--output`` file, and one of them had several nodes. On flux-core, they "
         "overwrite each other's lines. This is harmless if nothing reads the file.",
+        PEDANTIC_OPTION,
     ),
     "site-setting": Code(
         NOTICE,
@@ -428,8 +439,14 @@ CODES = {
     "resources-busy": _cause("A job is waiting for resources that other jobs use."),
     "virtual-timeout": _cause("A timeout of the tested code has expired in virtual time."),
     "job-canceled": _cause("A job was canceled."),
-    "job-running": _cause("A job is still running, and we see nothing that blocks it."),
-    "job-pending": _cause("A job is waiting for a dependency, the scheduler, a prolog or an epilog."),
+    "job-running": _cause(
+        "A job is still running. A report uses a more precise code if one applies, such as ``awaiting-input``, but "
+        "``error:job-running`` covers every running job."
+    ),
+    "job-pending": _cause(
+        "A job is waiting for a dependency, the scheduler, a prolog or an epilog. ``error:job-pending`` also covers "
+        "the jobs that wait for a more precise reason, such as ``resources-busy``."
+    ),
     "thread-finished": _cause("A thread has already finished, and the code that is waiting holds a reference to it."),
     "no-job-services": _cause("The instance's ``personality`` setting leaves out the services that run jobs."),
     "no-jobs": _cause("No job has reached any of the test's instances."),

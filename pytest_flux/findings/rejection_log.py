@@ -21,12 +21,14 @@ from pytest_flux.system.unpatched import os, time
 
 FILE = "rejections"
 _MAX_TEXT = 1000
+_BATCH = "flux batch"
 
 
 class Rejection(NamedTuple):
     """A submission that did not become a job.
 
     ``reason`` is Flux's message. ``command`` is the job's command, or the `flux` command line if that was invalid.
+    For a batch job, whose command line the broker does not know, it is ``flux batch (job name: NAME)``.
     ``jobid`` is the id of the job that made the submission, or None if it came from outside all jobs.
     """
 
@@ -36,7 +38,16 @@ class Rejection(NamedTuple):
 
     def __str__(self) -> str:
         where = "" if self.jobid is None else f" in job {f58(self.jobid)}"
-        return f"`{self.command}`{where} was rejected: {self.reason}"
+        subject = f"`{self.command}`"
+        # A real command line has quotes around a parenthesis.
+        if self.command.startswith(f"{_BATCH} ("):
+            subject = f"`{_BATCH}`{self.command.removeprefix(_BATCH)}"
+        return f"{subject}{where} was rejected: {self.reason}"
+
+
+def batch_command(name: str) -> str:
+    """The ``command`` of a rejected batch job."""
+    return f"{_BATCH} (job name: {name})"
 
 
 def job_of(environ: Mapping[str, object]) -> int | None:

@@ -100,34 +100,3 @@ def test_a_module_that_needs_an_instance_is_told_about_the_setting(pytester, run
         result = run_pytest("--flux-broker=embedded", *options)
         result.assert_outcomes(errors=errors)
         assert result.stdout.str().count("set flux_environ = session") == remedies
-
-
-STALLS = """
-import dataclasses, subprocess, time, pytest
-from pytest_flux.plugin.verdict.collection import register_of
-
-@pytest.mark.parametrize(
-    ("role", "message"),
-    [
-        ("guest", "KeyError: 'FLUX_URI'"),
-        ("owner", "KeyError: 'FLUX_URI'"),
-        ("owner", "Unable to connect to Flux: broker socket /gone/local-0 was not found"),
-    ],
-)
-def test_recovers(request, role, message):
-    request.applymarker(pytest.mark.flux(role=role))
-    flux = request.getfixturevalue("flux_instance")
-    with flux.environ():
-        done = subprocess.CompletedProcess(["tool"], 1, "", message)
-        settings, flux.settings = flux.settings, dataclasses.replace(flux.settings, timeout=1)
-        while not register_of(request.node).suspected:
-            time.sleep(0.05)
-        flux.settings = settings
-"""
-
-
-def test_the_filter_fails_a_stall_although_environ_is_no_remedy(pytester, run_pytest):
-    pytester.makepyfile(test_it=STALLS)
-    result = run_pytest("--flux-broker=embedded", "--flux-findings=error:outside-environ")
-    result.assert_outcomes(failed=3)
-    assert "inside `with flux_instance.environ():`" not in result.stdout.str()

@@ -9,11 +9,11 @@ from __future__ import annotations
 import json
 import math
 import re
-import shlex
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.client.handle import own_time
+from pytest_flux.findings.rejection_log import batch_command
 from pytest_flux.instance.history.stderr import lineage
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
@@ -81,7 +81,7 @@ def is_resubmission(job: JobDetails, rejection: Rejection) -> bool:
     """Whether a script has submitted itself to its own instance, which lacks the dependency or the time."""
     if job.script is None or _BATCH_ELSEWHERE.search(job.script):
         return False
-    is_own_script = rejection.command == shlex.join(["flux", "batch", job.name])
+    is_own_script = rejection.command == batch_command(job.name)
     is_own_script = is_own_script or bool(_BATCH_OF_COPY.fullmatch(rejection.command))
     return is_own_script and bool(_NEEDS_PARENT.search(rejection.reason))
 

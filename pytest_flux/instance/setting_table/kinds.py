@@ -9,6 +9,7 @@ keyword (``check``). These methods raise ValueError with what they expected; the
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -205,6 +206,9 @@ class Words(Kind):
     annotation = "Path | Sequence[Path]"
     checked_annotation = "str | Sequence[str]"
 
+    def parse(self, text: Any) -> str:
+        return _join_with_commas(str(text))
+
     def parse_array(self, words: list[str]) -> tuple[str, ...]:
         return tuple(words)
 
@@ -243,6 +247,9 @@ class BrokerOptions(Words):
 class CommaSeparated(Kind):
     """Several names in one string."""
 
+    def parse(self, text: Any) -> str:
+        return _join_with_commas(str(text))
+
     def parse_array(self, words: list[str]) -> str:
         return ",".join(words)
 
@@ -252,6 +259,11 @@ class ShellWords(Kind):
 
     def parse_array(self, words: list[str]) -> str:
         return shlex.join(words)
+
+
+def _join_with_commas(text: str) -> str:
+    """Remove the spaces around commas. A line break also separates words, as it does in a list of paths."""
+    return re.sub(r"\s*,\s*|\s*\n\s*", ",", text.strip())
 
 
 def _are_strings(values: Iterable[object]) -> bool:
@@ -396,11 +408,13 @@ class Filters(Repeatable):
 
     def _parse_filter(self, text: str) -> str:
         from pytest_flux.client.hints import nearest
-        from pytest_flux.findings.codes import CODES, RETIRED
+        from pytest_flux.findings.codes import CODES, OF_FAILURES, RETIRED
 
         action, colon, code = (part.strip() for part in text.partition(":"))
         if action not in self._ACTIONS:
             raise ValueError(f"expected ACTION or ACTION:CODE; valid actions: {', '.join(self._ACTIONS)}")
         if colon and code not in CODES and code not in RETIRED:
             raise ValueError(f"unknown code {code!r}; {nearest(code, CODES)}")
+        if action == "error" and code in OF_FAILURES:
+            raise ValueError(f"{code!r} only explains a test that has failed or is stuck; remove error:{code}")
         return action + colon + code

@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
@@ -94,6 +95,22 @@ def convert(setting: Setting, value: object) -> Any:
 
 
 def _ini(config: pytest.Config, setting: Setting) -> Any:
+    value = _raw_ini(config, setting)
+    # TOML has comments of its own, but not inside a string of several lines.
+    if config.inipath is None or config.inipath.suffix != ".toml" or (isinstance(value, str) and "\n" in value):
+        for line in value if isinstance(value, list) else [value]:
+            _reject_comment(setting, line)
+    return value
+
+
+def _reject_comment(setting: Setting, text: object) -> None:
+    """pytest leaves a comment in the value. We cannot remove it, because a path or command may look the same."""
+    if isinstance(text, str) and re.search(r"(^|\s)[#;]", re.sub(r"\"[^\"]*\"|'[^']*'", "_", text)):
+        advice = f"put a comment on a line of its own; if this is the value, use a TOML file or {setting.option}"
+        raise _invalid(setting, f"{text!r}: {advice}")
+
+
+def _raw_ini(config: pytest.Config, setting: Setting) -> Any:
     try:
         return read_ini(config, setting.key) if setting.has_ini else None
     except (TypeError, ValueError, pytest.UsageError) as error:

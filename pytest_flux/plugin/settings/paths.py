@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Any
 
@@ -17,11 +18,19 @@ from pytest_flux.system.unpatched import os
 _FLAGS = {"true": True, "false": False, "no": False, "off": False, "0": False}
 """Only one word is true, so that a missing directory such as ``1`` cannot stand for the system instance's state."""
 
+_SECOND_PATH = r"\n|,\s|[\s,](\.{0,2}|~\w*)/"
+"""A name may contain a space or comma, so these count only before the start of another path."""
+
 
 def of_option(setting: Setting, value: Any, base: Any, config: pytest.Config) -> Any:
-    """Resolve the value of an option or ini key. ``base`` is the ``pathlib.Path`` of its source's directory."""
+    """Resolve the value of an option or ini key. ``base`` is the ``pathlib.Path`` of its source's directory.
+
+    Raises UsageError.
+    """
     if isinstance(setting.kind, Path):
         value = _interpret(setting, value, base, config)
+        for path in value if isinstance(value, tuple) else (value,):
+            _reject_odd_path(setting, path, base)
     elif setting.name == "broker" and isinstance(value, str):
         value = _expand_home(value, config)
     if setting.relative_to != "source":
@@ -29,6 +38,23 @@ def of_option(setting: Setting, value: Any, base: Any, config: pytest.Config) ->
     if isinstance(value, tuple):
         return tuple(path and str(base / path) for path in value)
     return str(base / value) if value else setting.default
+
+
+def _reject_odd_path(setting: Setting, path: object, base: Any) -> None:
+    """A missing directory is often created, so nothing else would notice that its name is a mistake."""
+    if not isinstance(path, str) or not path:
+        return
+    whole = base / path
+    missing = str(whole.relative_to(next(filter(os.path.exists, [whole, *whole.parents]))))
+    if missing.startswith(("'", '"')):
+        advice = "remove the quotes, which would be part of the path"
+    elif not re.search(_SECOND_PATH, missing):
+        return
+    elif isinstance(setting.kind, Paths):
+        advice = "separate several paths with commas"
+    else:
+        advice = "expected only one path"
+    raise pytest.UsageError(f"{setting.option}, {setting.key}: {path!r}: {advice}")
 
 
 def _expand_home(path: str, config: pytest.Config) -> str:

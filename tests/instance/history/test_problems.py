@@ -126,7 +126,7 @@ def test_hidden_rejections_belong_to_their_submitter(site):
     text = "flux --parent batch -N1 -q a --wrap next; flux alloc -N1 sh -c 'flux run --env=-* -q b deep; true'"
     job = run_script(site, text, "-N1 --output=/dev/null")
     submitters = [(each.command, each.jobid) for each in site.rejections]
-    assert submitters == [("flux batch next", job.id), ("deep", job.jobs[0].id)]
+    assert submitters == [("flux batch (job name: next)", job.id), ("deep", job.jobs[0].id)]
     assert problems_of(job).lines == list(map(str, site.rejections))
 
 
@@ -255,3 +255,10 @@ def test_a_job_that_touches_its_log_is_not_blamed_for_old_errors(tmp_path):
     os.utime(tmp_path / "log", (0, 0))
     with pytest_flux.start(broker="embedded") as flux:
         flux.submit("touch log", cwd=tmp_path, output="log", shell_options={"output.mode": "append"}).check()
+
+
+@pytest.mark.slow
+def test_a_rejected_batch_job_is_not_quoted_as_a_command(site):
+    site.run("flux batch -N1 -q absent --job-name=md --wrap true")
+    [rejection] = site.rejections
+    assert str(rejection) == f"`flux batch` (job name: md) was rejected: {rejection.reason}"

@@ -29,8 +29,10 @@ def record_rejection(attributes: Attributes, request: Request, reason: str, when
     # The request may have been rejected because it is malformed, in any way.
     with suppress(FluxError, ProtocolError, LookupError, TypeError, AttributeError):
         jobspec = decode_jobspec(unwrap_none(request.field("J", str))[0])
-        is_batch = script_of(jobspec) is not None
-        command = shlex.join(["flux", "batch", name_of(jobspec)] if is_batch else command_of(jobspec))
+        if script_of(jobspec) is None:
+            command = shlex.join(command_of(jobspec))
+        else:
+            command = rejection_log.batch_command(name_of(jobspec))
         # With `flux --parent`, the submitter is not the job of this instance.
         submitter = rejection_log.job_of(system_attributes(jobspec)["environment"])
     if submitter is None and (jobid := attributes.get("jobid")):

@@ -113,15 +113,9 @@ def find(error: BaseException | None, stderr: str) -> Iterator[Finding]:
 
 
 def fit_to_environ(
-    found: Iterable[Finding],
-    error: BaseException | None,
-    instances: Collection[FluxInstance],
-    fatal: Collection[str],
+    found: Iterable[Finding], error: BaseException | None, instances: Collection[FluxInstance]
 ) -> Iterator[Finding]:
-    """Do not advise environ() where it cannot help: inside such a block, or to a guest who needs FLUX_URI.
-
-    A finding whose code is ``fatal`` decides the outcome of the test, so it only loses its remedy.
-    """
+    """Do not advise environ() where it cannot help: inside such a block, or to a guest who needs FLUX_URI."""
     is_inside = isinstance(error, ProgramFailed) or environ_blocks.is_inside(chain_of(error))
     is_guest = {instance.settings.role for instance in instances} == {"guest"}
     for each in found:
@@ -135,8 +129,6 @@ def fit_to_environ(
             yield each._replace(remedy=_INSTALL_BINDINGS)
         elif each.code != _OUTSIDE.code or not (is_inside or is_of_guest or each.fact == _EXITED.fact):
             yield each
-        elif each.code in fatal:
-            yield each._replace(remedy="")
 
 
 def _is_of_program(error: BaseException) -> bool:

@@ -166,10 +166,7 @@ def _rejections(
     """A rejection is only a guess at the cause if its command was accepted afterwards."""
     if rejections:
         times = rejection_log.read_times(instance.lifecycle.history.spools or "")
-        accepted = {
-            shlex.join(["flux", "batch", job.name] if job.script else job.command): (job._current().t_submit, job.id)
-            for job in jobs
-        }
+        accepted = {_command_of(job): (job._current().t_submit, job.id) for job in jobs}
         for each in rejections:
             remedy = errors.remedy_for_rejection(each.reason)
             when, highest = times.get(each.command, (0.0, 0))
@@ -178,6 +175,11 @@ def _rejections(
             if any(job.id == each.jobid and is_resubmission(job, each) for job in jobs):
                 fact += f"; {USE_PARENT}"
             yield Finding("rejected-submission", fact, remedy, each.jobid, when, is_guess=is_retried)
+
+
+def _command_of(job: Job) -> str:
+    """The ``command`` that a rejection of this job would have had."""
+    return rejection_log.batch_command(job.name) if job.script else shlex.join(job.command)
 
 
 def _problems(instance: FluxInstance, job: Job, retries: _Retries, records: Records) -> Iterator[Finding | Unknown]:
@@ -301,7 +303,7 @@ def _of_active(
         try:
             for of_step in _of_active(instance, known_steps(job), has_clock=has_clock, is_complete=is_complete):
                 yield of_step if isinstance(of_step, Unknown) else of_step._replace(job=job.id)
-            for each in _reasons(instance, job, has_clock=has_clock):
+            for each in _reasons(instance, job, has_clock=has_clock, is_complete=is_complete):
                 kind = "job" if job._enclosing is None else "step"
                 yield each._replace(fact=f"{kind} {job} ({job.name}) is {each.fact}", job=job.id)
         except (FluxError, ConnectionError) as error:
@@ -310,11 +312,24 @@ def _of_active(
                 yield unreadable(job, error, OF_ACTIVE_JOBS)
 
 
-def _reasons(instance: FluxInstance, job: Job, *, has_clock: bool) -> Iterator[Finding]:
+def _reasons(instance: FluxInstance, job: Job, *, has_clock: bool, is_complete: bool) -> Iterator[Finding]:
     """Why a job has not finished. Each fact completes the sentence "the job is ..."."""
     info, events = job.info(), decode_eventlog(job._lookup("eventlog")["eventlog"])
     reason = why_active(job._source.connect(), info, job._current().jobspec, events, _TIMEOUT)
-    if not has_clock and any(each.startswith("begin-time=") for each in info.get("dependencies", ())):
+    general = "job-running" if reason.code == "job-running" else "job-pending"
+    dependencies = info.get("dependencies", ())
+    for each in _refine(instance, job, reason, dependencies, has_clock=has_clock):
+        yield each
+        # A report shows only the precise reason, but the filter of the general code covers the job too.
+        if is_complete and each.code != general:
+            yield each._replace(code=general, is_guess=True)
+
+
+def _refine(
+    instance: FluxInstance, job: Job, reason: Finding, dependencies: Iterable[str], *, has_clock: bool
+) -> Iterator[Finding]:
+    """Replace the reason that the broker gives if the job's processes or the test's settings tell more."""
+    if not has_clock and any(each.startswith("begin-time=") for each in dependencies):
         yield Finding("real-time-wait", "waiting for its begin time", _advise_clock(instance))
     elif reason.code == "resources-busy" and (submitter := _running_submitter(job)):
         remedy = (

@@ -84,14 +84,11 @@ class Scene(NamedTuple):
 
 
 @own_requests()
-def find_causes(scene: Scene, reported: list[Finding], fatal: Collection[str] = ()) -> list[Finding]:
-    """Return the ``reported`` findings and those that the scene shows, for the report of a stall or failure.
-
-    ``fatal`` are the codes that fail the test even if it recovers from a stall.
-    """
+def find_causes(scene: Scene, reported: list[Finding]) -> list[Finding]:
+    """Return the ``reported`` findings and those that the scene shows, for the report of a stall or failure."""
     found = [each._replace(is_blamed=True) for each in _guarded(errors.find(scene.error, scene.stderr))]
     found += find_all(scene)
-    found = list(errors.fit_to_environ(found, scene.error, scene.instances, fatal))
+    found = list(errors.fit_to_environ(found, scene.error, scene.instances))
     inapplicable = set() if scene.is_waiting else set(_ONLY_OF_WAITS)
     if sum(each.code == "no-jobs" for each in found) < len(scene.instances):
         inapplicable.add("no-jobs")

@@ -36,7 +36,6 @@ from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.ticker import ticker
 from pytest_flux.plugin.verdict.collection import is_verbose, options_to_try, register_of
-from pytest_flux.plugin.verdict.filters import errors_of
 from pytest_flux.system import load
 from pytest_flux.system.unpatched import _thread, time
 
@@ -273,7 +272,7 @@ class Watch:
         scene = Scene(instances, self.started, [frame for frame, _ in calls], programs, self._moving, records=records)
         verbose = is_verbose(self._item.config)
         try:
-            found = find_causes(scene, self._register.reported(), errors_of(self._item))
+            found = find_causes(scene, self._register.reported())
             self.findings = self._register.show_for_stall(found)
             to_try = options_to_try(self._item.config, self.findings)
             sections = [
