@@ -9,7 +9,6 @@ from __future__ import annotations
 import errno
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client import waiting
 from pytest_flux.client.core import NODEID_UPSTREAM, Call, ClientCore
@@ -30,13 +29,16 @@ from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, gethostname, socket, socketpair
 from pytest_flux.system.unpatched import os, select, time
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from typing_extensions import Self
 
     from pytest_flux.client.timeouts import Timeout
 
+    Payload = dict[str, Any] | bytes | None
 
-Payload = dict[str, Any] | bytes | None
 
 # Connecting to a broker: through a local socket, or through a `flux relay` that ssh starts on another host.
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 from binascii import b2a_base64
 from collections import deque
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.connection import Connection, encode_payload
 from pytest_flux.client.hints import Hinting
@@ -13,7 +12,10 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import FLAG_PRIVATE, Message
 from pytest_flux.system.unpatched import time
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.client.connection import Payload
     from pytest_flux.client.jobs import Jobs
     from pytest_flux.client.timeouts import Timeout

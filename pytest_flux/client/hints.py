@@ -8,7 +8,10 @@ name suggests the right one: first from a table of the names in other libraries,
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING, ClassVar
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import ClassVar
 
 EMBEDDED_MARKER = (
     'To use the embedded broker, pass broker="embedded" to start(); for a fixture, '

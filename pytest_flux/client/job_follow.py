@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.protocol.base_error import PytestFluxError
@@ -27,7 +26,10 @@ from pytest_flux.protocol.job_state import (
 )
 from pytest_flux.protocol.wait_status import describe_failure, exit_code, return_code
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.client.connection import Connection, Rpc
     from pytest_flux.findings import Finding
     from pytest_flux.protocol.eventlog import Event

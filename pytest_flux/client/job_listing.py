@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.releases import answers_of_job_list
 from pytest_flux.protocol.job_state import with_names
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.client.connection import Connection
     from pytest_flux.client.timeouts import Timeout
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import pwd
 from collections.abc import Callable, Iterable
-from typing import Any
 
 from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.errors import ProtocolError
@@ -22,6 +21,10 @@ from pytest_flux.protocol.job_state import (
     state_name,
 )
 from pytest_flux.system.unpatched import os, time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
 
 _TIMES = ("t_depend", "t_priority", "t_sched", "t_run", "t_cleanup", "t_inactive", "duration", "expiration")
 _TEXTS = ("name", "cwd", "queue", "project", "bank", "ntasks", "ncores", "nnodes", "priority", "ranks", "nodelist")

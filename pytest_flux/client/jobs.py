@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.client.hints import Hinting, nearest
 from pytest_flux.client.job_follow import (
@@ -36,30 +35,31 @@ from pytest_flux.protocol.message import encode_json
 from pytest_flux.protocol.signed_jobspec import sign_none
 from pytest_flux.system.unpatched import os, time
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any, Protocol
+
     from pytest_flux.client.connection import Connection, Rpc
     from pytest_flux.client.timeouts import Timeout
     from pytest_flux.protocol.eventlog import Event
 
+    class HasId(Protocol):
+        """An object with a job id: a submitted job, a job of a dump, or a job's result."""
 
-class HasId(Protocol):
-    """An object with a job id: a submitted job, a job of a dump, or a job's result."""
+        @property
+        def id(self) -> int:
+            """The id."""
 
-    @property
-    def id(self) -> int:
-        """The id."""
+    class HasJobspec(Protocol):
+        """An object with a jobspec, such as the ``Jobspec`` of Flux's own bindings."""
 
+        @property
+        def jobspec(self) -> dict[str, Any]:
+            """The jobspec as a JSON object (RFC 14)."""
 
-class HasJobspec(Protocol):
-    """An object with a jobspec, such as the ``Jobspec`` of Flux's own bindings."""
+    JobId = int | str | HasId
+    Jobspec = Mapping[str, Any] | str | bytes | HasJobspec
 
-    @property
-    def jobspec(self) -> dict[str, Any]:
-        """The jobspec as a JSON object (RFC 14)."""
-
-
-JobId = int | str | HasId
-Jobspec = Mapping[str, Any] | str | bytes | HasJobspec
 
 ANY_USER = 0xFFFFFFFF
 ANY_JOB = -1

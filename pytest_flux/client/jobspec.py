@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from binascii import b2a_base64
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.job_state import OUR_MOCK
@@ -12,7 +11,11 @@ from pytest_flux.protocol.limits import MAX_INPUT
 from pytest_flux.system.bounded_input import read_all
 from pytest_flux.system.unpatched import open, os
 
-Jobspec = dict[str, Any]
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    Jobspec = dict[str, Any]
 
 
 def from_command(

@@ -9,14 +9,16 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.hints import EMBEDDED_MARKER
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.protocol.release import parse_release
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.client.connection import Connection, Payload, Rpc
     from pytest_flux.protocol.release_features import Feature
 

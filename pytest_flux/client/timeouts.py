@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING
 
 from pytest_flux.protocol.errors import ProtocolError
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from datetime import timedelta
 

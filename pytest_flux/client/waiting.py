@@ -8,17 +8,19 @@ from __future__ import annotations
 
 from _thread import _local
 from collections.abc import Callable, Collection
-from typing import Protocol
 
 from pytest_flux.system.unpatched import os, select, time
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Protocol
 
-class _Time(Protocol):
-    def time(self) -> float: ...
+    class _Time(Protocol):
+        def time(self) -> float: ...
 
-    def monotonic(self) -> float: ...
+        def monotonic(self) -> float: ...
 
-    def sleep(self, seconds: float, /) -> None: ...
+        def sleep(self, seconds: float, /) -> None: ...
 
 
 class _RealTime(_local):

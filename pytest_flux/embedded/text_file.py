@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import json
 import sys
-from typing import Any
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import MAX_INPUT
 from pytest_flux.protocol.text import decode_plain_text, decode_verbatim
 from pytest_flux.system.bounded_input import read_all
 from pytest_flux.system.unpatched import open, os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
 
 
 def read_bytes(path: str | os.PathLike[str]) -> bytes:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import compact, loads
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
 
 Event = dict[str, "Any"]
 """``{"timestamp": seconds, "name": str, "context"?: {}}``, with its members in this order."""

@@ -13,9 +13,12 @@ from __future__ import annotations
 import errno
 from collections.abc import Callable, Mapping
 from functools import lru_cache
-from typing import Any
 
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
 
 # The table of job ids in emoji (RFC 19, "FLUID Emoji Encoding").
 

@@ -7,14 +7,19 @@ output of a job's terminal is a message of flux-core's libterminus.
 from __future__ import annotations
 
 import base64
-from typing import Any, NamedTuple
+from collections import namedtuple
 
 from pytest_flux.protocol.errors import ProtocolError
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
 
-class StreamData(NamedTuple):
+
+class StreamData(namedtuple("StreamData", "stream rank data eof")):
     """Bytes of one stream. ``eof`` says that the stream ends after them. ``rank`` is an idset, or "all"."""
 
+    __slots__ = ()
     stream: str
     rank: str
     data: bytes

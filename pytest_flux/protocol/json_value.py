@@ -10,10 +10,13 @@ are created once, so such patches do not reach them.
 from __future__ import annotations
 
 from json import JSONDecoder, JSONEncoder
-from typing import Any, NoReturn
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import MAX_JSON, Budget
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, NoReturn
 
 _SAFE_DIGITS = 18
 

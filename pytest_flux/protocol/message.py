@@ -13,11 +13,14 @@ from __future__ import annotations
 
 import os
 import struct
-from typing import Any
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import compact, decode_json
 from pytest_flux.protocol.limits import MAX_PARTS
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
 
 REQUEST = 1
 RESPONSE = 2

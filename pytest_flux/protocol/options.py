@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Iterator, Sequence
-from typing import NamedTuple
 
 INT_MIN, INT_MAX = -(2**31), 2**31 - 1
 LEFT_MARGIN = 2
 
 
-class Option(NamedTuple):
+class Option:
     """One row of a table of options. A row without a name is a heading of the help text.
 
     ``argument`` is the option's argument as help shows it, '' if the option takes none. If the argument is
@@ -20,16 +19,30 @@ class Option(NamedTuple):
     another option ambiguous.
     """
 
-    name: str
-    key: str = ""
-    argument: str = ""
-    optional: bool = False
-    attached: bool = False
-    split: bool = False
-    hidden: bool = False
-    usage: str = ""
-    group: int = 0
-    exact: bool = False
+    def __init__(
+        self,
+        name: str,
+        key: str = "",
+        argument: str = "",
+        *,
+        optional: bool = False,
+        attached: bool = False,
+        split: bool = False,
+        hidden: bool = False,
+        usage: str = "",
+        group: int = 0,
+        exact: bool = False,
+    ) -> None:
+        self.name = name
+        self.key = key
+        self.argument = argument
+        self.optional = optional
+        self.attached = attached
+        self.split = split
+        self.hidden = hidden
+        self.usage = usage
+        self.group = group
+        self.exact = exact
 
 
 class OptionExit(Exception):

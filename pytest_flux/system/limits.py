@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from pytest_flux.system.shadowing import import_standard
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     import resource
 else:

@@ -15,9 +15,12 @@ from __future__ import annotations
 import _signal  # type: ignore[import-not-found]  # `signal` imports `enum`, which is slow
 import sys
 from collections.abc import Callable, Iterable, Set
-from typing import Any
 
 from pytest_flux.system.unpatched import fcntl, open, os, select
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
 
 epoll: Any = getattr(select, "epoll", None)
 """epoll on Linux, None elsewhere."""

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from contextlib import suppress
-from typing import NoReturn
 
 from pytest_flux.system.unpatched import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import NoReturn
 
 
 def exit_after(main: Callable[[], int]) -> NoReturn:
@@ -43,6 +45,8 @@ def end_program(status: int) -> int:
 
 def end_by_signal(name: str, flush: Callable[[], None] | None = None) -> NoReturn:
     """Flush the output and die of a signal, as a C program without handlers does. Shells can tell the difference."""
+    from contextlib import suppress
+
     from pytest_flux.system.unpatched import signal
 
     signum = signal.Signals[name]

@@ -12,10 +12,10 @@ Subcommands of `flux job` are listed in ``jobs/job.py`` instead. Other subcomman
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.protocol.options import Option
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.commands.command import Command
 
@@ -33,13 +33,14 @@ OTHER = "other commands"
 """The sections of ``flux help``, in this order."""
 
 
-class Entry(NamedTuple):
+class Entry:
     """One command: its name, its module in this package, its line in the help text, and the section of that line."""
 
-    name: str
-    module: str
-    summary: str
-    section: str = ""
+    def __init__(self, name: str, module: str, summary: str, section: str = "") -> None:
+        self.name = name
+        self.module = module
+        self.summary = summary
+        self.section = section
 
     def load(self) -> Command:
         """Import the command from its module."""

@@ -6,13 +6,16 @@ import json
 import os
 import sys
 from collections.abc import Sequence
-from typing import Any
 
 from pytest_flux.embedded.commands.arguments import ArgumentParser
 from pytest_flux.embedded.commands.command import CommandError, Context
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.json_value import decode_json
 from pytest_flux.protocol.options import OptionExit, Options
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
 
 
 def invalid(context: Context, name: str, text: str) -> OptionExit:

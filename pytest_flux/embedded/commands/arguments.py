@@ -13,7 +13,6 @@ from __future__ import annotations
 import errno
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from pytest_flux.client import Flux
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
@@ -21,6 +20,7 @@ from pytest_flux.embedded.pedantic import site_version
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.commands.command import Run
 

@@ -180,6 +180,13 @@ def note_error(text: str, cause: BaseException | None = None) -> None:
     last_error, last_cause = text, cause or sys.exc_info()[1]
 
 
+def explain(fact: str, code: str = "flux-pitfall") -> None:
+    """As ``findings/pitfalls.py:explain``, for commands that must start without the modules of findings."""
+    from pytest_flux.findings import pitfalls
+
+    pitfalls.explain(fact, code)
+
+
 def run_command(command: Command, argv: Sequence[str], parent: Options | None = None) -> int:
     """Run a command with its arguments, report its errors, return its exit code."""
     context = Context(command, parent)

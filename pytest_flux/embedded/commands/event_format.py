@@ -6,7 +6,6 @@ import errno
 import json
 import sys
 import time
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.commands.command import COLOR, CommandError, wants_color
 from pytest_flux.protocol.json_value import compact
@@ -14,7 +13,10 @@ from pytest_flux.protocol.message import CONTROL, EVENT, REQUEST, RESPONSE
 from pytest_flux.protocol.options import Option, split_commas
 from pytest_flux.protocol.size import format_size
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options
 

@@ -6,7 +6,6 @@ import io
 import os
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands import LACKING, command, find_entry
 from pytest_flux.embedded.commands.command import Command, print_error, run_command
@@ -18,6 +17,7 @@ from pytest_flux.protocol.fluid import wants_ascii, write_ascii
 from pytest_flux.protocol.options import OptionExit
 from pytest_flux.system.program_exit import end_by_signal, end_program
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 

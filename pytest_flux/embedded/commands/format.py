@@ -16,21 +16,24 @@ import os
 import re
 import sys
 import time
+from collections import namedtuple
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from string import Formatter
-from typing import Any, NamedTuple, Protocol
 
-from pytest_flux.findings.pitfalls import explain
+from pytest_flux.embedded.commands.command import explain
 from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.limits import MAX_FIELD_WIDTH, check_limit
 from pytest_flux.protocol.options import OptionExit
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Protocol
 
-class Item(Protocol):
-    """An object that can be printed with a format, because it has named fields."""
+    class Item(Protocol):
+        """An object that can be printed with a format, because it has named fields."""
 
-    def field(self, name: str) -> Any:  # noqa: ANN401
-        """Return the value of a field. Raises AttributeError."""
+        def field(self, name: str) -> Any:  # noqa: ANN401
+            """Return the value of a field. Raises AttributeError."""
 
 
 Formats = Mapping[str, tuple[str, str]]
@@ -122,13 +125,14 @@ _DIGITS = "0123456789"
 _SPEC_PARTS = ("align", "rest", "width", "grouping", "precision", "type", "hyphen", "truncate")
 
 
-class Field(NamedTuple):
+class Field(namedtuple("Field", "text name spec conversion", defaults=("", "", ""))):
     """A part of a format: text, then a field; no field if ``name`` is empty."""
 
+    __slots__ = ()
     text: str
-    name: str = ""
-    spec: str = ""
-    conversion: str = ""
+    name: str
+    spec: str
+    conversion: str
 
     @property
     def prefix(self) -> str:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands import OPTIONS, TABLE, Entry, find_entry
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.protocol.options import OptionParser
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 

@@ -7,10 +7,9 @@ this status is wrong, so our commands exit in the same way, and record a cause f
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from pytest_flux.embedded.commands.command import explain
 
-from pytest_flux.findings.pitfalls import explain
-
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.commands.command import Context
 

@@ -15,9 +15,11 @@ import select
 import sys
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TextIO
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any, TextIO
+
     from pytest_flux.embedded.reactor.reactor import Reactor
 
 MAX_READ = 1 << 20

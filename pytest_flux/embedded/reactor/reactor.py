@@ -41,11 +41,14 @@ import _signal  # type: ignore[import-not-found]  # `signal` would slow down `fl
 import math
 from collections import deque
 from collections.abc import Callable
-from typing import Any
 
 from pytest_flux.embedded.reactor.clock import Clock, Timer
 from pytest_flux.system.optional_features import epoll
 from pytest_flux.system.unpatched import os, select, time
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
 
 Callback = Callable[[], None]
 StatusCallback = Callable[[int], None]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands.command import Command, Context, explaining, naming
 from pytest_flux.environment import fake_node
@@ -11,6 +10,7 @@ from pytest_flux.environment.login_node import trim_uri
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.protocol.options import Options

@@ -9,7 +9,6 @@ import os
 import sys
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TextIO
 
 from pytest_flux.client.handle import instance_time
 from pytest_flux.client.job_follow import INITIAL_SENTINEL, MAIN, JobFollower
@@ -28,7 +27,10 @@ from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.wait_status import describe_failure, exit_code
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any, TextIO
+
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.embedded.commands.jobs.terminal import PtyClient
     from pytest_flux.embedded.reactor.clock import Timer

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import os
 import sys
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.handle import instance_time
 from pytest_flux.embedded.commands.argument_values import job_ids, json_or_text, positional
@@ -19,7 +18,10 @@ from pytest_flux.protocol.job_state import parse_state
 from pytest_flux.protocol.json_value import dumps
 from pytest_flux.protocol.options import Option
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.protocol.options import Options
 
 CANCEL_OPTIONS = (

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import pwd
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.commands.command import CommandError, Context, reason
 from pytest_flux.protocol.errors import FluxError
@@ -14,7 +13,10 @@ from pytest_flux.protocol.job_state import (
     parse_state,
 )
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.client import Rpc
     from pytest_flux.protocol.options import Options
 

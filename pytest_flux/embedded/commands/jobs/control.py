@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.commands.argument_values import json_or_text, set_dotted
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining
@@ -21,7 +20,10 @@ from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, SUBMISSION_FLAGS, U
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.wait_status import signal_text
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.protocol.options import Options
 

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands import Entry, find_entry
-from pytest_flux.embedded.commands.command import Command, Context, print_error, run_command
+from pytest_flux.embedded.commands.command import Command, Context, explain, print_error, run_command
 from pytest_flux.embedded.pedantic import site_version
-from pytest_flux.findings.pitfalls import explain
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 

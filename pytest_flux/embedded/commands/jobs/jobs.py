@@ -8,7 +8,6 @@ import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from string import Formatter
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client import Flux
 from pytest_flux.client.job_record import JobRecord
@@ -24,7 +23,10 @@ from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.json_value import dumps
 from pytest_flux.protocol.options import Option
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.client.resources import ResourceList
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options

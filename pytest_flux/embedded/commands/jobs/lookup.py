@@ -6,7 +6,6 @@ import errno
 import json
 import os
 import sys
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.handle import instance_time
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, print_error, reason
@@ -19,7 +18,10 @@ from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.signed_jobspec import unwrap_none
 from pytest_flux.protocol.text import numbered_lines
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.client import Flux
     from pytest_flux.protocol.options import Options
 

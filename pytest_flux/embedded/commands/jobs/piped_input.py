@@ -9,11 +9,11 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
+from pytest_flux.embedded.commands.command import explain
 from pytest_flux.embedded.pedantic import site_version
-from pytest_flux.findings.pitfalls import explain
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.embedded.reactor.clock import Timer
     from pytest_flux.embedded.reactor.reactor import Reactor

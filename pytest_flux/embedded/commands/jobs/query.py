@@ -5,16 +5,14 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.handle import instance_time, present_time
 from pytest_flux.client.job_listing import list_jobs
 from pytest_flux.client.job_record import JobRecord, attributes_for
 from pytest_flux.embedded.commands.argument_values import integer, queue_names
 from pytest_flux.embedded.commands.arguments import warn
-from pytest_flux.embedded.commands.command import CommandError, Context
+from pytest_flux.embedded.commands.command import CommandError, Context, explain
 from pytest_flux.embedded.commands.jobs.common import ANY_USER, user_argument
-from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import (
     parse_result,
@@ -23,7 +21,10 @@ from pytest_flux.protocol.job_state import (
 from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.client import Flux
     from pytest_flux.protocol.options import Options
 

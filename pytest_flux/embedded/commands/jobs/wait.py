@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import sys
-from typing import TYPE_CHECKING
 
 from pytest_flux.client.job_follow import (
     CANCEL_TOPIC,
@@ -19,13 +18,12 @@ from pytest_flux.client.job_follow import (
     watch_log,
 )
 from pytest_flux.client.jobs import ANY_JOB
-from pytest_flux.embedded.commands.command import COLOR, Command, CommandError, Context, reason, wants_color
+from pytest_flux.embedded.commands.command import COLOR, Command, CommandError, Context, explain, reason, wants_color
 from pytest_flux.embedded.commands.event_format import OPTIONS as FORMAT_OPTIONS
 from pytest_flux.embedded.commands.event_format import EventFormatter
 from pytest_flux.embedded.commands.jobs.common import parse_id
 from pytest_flux.embedded.commands.timeouts import wait_for_response
 from pytest_flux.embedded.pedantic import site_version
-from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import f58
@@ -33,6 +31,7 @@ from pytest_flux.protocol.json_value import compact
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.wait_status import exit_code
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.protocol.eventlog import Event

@@ -11,11 +11,10 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.client import kvs as client
 from pytest_flux.client.kvs import NO_MERGE, READDIR, SYNC, Kvs, value_of
-from pytest_flux.embedded.commands.command import Command, CommandError, Context, naming, print_error
+from pytest_flux.embedded.commands.command import Command, CommandError, Context, explain, naming, print_error
 from pytest_flux.embedded.commands.kvs.namespace import NAMESPACE, open_kvs
 from pytest_flux.embedded.commands.stdio import encode, write
 from pytest_flux.embedded.text_file import read_stdin_bytes
-from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option

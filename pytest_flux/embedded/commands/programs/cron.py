@@ -12,9 +12,8 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client.handle import own_time, present_time
-from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
+from pytest_flux.embedded.commands.command import Command, CommandError, Context, explain, reason
 from pytest_flux.embedded.text_file import read_stdin
-from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option
 

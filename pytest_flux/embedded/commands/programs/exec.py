@@ -21,11 +21,10 @@ from pytest_flux.client.process import (
 from pytest_flux.client.releases import version_without
 from pytest_flux.embedded.commands.argument_values import integer, positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
-from pytest_flux.embedded.commands.command import Command, CommandError, Context, naming, reason
+from pytest_flux.embedded.commands.command import Command, CommandError, Context, explain, naming, reason
 from pytest_flux.embedded.commands.stdio import MAX_READ, Stdin, outlive_readers, write_to
 from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.environment.fake_node import node_environ
-from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.ioencode import decode_io

@@ -8,14 +8,14 @@ import re
 import shlex
 import sys
 import time
+from collections import namedtuple
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client import Flux
 from pytest_flux.client import jobspec as make
 from pytest_flux.embedded.commands.argument_values import integer, json_or_text, set_dotted
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
-from pytest_flux.embedded.commands.command import CommandError
+from pytest_flux.embedded.commands.command import CommandError, explain
 from pytest_flux.embedded.commands.lost_broker import overlook_lost_broker
 from pytest_flux.embedded.commands.submit.request import (
     COMMON,
@@ -27,19 +27,19 @@ from pytest_flux.embedded.commands.submit.request import (
 )
 from pytest_flux.embedded.commands.submit.submit import attach, print_jobspec, submit_one
 from pytest_flux.embedded.text_file import read_stdin, read_text
-from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.json_value import merge_tables
 from pytest_flux.protocol.options import Option, OptionExit
 from pytest_flux.protocol.text import split_words, with_newlines
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
+    from pytest_flux.client.jobspec import Jobspec
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options
-
-
-Jobspec = dict[str, Any]
 
 _DUMP = "flux-{{jobid}}-dump.tgz"
 
@@ -368,9 +368,10 @@ The '#' character comments out the rest of the line, making
 this directive a no-op while maintaining the same sentinel."""
 
 
-class Directive(NamedTuple):
+class Directive(namedtuple("Directive", "line words")):
     """One directive: the number of its line, and its words."""
 
+    __slots__ = ()
     line: int
     words: list[str]
 

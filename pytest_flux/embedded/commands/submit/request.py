@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client import jobspec as make
 from pytest_flux.client.handle import present_time
@@ -18,11 +17,14 @@ from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.options import Option, OptionExit
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.protocol.options import Options
 
+    Jobspec = dict[str, Any]
 
-Jobspec = dict[str, Any]
 
 COMMON = (
     Option("bank", "B", "BANK", usage="Submit to this bank"),

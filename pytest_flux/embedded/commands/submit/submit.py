@@ -7,12 +7,11 @@ import json
 import os
 import sys
 from itertools import product
-from typing import TYPE_CHECKING, Any, TextIO
 
 from pytest_flux.client.jobs import signed_request, submit_again
 from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
-from pytest_flux.embedded.commands.command import CommandError, note_error, print_error, reason
+from pytest_flux.embedded.commands.command import CommandError, explain, note_error, print_error, reason
 from pytest_flux.embedded.commands.lost_broker import overlook_lost_broker
 from pytest_flux.embedded.commands.stdio import buffer_stderr, fail_without_readers, outlive_readers
 from pytest_flux.embedded.commands.submit.request import (
@@ -26,7 +25,6 @@ from pytest_flux.embedded.commands.submit.request import (
 )
 from pytest_flux.embedded.commands.submit.watch import Destination, Progress, WatchSession
 from pytest_flux.embedded.text_file import read_bytes, read_input, read_stdin_bytes
-from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.idset import decode_idset
@@ -34,7 +32,10 @@ from pytest_flux.protocol.job_state import SUBMISSION_FLAGS, URGENCIES
 from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option, OptionExit
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any, TextIO
+
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options

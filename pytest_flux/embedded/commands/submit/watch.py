@@ -6,7 +6,6 @@ import json
 import os
 import sys
 import time
-from typing import TYPE_CHECKING, Any, TextIO
 
 from pytest_flux.client.handle import instance_time
 from pytest_flux.client.job_follow import EXEC, JobFollower
@@ -22,7 +21,10 @@ from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.wait_status import exit_code
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any, TextIO
+
     from pytest_flux.client import Flux
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.embedded.commands.jobs.query import Query
