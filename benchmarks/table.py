@@ -1,4 +1,4 @@
-"""Measure every row of the table in ``docs/speed.rst``, and write the table.
+"""Measure every row of the main table in ``docs/speed.rst``, and write the table.
 
 Run as ``python -m benchmarks.table --flux FLUX --fluxion FLUX --accasim PYTHON`` on an idle machine; it takes
 10 to 20 minutes. The two sides of a row are measured one after the other or in turns, so compare them by their ratio.
@@ -11,13 +11,10 @@ from __future__ import annotations
 
 import argparse
 import compileall
-import math
 import os
 import platform
-import re
 import signal
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
@@ -37,14 +34,14 @@ from benchmarks import (
     preset,
     replay,
     scale,
+    speed_page,
     stand_ins,
     submitting,
     unused,
 )
+from benchmarks.speed_page import format_seconds
 from pytest_flux.launcher import forkserver
 
-PAGE = Path(__file__).parent.parent / "docs" / "speed.rst"
-BEGIN, END = ".. benchmarks.table writes from here\n", ".. to here\n"
 FLUX_START = (os.path.join(os.path.dirname(sys.executable), "flux-start"), "--broker=embedded")
 LIMIT = 600
 """Seconds after which a measurement is abandoned."""
@@ -79,12 +76,6 @@ class Row(NamedTuple):
         return [self.what, format_seconds(self.ours), f"{self.beside}: {format_seconds(self.theirs)}", ratio]
 
 
-def format_seconds(seconds: float) -> str:
-    """Three significant digits, in seconds or milliseconds."""
-    value, unit = (seconds, "s") if seconds >= 0.9995 else (seconds * 1000, "ms")
-    return f"{value:.{max(0, 2 - math.floor(math.log10(value)))}f} {unit}"
-
-
 def unused_rows(setup: Setup) -> Iterator[Row]:
     """The cost of the plugin. It is smaller than the noise of one run, so it needs many rounds."""
     ours, theirs, _ = unused.loading(setup.size(unused.ROUNDS))
@@ -107,24 +98,10 @@ def start_rows(setup: Setup) -> Iterator[Row]:
     """The cost of starting and stopping an instance."""
     one, many = ("-s1", "true"), (f"-s{setup.size(256, 2)}", "true")
     bare = (setup.flux, "start", "-Sbroker.rc1_path=", "-Sbroker.rc3_path=")
-    # All three take turns, so that one figure of ours serves both rows. The first round warms up caches.
-    starts = (FLUX_START, (setup.flux, "start"), bare)
-    rounds = [[pairs.run([*start, *one]) for start in starts] for _ in range(setup.size(11) + 1)]
-    ours, full, theirs = (statistics.median(times) for times in zip(*rounds[1:], strict=True))
-    yield Row("``flux-start -s1 true``", ours, "flux-core", full)
+    ours, theirs, _ = pairs.compare([*FLUX_START, *one], [*bare, *one], setup.size(11))
     yield Row("``flux-start -s1 true``", ours, "flux-core without services", theirs)
     ours, theirs = pairs.run([*FLUX_START, *many]), pairs.run([*bare, *many])
     yield Row(f"``flux-start {many[0]} true``", ours, "flux-core without services", theirs)
-
-
-def command_rows(setup: Setup) -> Iterator[Row]:
-    """The commands that tools poll with: one that flux-core writes in C, and one that it writes in Python."""
-    with pytest_flux.start(broker="embedded") as embedded, pytest_flux.start(broker=setup.flux) as real:
-        lines = zip(commands.COMMANDS, commands.command_lines(embedded), commands.command_lines(real), strict=True)
-        for name, (our_argv, our_environ), (their_argv, their_environ) in lines:
-            if name.startswith(("job status", "jobs")):
-                ours, theirs, _ = pairs.compare(our_argv, their_argv, setup.size(21), our_environ, their_environ)
-                yield Row(f"``flux {name.format(job='ID')}``", ours, "flux-core", theirs)
 
 
 def coverage_rows(setup: Setup) -> Iterator[Row]:
@@ -226,7 +203,7 @@ def replay_rows(setup: Setup) -> Iterator[Row]:
 MEASUREMENTS = {
     function.__name__.removesuffix("_rows"): function
     for function in (
-        *(unused_rows, fixture_rows, start_rows, command_rows, coverage_rows, job_rows, data_rows),
+        *(unused_rows, fixture_rows, start_rows, coverage_rows, job_rows, data_rows),
         *(tool_rows, preset_rows, polling_rows, site_rows, simulator_rows, replay_rows),
     )
 }
@@ -234,26 +211,14 @@ MEASUREMENTS = {
 
 def describe_machine(flux: str) -> str:
     """The sentence above the table."""
-    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text(encoding="utf-8"))
-    version = subprocess.check_output([flux, "version"], text=True).split()[1]
-    cpu = f"{os.cpu_count()} cores ({model[1] if model else platform.machine()})"
-    return f"Measured in one run on {cpu}, with Python {platform.python_version()} and flux-core {version}."
-
-
-def render(rows: list[Row]) -> str:
-    """A reStructuredText table."""
-    table = [["Task", "pytest-flux", "Compared with", "Ratio"], *(row.cells() for row in rows)]
-    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-    rule = ["=" * width for width in widths]
-    lines = [rule, table[0], rule, *table[1:], rule]
-    return "".join("  ".join(map(str.ljust, line, widths, strict=True)).rstrip() + "\n" for line in lines)
+    cpu, core = speed_page.describe_cpu(), speed_page.describe_flux(flux)
+    return f"Measured in one run on {cpu}, with Python {platform.python_version()} and {core}."
 
 
 def write_page(machine: str, rows: list[Row]) -> None:
-    """Replace the text between the page's markers."""
-    text = PAGE.read_text(encoding="utf-8")
-    table = f"{BEGIN}\n{machine}\n\n{render(rows)}\n{END}"
-    PAGE.write_text(text[: text.index(BEGIN)] + table + text[text.index(END) + len(END) :], encoding="utf-8")
+    """Replace the table on the page."""
+    table = speed_page.render([["Task", "pytest-flux", "Compared with", "Ratio"], *(row.cells() for row in rows)])
+    speed_page.write("benchmarks.table", f"{machine}\n\n{table}")
 
 
 def abandon(*_: object) -> None:

@@ -1,0 +1,45 @@
+"""Write the tables of ``docs/speed.rst``."""
+
+from __future__ import annotations
+
+import math
+import os
+import platform
+import re
+import subprocess
+from pathlib import Path
+
+PAGE = Path(__file__).parent.parent / "docs" / "speed.rst"
+_END = ".. to here\n"
+
+
+def format_seconds(seconds: float) -> str:
+    """Three significant digits, in seconds or milliseconds."""
+    value, unit = (seconds, "s") if seconds >= 0.9995 else (seconds * 1000, "ms")
+    return f"{value:.{max(0, 2 - math.floor(math.log10(value)))}f} {unit}"
+
+
+def describe_cpu() -> str:
+    """The number and model of the cores."""
+    model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text(encoding="utf-8"))
+    return f"{os.cpu_count()} cores ({model[1] if model else platform.machine()})"
+
+
+def describe_flux(flux: str) -> str:
+    """The release of a flux command."""
+    return f"flux-core {subprocess.check_output([flux, 'version'], text=True).split()[1]}"
+
+
+def render(table: list[list[str]]) -> str:
+    """A reStructuredText table. The first row has the titles."""
+    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    rule = ["=" * width for width in widths]
+    lines = [rule, table[0], rule, *table[1:], rule]
+    return "".join("  ".join(map(str.ljust, line, widths, strict=True)).rstrip() + "\n" for line in lines)
+
+
+def write(module: str, text: str) -> None:
+    """Replace the text between the markers of a benchmark module."""
+    begin = f".. {module} writes from here\n"
+    before, after = PAGE.read_text(encoding="utf-8").split(begin)
+    PAGE.write_text(f"{before}{begin}\n{text}\n{after[after.index(_END) :]}", encoding="utf-8")
