@@ -8,6 +8,7 @@ import subprocess
 import pytest
 
 import pytest_flux
+from pytest_flux.embedded.broker.core.defaults import LIBEXEC
 from tests.findings.support import recorded
 
 pytestmark = pytest.mark.slow
@@ -33,6 +34,13 @@ def test_only_a_large_input_fails_the_command_that_has_submitted_the_job(is_peda
             flux.run("for i in 1 2 3 4 5; do echo x | flux run true || exit; done", check=True)
         assert "not-portable" not in {each.code for each in found}
         assert "stdin not accepted by job" in flux.run("cat /dev/zero | flux run true").stderr
+
+
+def test_the_run_command_of_the_bindings_has_submitted_its_job():
+    with pytest_flux.start(broker="embedded") as flux:
+        job = flux.submit(["true"])
+        job.wait()
+        flux.run([f"{LIBEXEC}/flux-job", "attach", str(job)], input="late", check=True)
 
 
 def test_a_writer_that_pauses_does_not_keep_the_command_waiting():

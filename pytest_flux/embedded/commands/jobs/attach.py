@@ -561,6 +561,8 @@ ATTACH_OPTIONS = (
     Option("debug", usage="For parallel debuggers (not in embedded instances)"),
     Option("debug-emulate", hidden=True),
     Option("queue-check-interval", argument="SECONDS", hidden=True),
+    # Not in flux-core. libexec/flux-job passes it.
+    Option("just-submitted", hidden=True, exact=True),
 )
 _DEFAULT_TAIL = 10
 
@@ -572,6 +574,7 @@ def attach(options: Options, context: Context) -> int:
     for name in ("show-events", "show-exec", "show-status", "verbose", "quiet", "read-only", "unbuffered"):
         setattr(how, name.replace("-", "_"), options.has(name))
     how.label = options.has("label-io")
+    how.is_new = options.has("just-submitted")
     how.wait_event = options.get("wait-event") or how.wait_event
     how.stdin_ranks = _stdin_ranks(options)
     if options.has("tail"):
