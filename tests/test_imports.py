@@ -31,8 +31,19 @@ UNUSED_BY_BROKERS = {
 }
 """They make an instance larger: brokers write to some pages of memory of each module. Services may import them."""
 
-SLOW_FOR_COMMANDS = {*UNUSED_BY_THE_FRONT, "pytest_flux.plugin"}
-"""Tools run `flux` commands hundreds of times."""
+SLOW_FOR_COMMANDS = {
+    *UNUSED_BY_THE_FRONT,
+    *("typing", "annotationlib", "ast", "datetime"),
+    *("pytest_flux.plugin", "pytest_flux.embedded.broker", "pytest_flux.launcher"),
+}
+"""Tools run `flux` commands hundreds of times. typing alone would add a quarter to the time of each."""
+
+UNUSED_WITHOUT_JOBS = {
+    *("base64", "fnmatch", "hashlib", "sqlite3"),
+    *("pytest_flux.environment.stand_ins", "pytest_flux.embedded.broker.exec", "pytest_flux.embedded.broker.kvs"),
+    "pytest_flux.embedded.broker.jobs.manager",
+}
+"""The launcher and the broker load these on their first use."""
 
 
 @pytest.mark.slow
@@ -42,6 +53,7 @@ SLOW_FOR_COMMANDS = {*UNUSED_BY_THE_FRONT, "pytest_flux.plugin"}
         ("import pytest_flux", UNUSED_BY_THE_FRONT),
         ("import pytest_flux.launcher.flux_start", UNUSED_BY_THE_FRONT),
         ("import pytest_flux.launcher.supervisor, pytest_flux.embedded.broker.main", UNUSED_BY_BROKERS),
+        ("import pytest_flux.launcher.supervisor, pytest_flux.embedded.broker.main", UNUSED_WITHOUT_JOBS),
         # Whatever a session may need, services of jobs included.
         ("from pytest_flux.launcher import forkserver; forkserver.warm_python.preload()", UNUSED_ANYWHERE),
         ("from pytest_flux.instance import attached, flux_instance", {"pytest", "_pytest", "pluggy"}),
@@ -94,7 +106,7 @@ def test_the_commands_that_tools_poll_with_import_nothing_slow():
         job = flux.submit(["true"])
         job.wait()
         flux.kvs.put("key", "value")
-        for command in [*COMMANDS, "kvs get key", "jobs -a --json", "cancel --all", "queue list"]:
+        for command in [*COMMANDS, "kvs get key", "jobs -a --json", "cancel --all", "queue idle", "queue list"]:
             assert sorted(modules_of_command(flux, command.format(job=job.id).split()) & slow) == [], command
 
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import errno
 import json
+from collections import namedtuple
 from collections.abc import Generator, Iterator
-from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client.hints import Hinting
 from pytest_flux.client.timeouts import ROUND_TRIP, allows_no_time, optional_seconds
@@ -22,12 +22,15 @@ from pytest_flux.protocol.json_value import compact, loads
 from pytest_flux.protocol.treeobj import DIR, SYMLINK, VALREF, TreeObject, decode_treeobj, join_key
 from pytest_flux.system.unpatched import os
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.client.connection import Connection, Rpc
     from pytest_flux.client.timeouts import Timeout
 
+    Json = Any
 
-Json = Any
 
 READDIR, READLINK, WATCH, WAITCREATE, TREEOBJ = 1, 2, 4, 8, 16
 WATCH_FULL, WATCH_UNIQ, WATCH_APPEND, STREAM = 64, 128, 256, 512
@@ -52,9 +55,10 @@ times as long for large values.
 """
 
 
-class Root(NamedTuple):
+class Root(namedtuple("Root", "ref sequence")):
     """A root of the store: its blobref, and its sequence number within the namespace."""
 
+    __slots__ = ()
     ref: str
     sequence: int
 

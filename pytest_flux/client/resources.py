@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from collections import namedtuple
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.client.releases import running_housekeeping
 from pytest_flux.protocol.errors import FluxError
@@ -12,7 +12,10 @@ from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.resource_set import ResourceSet
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.client.connection import Connection
 
 STATES = ("up", "down", "allocated", "free", "all")
@@ -57,9 +60,10 @@ def _decode_set(value: object) -> ResourceSet:
     return ResourceSet.decode(value) if value_at(value, "execution", "R_lite") else ResourceSet()
 
 
-class Drain(NamedTuple):
+class Drain(namedtuple("Drain", "timestamp reason")):
     """The reason and the time of a rank's drain."""
 
+    __slots__ = ()
     timestamp: float
     reason: str
 

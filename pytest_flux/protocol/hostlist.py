@@ -19,9 +19,9 @@ flux-core drops the name ``"a99999999999999999999"``. Here it is an ordinary nam
 from __future__ import annotations
 
 import re
+from collections import namedtuple
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import chain, groupby, islice
-from typing import NamedTuple
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import in_ranges, merge_ranges
@@ -67,12 +67,13 @@ def decode_host_lines(text: str) -> list[str]:
     return hosts
 
 
-class HostRange(NamedTuple):
+class HostRange(namedtuple("HostRange", "prefix low high width suffix")):
     """The names ``prefix``, number, ``suffix`` for all numbers from ``low`` to ``high``, padded to ``width`` digits.
 
     If ``width`` is 0, there is no number, and ``prefix`` is the only name.
     """
 
+    __slots__ = ()
     prefix: str
     low: int
     high: int

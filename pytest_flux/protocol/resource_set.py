@@ -7,9 +7,9 @@ an enclosing instance.
 
 from __future__ import annotations
 
+from collections import namedtuple
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
-from typing import Any, NamedTuple
 
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import HostRange, decode_host_ranges, encode_hostlist, expand
@@ -25,6 +25,10 @@ from pytest_flux.protocol.limits import (
     limit_note,
 )
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
 _UNFIT = frozenset("!&'\"^`|()")
 """Characters that a property's name may not contain (RFC 20, "R Format", properties)."""
 
@@ -34,17 +38,19 @@ _FEW_PROPERTIES = 16
 """With more properties, a set indexes them by rank: a site may have one for each rack, or even for each node."""
 
 
-class Node(NamedTuple):
+class Node(namedtuple("Node", "hostname cores gpus")):
     """The resources of one rank: bit masks of cores and gpus, and the host name, empty if R has no node list."""
 
+    __slots__ = ()
     hostname: str
     cores: int
     gpus: int
 
 
-class Group(NamedTuple):
+class Group(namedtuple("Group", "cores gpus ranks idset")):
     """Ranks with the same resources: bit masks of cores and gpus, the ascending ranks, and the ranks as idset."""
 
+    __slots__ = ()
     cores: int
     gpus: int
     ranks: list[int]

@@ -12,14 +12,17 @@ import re
 from collections.abc import Sequence
 from functools import lru_cache
 from json import JSONEncoder
-from typing import Any
 
 from pytest_flux.protocol.blobref import decode_blobref
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import loads
 from pytest_flux.protocol.limits import MAX_TREE_DEPTH
 
-Json = Any
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    Json = Any
 
 
 # Keys of the key-value store. No RFC defines their form; flux-core's kvs_util.c does.

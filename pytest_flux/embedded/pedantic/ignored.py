@@ -14,9 +14,6 @@ from typing import Any
 from pytest_flux.embedded import pedantic
 from pytest_flux.environment import topology
 from pytest_flux.environment.child_environment import is_in_any_installation
-from pytest_flux.environment.login_shell import kept_directories
-from pytest_flux.environment.stand_ins.shell_list import SHELL_RC
-from pytest_flux.environment.stand_ins.stand_in import LINK_SUFFIX
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.errors import FluxError
@@ -113,13 +110,20 @@ def check_start(get_attribute: Callable[[str], str | None], config: Mapping[str,
 
 def _without_stand_ins(name: str, environ: Mapping[str, str]) -> str:
     """The value of a variable, without the directories that stand-in programs add."""
-    places = str(environ.get(name, "")).split(":")
+    if not environ.get(name):
+        return ""
+    from pytest_flux.environment.login_shell import kept_directories
+    from pytest_flux.environment.stand_ins.shell_list import SHELL_RC
+
+    places = str(environ[name]).split(":")
     kept = kept_directories(environ)
     others = (place for place in places if place not in kept and not is_in_any_installation(place, SHELL_RC))
     return ":".join(place for place in others if not _has_stand_in(place))
 
 
 def _has_stand_in(directory: str) -> bool:
+    from pytest_flux.environment.stand_ins.stand_in import LINK_SUFFIX
+
     # A tool may pass on FLUX_* without our own variables.
     try:
         return any(name.endswith(LINK_SUFFIX) for name in os.listdir(directory))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import errno
 import os
 from collections.abc import Callable
@@ -269,6 +268,8 @@ class EventService(Service):
     @method("publish", roles=ALL)
     def publish(self, request: Request) -> Answer:
         """``{topic, flags, payload?: base64}`` → ``{seq}``."""
+        import base64
+
         topic, flags = request.field("topic", str), request.field("flags", int)
         encoded = request.field("payload", str, None)
         if self.router.rank > 0:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.boot import tbon
@@ -71,6 +70,8 @@ class Tracer:
             return False
         if self._glob in ("", "*"):
             return True
+        from fnmatch import fnmatchcase
+
         return message.topic is not None and fnmatchcase(message.topic, self._glob)
 
 

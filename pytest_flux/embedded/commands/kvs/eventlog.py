@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import json
 import os
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.handle import instance_time
 from pytest_flux.client.kvs import STREAM, WAITCREATE, WATCH, WATCH_APPEND, value_of
@@ -18,7 +17,10 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog, encode_event, make_event
 from pytest_flux.protocol.options import Option
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.client import Rpc
     from pytest_flux.protocol.options import Options
 

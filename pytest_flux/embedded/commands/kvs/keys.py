@@ -7,7 +7,6 @@ import json
 import os
 import sys
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from pytest_flux.client import kvs as client
 from pytest_flux.client.kvs import NO_MERGE, READDIR, SYNC, Kvs, value_of
@@ -21,6 +20,7 @@ from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.treeobj import DIR as DIRECTORY
 from pytest_flux.protocol.treeobj import DIRREF, SYMLINK, join_key
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.client import Rpc
     from pytest_flux.client.kvs import Transaction

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from pytest_flux.client.kvs import Kvs
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, naming
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.options import Option
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.protocol.options import Options

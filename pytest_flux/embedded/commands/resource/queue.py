@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from math import inf
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.resources import STATES, ResourceList, Resources, in_queue
 from pytest_flux.embedded.commands.argument_values import queue_names
@@ -17,7 +16,10 @@ from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.options import Option
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.client import Flux
     from pytest_flux.embedded.commands.command import Context, Run
     from pytest_flux.protocol.options import Options

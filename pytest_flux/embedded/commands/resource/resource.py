@@ -8,7 +8,6 @@ import os
 import sys
 import time
 from collections.abc import Collection, Iterable, Iterator
-from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.resources import STATES, ResourceList, Resources, ResourceStatus, in_queue, ranks_of
 from pytest_flux.embedded.commands.argument_values import color_is_on, invalid, json_or_text, positional, queue_names
@@ -27,14 +26,17 @@ from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option, OptionExit
 from pytest_flux.protocol.resource_set import ResourceSet
 
+TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from typing import Any
+
     from pytest_flux.client import Flux
     from pytest_flux.client.resources import Drain
     from pytest_flux.embedded.commands.command import Context, Run
     from pytest_flux.protocol.options import Options
 
+    Event = dict[str, Any]
 
-Event = dict[str, Any]
 
 # The output of `flux resource list` and `flux resource status`.
 
