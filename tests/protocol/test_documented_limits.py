@@ -36,6 +36,7 @@ STATEMENTS = {
     "MAX_PARENTHESES": "{} levels of parentheses",
     "MAX_PARTS": "long and have {} parts",
     "MAX_JSON": "JSON document can take {}",
+    "MAX_INPUT": "``--add-file``, can be {}",
     "MAX_CONFIG_FILE": "``resource.path``, can be {}",
     "MAX_SITE_BYTES": "All files together can be {}",
     "MAX_SITE_GRAPH": "this graph can be {}",
