@@ -63,7 +63,8 @@ def test_input_that_a_job_does_not_read(flux: Commands) -> None:
     numbers = b"".join(b"%d\n" % number for number in range(1, 30001))
     job = flux.id("submit", "seq", "30000")
     flux("job", "wait-event", job, "clean")
-    assert flux.raw("job", "attach", job, stdin=b"late") == (0, numbers, b"")
+    assert flux.raw("job", "attach", job, stdin=b"") == (0, numbers, b"")
+    assert flux.raw("job", "attach", job, stdin=b"late")[::2] == (1, b"flux-job: stdin not accepted by job\n")
     # This one goes on, and never reads it.
     Path(flux.directory, "in").write_text("text\n")
     job = flux.id("submit", "--input=in", "sleep", "inf")
