@@ -231,6 +231,8 @@ def test_description_of_the_package_has_no_links_to_files() -> None:
 
 
 @pytest.mark.slow
+# docutils still uses a function that Pygments 3 deprecates.
+@pytest.mark.filterwarnings("ignore:get_lexer_by_name:DeprecationWarning")
 def test_description_of_the_package_is_valid() -> None:
     text = runpy.run_path(str(DOCS / "description.py"))["describe"](README.read_text(encoding="utf-8"))
     docutils = pytest.importorskip("docutils.core", reason="docutils, of the extra `docs`, is not installed")
