@@ -18,7 +18,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
 from contextlib import ExitStack, contextmanager
 from itertools import dropwhile
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from pytest_flux import _host, bindings
 from pytest_flux.embedded.pedantic import host_names
@@ -33,22 +33,24 @@ if TYPE_CHECKING:
     from pytest_flux.instance.lifecycle import Lifecycle
 
 
-class _Block:
+class _Block(environ_changes.Change):
     """The change from ``before`` to ``inside``, and what it takes to undo it. An override has no ``lifecycle``."""
 
+    lifecycle: Lifecycle | None
+
     def __init__(self, lifecycle: Lifecycle | None, before: Mapping[str, str], inside: dict[str, str]) -> None:
+        super().__init__(before, inside)
         self.lifecycle = lifecycle
         self.inside = inside
         self.make_environ: Callable[[], dict[str, str]] = inside.copy
         self.test = _host.current().current_test()
         # Closing this stack ends the block. Closing it again does nothing.
         self.stack = ExitStack()
-        self.is_over = self.is_implicit = False
+        self.is_over = False
+        self.is_implicit = lifecycle is not None and environ_changes.IMPLICIT in inside
         # Set when the block's instance is released: whether a value of FLUX_URI may lead to the user's own Flux.
         self.is_user_uri: Callable[[str | None], bool] | None = None
         self.has_fake_hosts = HOSTS_FILE in inside
-        self.original = {name: before.get(name) for name, _ in before.items() ^ inside.items()}
-        self.assigned = {name: inside.get(name) for name in self.original}
         self._lifecycles = set() if lifecycle is None else {lifecycle}
         self._programs = {program for each in self._lifecycles for program in each.added.programs}
 
@@ -81,7 +83,7 @@ class _Blocks:
     """The open blocks of this process, the newest last."""
 
     def __init__(self) -> None:
-        self._open: list[_Block] = []
+        self._open = cast("list[_Block]", environ_changes.in_effect)
         self._abandoned: list[_Block] = []
         self._must_hide: list[Callable[[str | None], bool]] = []
         # The value that each dead address has replaced. We may also have inherited one from an outer run.
@@ -99,9 +101,10 @@ class _Blocks:
 
     @contextmanager
     def entering(self, lifecycle: Lifecycle, make_environ: Callable[[], dict[str, str]]) -> Iterator[None]:
-        """Set ``os.environ`` to the result of ``make_environ``, which derives it from the present one."""
-        # This may wait for the instance, so do it before other threads have to wait for us.
-        lifecycle.run.variables()
+        """Set ``os.environ`` to the result of ``make_environ``, which derives it from the present one.
+
+        Other threads have to wait for that function, so it must not wait for the instance.
+        """
         with ExitStack() as stack:
             with self._lock:
                 before, inside = dict(os.environ), with_flags(make_environ())
@@ -124,7 +127,7 @@ class _Blocks:
     def is_inside(self, errors: Iterable[BaseException]) -> bool:
         """Whether a block is open, or was ended by one of these errors of the current test."""
         test = _host.current().current_test()
-        return bool(environ_changes.open_blocks) or any((test, id(error)) == self._last_error for error in errors)
+        return bool(environ_changes.open_blocks()) or any((test, id(error)) == self._last_error for error in errors)
 
     def follow_restart(self, lifecycle: Lifecycle) -> None:
         """Point the open blocks of an instance at its present run. Abandoned blocks keep their dead address."""
@@ -164,8 +167,6 @@ class _Blocks:
 
     def _enter(self, block: _Block, inside: Mapping[str, str]) -> None:
         self._open.append(block)
-        if block.lifecycle is not None:
-            environ_changes.open_blocks.append(block)
         block.stack.callback(self._leave, block)
         for name in block.original:
             environ_changes.assign(name, inside.get(name))
@@ -218,9 +219,14 @@ class _Blocks:
                 self._abandoned.remove(block)
                 self._set_uri(os.environ.get("FLUX_URI"))
 
+    def set_uri(self, uri: str | None) -> None:
+        """Set or unset FLUX_URI for good, unless the value must be hidden."""
+        with self._lock:
+            self._set_uri(uri)
+
     def _set_uri(self, uri: str | None) -> None:
         """Set FLUX_URI. Make it dead for :meth:`hiding`, and outside all instances for an abandoned block."""
-        is_outside = not any(block.lifecycle is not None for block in self._open)
+        is_outside = not environ_changes.open_blocks()
         if is_outside or uri == dead_uri.BLOCK_ENDED:
             uri = self._hidden.get(uri, uri)
         if is_outside and any(block.must_not_see(uri) for block in self._abandoned[:]):
@@ -236,7 +242,6 @@ class _Blocks:
             index = self._open.index(block)
             del self._open[index]
             if block.lifecycle is not None:
-                environ_changes.open_blocks.remove(block)
                 block.lifecycle.environ_left_at = time.time()
             if index < len(self._open):
                 self._open[index].inherit(block)
@@ -272,3 +277,4 @@ end_abandoned = _blocks.end_abandoned
 abandoning_tests = _blocks.abandoning_tests
 hiding = _blocks.hiding
 override = _blocks.override
+set_uri = _blocks.set_uri

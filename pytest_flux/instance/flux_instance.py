@@ -206,7 +206,7 @@ class FluxInstance(Hinting):
         if not self.lifecycle.is_of_fixture:
             self.lifecycle.findings.withheld = ("job-limit",)
         self.lifecycle.start()
-        if environ_changes.open_blocks:
+        if environ_changes.open_blocks():
             from pytest_flux.instance.environ_blocks import follow_restart
 
             follow_restart(self.lifecycle)
@@ -374,6 +374,8 @@ class FluxInstance(Hinting):
         """
         from pytest_flux.instance.environ_blocks import entering
 
+        # This may wait for the instance, so do it before other threads have to wait for us.
+        self.lifecycle.run.variables()
         with entering(self.lifecycle, lambda: self._entered(os.environ)):
             yield
 

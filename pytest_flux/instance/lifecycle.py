@@ -145,11 +145,7 @@ class Lifecycle:
             raise
 
     def _prepare(self) -> Preparation:
-        inherited = outside_blocks(self._environ)
-        environ = {name: value for name, value in inherited.items() if name not in ("FLUX_URI", SYSTEM_URI)}
-        log_out(environ)
-        environ.pop(STARTED_BY, None)
-        environ.pop(shell_list.VARIABLE, None)
+        environ = outside_blocks(self._environ)
         keep = self.keep or self._durable
         commands = self._command.directory if self._command is not None and self._command.exists() else None
         return prepare(self.settings, environ, keep=keep, trace=self._trace, parent=self._parent, commands=commands)

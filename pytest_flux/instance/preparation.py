@@ -12,7 +12,9 @@ from typing import NamedTuple
 
 from pytest_flux import _host
 from pytest_flux.environment import command_link, environ_changes, following, python_path, topology
-from pytest_flux.environment.login_node import SYSTEM_URI
+from pytest_flux.environment.login_node import SYSTEM_URI, log_out
+from pytest_flux.environment.ownership.rule import STARTED_BY
+from pytest_flux.environment.stand_ins import shell_list
 from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.instance.settings import CORES_OF_PERSONALITY, Settings, SettingsError, check_counts
 from pytest_flux.launcher.broker_options import parse_attributes
@@ -94,19 +96,10 @@ def prepare(
     if settings.statedir is not None:
         _make_statedir(os.fspath(settings.statedir))
     spec, directory = with_kept_directories(settings.spec()), None
-    environ = dict(environ)
-    # Inside environ(), this variable would put our rundir into that of the other instance, which may stop first.
-    environ.pop("FLUX_START_URI", None)
-    # This one makes rc scripts record our jobs for the other instance, and a fault that delays them blocks the stop.
-    environ.pop("PYTEST_FLUX_ARCHIVER", None)
-    # Inside follow(processes=True), this instance would share the clock of the other one.
-    following.uninvite(environ)
-    topology.withdraw(environ)
+    environ = _heritable(environ)
     if python_path.find_files(environ):
         # If the test has changed HOME, the brokers cannot find these files by themselves.
         python_path.add_bindings(environ)
-    _host.current().hide_slurm_job(environ)
-    environ.pop(command_link.VARIABLE, None)
     if commands is not None:
         environ[command_link.VARIABLE] = commands
     if _host.current().admits_guests():
@@ -150,6 +143,23 @@ def prepare(
             discard_tree(directory)
         raise
     return Preparation(spec, environ, directory, os.getpid())
+
+
+def _heritable(inherited: Mapping[str, str]) -> dict[str, str]:
+    """Copy an environment without the variables that would tie a new instance to another one, or to a test."""
+    environ = dict(inherited)
+    log_out(environ)
+    for name in ("FLUX_URI", SYSTEM_URI, STARTED_BY, shell_list.VARIABLE, command_link.VARIABLE):
+        environ.pop(name, None)
+    # This variable would put our rundir into that of the other instance, which may stop first.
+    environ.pop("FLUX_START_URI", None)
+    # This one makes rc scripts record our jobs for the other instance, and a fault that delays them blocks the stop.
+    environ.pop("PYTEST_FLUX_ARCHIVER", None)
+    # Inside follow(processes=True), this instance would share the clock of the other one.
+    following.uninvite(environ)
+    topology.withdraw(environ)
+    _host.current().hide_slurm_job(environ)
+    return environ
 
 
 def _make_statedir(path: str) -> None:

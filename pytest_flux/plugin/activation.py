@@ -67,7 +67,7 @@ WITH_OPTIONS = {
     "reports.kept": ["flux_keep", "flux_keep_alive"],
     "features.bad_days.search": ["flux_bad_days", "flux_faults"],
     "features.bindings": ["flux_bindings"],
-    "features.environ.isolation": ["flux_isolate"],
+    "features.isolation.decision": ["flux_isolate"],
     "features.environ.of_session": ["flux_environ"],
     "features.job_selection": ["flux_uri", "flux_attach"],
     "features.show_config": ["flux_show_config"],
@@ -141,7 +141,7 @@ def register_by_options(config: pytest.Config) -> None:
         from pytest_flux.plugin.session import users_flux
 
         if users_flux.default_uri(config) or users_flux.is_hidden_by_controller():
-            _register(config, ["features.environ.isolation"])
+            _register(config, ["features.isolation.decision"])
     _register(config, [module for module, keys in WITH_OPTIONS.items() if interface.is_given_early(config, *keys)])
 
 

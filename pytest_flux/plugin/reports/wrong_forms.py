@@ -89,7 +89,7 @@ def explain_collection(report: pytest.CollectReport) -> None:
         way = f"--flux-bindings lets modules import it without an instance ({install_command()})"
         report.sections.append(("flux: import flux", way))
     # An open block means that the module has had an instance.
-    if not environ_changes.open_blocks and _lacks_instance(info.value, report.capstderr):
+    if not environ_changes.open_blocks() and _lacks_instance(info.value, report.capstderr):
         report.sections.append(("flux: likely remedy", _AT_IMPORT))
     report.sections += [("flux: likely remedy", text) for text in _right_forms(info.value)]
 

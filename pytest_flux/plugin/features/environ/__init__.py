@@ -1,1 +1,1 @@
-"""Decide which Flux the code of a test finds by itself: the test's instance, and never the user's own."""
+"""Put the instance of a test, or of the whole session, into ``os.environ``, and take it out again."""

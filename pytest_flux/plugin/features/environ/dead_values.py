@@ -35,7 +35,8 @@ class DeadValues:
     """The plugin that keeps the changes until the teardown after their end."""
 
     def __init__(self) -> None:
-        self._changes: list[environ_changes.Change] = []
+        # Each change, with a function that tells whether its author has undone it.
+        self._changes: dict[environ_changes.Change, Callable[[], bool]] = {}
         # The environment before the current test. The first test is already running, and may have patched it.
         self._unpatched: dict[str, str] | None = None
 
@@ -46,9 +47,9 @@ class DeadValues:
 
     def record(self, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
         """Keep a change, except for values that the test started with: those are right when they come back."""
-        change = environ_changes.Change(before, is_over)
+        change = environ_changes.since(before)
         change.spare(self._original)
-        self._changes.append(change)
+        self._changes[change] = is_over
 
     def _original(self, name: str) -> str | None:
         return (variable_of(os.getpid(), name) or None) if self._unpatched is None else self._unpatched.get(name)
@@ -70,8 +71,9 @@ class DeadValues:
         """Remove the values that have come back."""
         for change in self._finished():
             change.undo()
-        self._changes = [change for change in self._changes if not change.is_over()]
+        self._changes = {change: is_over for change, is_over in self._changes.copy().items() if not is_over()}
 
     def _finished(self) -> list[environ_changes.Change]:
         """The changes since the last one that is still in effect, which may have the same values as earlier ones."""
-        return list(takewhile(lambda change: change.is_over(), reversed(self._changes)))
+        changes = self._changes.copy()
+        return list(takewhile(lambda change: changes[change](), reversed(changes)))

@@ -22,7 +22,7 @@ from pytest_flux.environment import dead_uri
 from pytest_flux.findings import text
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.started_by import Mark
-from pytest_flux.plugin.features.environ import hiding
+from pytest_flux.plugin.features.isolation import hiding
 from pytest_flux.plugin.instances import fixture_setup, run, rundirs
 from pytest_flux.plugin.instances.broker_choice import is_engine_of_hook, require_engine, settle, with_broker_path
 from pytest_flux.plugin.instances.sharing.starter import make_instance

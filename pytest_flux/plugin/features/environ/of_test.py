@@ -21,6 +21,7 @@ import pytest
 
 from pytest_flux.environment import child_environment, dead_uri, environ_changes
 from pytest_flux.environment.login_node import instance_uri
+from pytest_flux.instance import environ_blocks
 from pytest_flux.launcher.engine import is_installed
 from pytest_flux.plugin.instances import run, users
 from pytest_flux.plugin.instances.sharing.roles import Role
@@ -61,7 +62,7 @@ class _Block:
             self._enter()
         else:
             # The commands of the remaining steps must fail, and not reach an enclosing instance.
-            self.stack.enter_context(pytest.MonkeyPatch.context()).setenv("FLUX_URI", dead_uri.STOPPED)
+            self.stack.callback(environ_blocks.override({"FLUX_URI": dead_uri.STOPPED}))
         self._run = instance.lifecycle.run
         self._entered_with = instance.settings if is_alive else None
         # A stopped instance no longer knows its address.
@@ -69,11 +70,15 @@ class _Block:
 
     def _enter(self) -> None:
         mocks = _directory_of_mock(self._config)
-        self.stack.enter_context(self._instance.environ())
-        environ_changes.open_blocks[-1].is_implicit = True
-        self.stack.enter_context(pytest.MonkeyPatch.context()).setenv(environ_changes.IMPLICIT, "1")
-        if mocks is not None:
-            child_environment.contribute(os.environ, "flux", mocks)
+
+        def make_environ() -> dict[str, str]:
+            environ = self._instance._entered(os.environ) | {environ_changes.IMPLICIT: "1"}
+            if mocks is not None:
+                child_environment.contribute(environ, "flux", mocks)
+            return environ
+
+        self._instance.lifecycle.run.variables()
+        self.stack.enter_context(environ_blocks.entering(self._instance.lifecycle, make_environ))
 
     def follow_restart(self) -> None:
         """Enter an instance that was stopped or has new settings, unless the test has chosen another address."""
@@ -91,8 +96,8 @@ class _Block:
         """Whether the test moves to an instance that it has started. Its own choice of an address comes first."""
         if started is self.pooled or instance_uri(os.environ) not in (dead_uri.STOPPED, self._uri):
             return False
-        if environ_changes.open_blocks:
-            newest = environ_changes.open_blocks[-1]
+        if environ_changes.open_blocks():
+            newest = environ_changes.open_blocks()[-1]
             if not newest.is_implicit and newest.lifecycle is self._instance.lifecycle:
                 return False
         return started in self.replaced or not self.pooled.is_alive()
@@ -214,8 +219,8 @@ class EnvironOfTests:
         if item is None:
             return False
         instances = [each for each in users.instances_of(item) if enclosing is None or each is not enclosing.instance]
-        if environ_changes.open_blocks:
-            newest = environ_changes.open_blocks[-1]
+        if environ_changes.open_blocks():
+            newest = environ_changes.open_blocks()[-1]
             if not newest.is_implicit and any(newest.lifecycle is each.lifecycle for each in instances):
                 return True
         others = {each.uri for each in instances if each is not pooled.instance and each.lifecycle.pid is not None}

@@ -36,7 +36,7 @@ class _Environment(NamedTuple):
 
 
 def _present() -> _Environment:
-    return _Environment(instance_uri(os.environ), frozenset(environ_changes.open_blocks))
+    return _Environment(instance_uri(os.environ), frozenset(environ_changes.open_blocks()))
 
 
 class _Holder(NamedTuple):
@@ -135,7 +135,7 @@ def hiding_users_flux(request: pytest.FixtureRequest) -> AbstractContextManager[
         # The setup may have had the user's address too: on purpose, or from the block of an attached instance.
         if _socket_of(config, uri) == original:
             return False
-        if environ_changes.open_blocks:
+        if environ_changes.open_blocks():
             # The end of a patch can bring the user's address back. Any other is the block's own, or nested in it.
             users_socket = _socket_of(config, users_flux.default_uri(config))
             return bool(users_socket) and _socket_of(config, uri or os.environ.get(SYSTEM_URI)) == users_socket

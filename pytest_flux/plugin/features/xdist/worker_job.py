@@ -35,7 +35,7 @@ from pytest_flux.instance.attached import attached_instance
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.history import own_jobs
 from pytest_flux.instance.settings import Settings
-from pytest_flux.plugin.features.environ.hidden_flux import wants_namespace
+from pytest_flux.plugin.features.isolation.hidden_flux import wants_namespace
 from pytest_flux.plugin.features.xdist.lost_tests import LostTests
 from pytest_flux.plugin.features.xdist.transport import ENVIRONMENT, Rendezvous
 from pytest_flux.plugin.session import users_flux

@@ -6,6 +6,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 from weakref import WeakSet
 
+from pytest_flux.environment.environ_changes import assign
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.environment.ownership.rule import STARTED_BY
 from pytest_flux.environment.stand_ins.shell_list import OWNER
@@ -84,13 +85,13 @@ class Marks:
     def switch_to(self, request: pytest.FixtureRequest | None) -> None:
         """Update ``os.environ`` inside a block of ``environ()`` that spans several fixtures or tests."""
         if os.environ.get(OWNER, "").partition("-")[0] == str(os.getpid()):
-            os.environ[OWNER] = self._name_owner(request)
+            assign(OWNER, self._name_owner(request))
         # Leave the mark of --flux-environ=session, and that of another pytest, whose test has started this one.
         value = os.environ.get(STARTED_BY, "")
         if value.startswith(f"{os.getpid()}-") and value != self.of_session:
             uri = instance_uri(os.environ)
             entered = [each for each in self._instances if each.is_running and f"{each.rundir}/" in uri]
-            os.environ[STARTED_BY] = self._mark_for(request, entered).value
+            assign(STARTED_BY, self._mark_for(request, entered).value)
 
     def expire(self, owner: pytest.FixtureRequest | Lifecycle | None) -> None:
         """Record that a fixture or the test has been torn down, or that an instance is being stopped."""

@@ -5,7 +5,7 @@ import textwrap
 
 import pytest
 
-from pytest_flux.plugin.features.environ.suite_scan import finds_use
+from pytest_flux.plugin.features.isolation.suite_scan import finds_use
 
 USES = [
     "import pytest_flux",

@@ -13,6 +13,7 @@ import pytest
 
 from pytest_flux.environment import dead_uri
 from pytest_flux.environment.login_node import SYSTEM_URI
+from pytest_flux.instance import environ_blocks
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system.unpatched import os
 
@@ -68,12 +69,12 @@ class RemovedUri:
             return
         self._borrowers.remove(request)
         if os.environ.get("FLUX_URI") == dead_uri.ISOLATED:
-            del os.environ["FLUX_URI"]
+            environ_blocks.set_uri(None)
 
     def _put_back(self) -> None:
         is_guest = os.environ.get(SYSTEM_URI) not in (None, self._inherited_system_uri)
         if self._began_with_uri and not (_has_uri() or self._removers or is_guest):
-            os.environ["FLUX_URI"] = dead_uri.ISOLATED
+            environ_blocks.set_uri(dead_uri.ISOLATED)
 
 
 def _has_uri() -> bool:

@@ -32,7 +32,7 @@ def pytest_flux_before_conftests(config: pytest.Config) -> None:
     if is_worker or interface.is_given_early(config, "flux_isolate"):
         _isolate(config)
     elif users_flux.default_uri(config) and not config.pluginmanager.has_plugin(_LATE_USE):
-        from pytest_flux.plugin.features.environ import late_use, suite_scan
+        from pytest_flux.plugin.features.isolation import late_use, suite_scan
 
         has_setting = interface.is_given_early(config, *(setting.key for setting in OPTIONS.values()))
         if has_setting or suite_scan.finds_use(config):
@@ -52,7 +52,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def _isolate(config: pytest.Config) -> None:
-    from pytest_flux.plugin.features.environ import hidden_flux
+    from pytest_flux.plugin.features.isolation import hidden_flux
 
     if config.pluginmanager.has_plugin(_LATE_USE):
         config.pluginmanager.unregister(name=_LATE_USE)

@@ -52,7 +52,7 @@ class LateUse:
         self._stop()
 
     def _stop(self) -> None:
-        from pytest_flux.plugin.features.environ import hidden_flux
+        from pytest_flux.plugin.features.isolation import hidden_flux
 
         # A conftest may have turned the isolation off. A second failure could come while pytest makes a report.
         if self._has_failed_attempt or not options.value_of(self._config, "isolate"):

@@ -18,8 +18,8 @@ import pytest
 from pytest_flux.environment import dead_uri, enclosing_job
 from pytest_flux.instance.setting_table.table import OPTIONS
 from pytest_flux.launcher.engine import find_system_sockets
-from pytest_flux.plugin.features.environ import hiding
-from pytest_flux.plugin.features.environ.removed_uri import RemovedUri
+from pytest_flux.plugin.features.isolation import hiding
+from pytest_flux.plugin.features.isolation.removed_uri import RemovedUri
 from pytest_flux.plugin.session import pytest_private, users_flux
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options
