@@ -55,6 +55,9 @@ class Host:
     def before_disconnect(self, lifecycle: Any) -> None:
         """Note that any kind of stop or kill is about to close the connections of a Lifecycle."""
 
+    def block_ended(self, lifecycle: Any) -> None:
+        """Note that the ``with`` block of an instance has ended."""
+
     def no_jobs_listed(self, lifecycle: Any) -> None:
         """Note that the list of jobs has been read while it was empty."""
 

@@ -22,7 +22,7 @@ from pytest_flux.instance.fault_injection.kinds.jobs import hold, kill, preempt,
 from pytest_flux.instance.fault_injection.kinds.nodes import drain, lose
 from pytest_flux.instance.fault_injection.kinds.queues import refuse, stop_queue
 from pytest_flux.instance.settings import Settings
-from pytest_flux.instance.standalone import start
+from pytest_flux.instance.standalone import make_standalone
 
 if TYPE_CHECKING:
     from typing import Unpack
@@ -77,11 +77,10 @@ class BadDay(Day):
         """
         find_time_machine()
         conditions = tuple(always) if isinstance(always, Iterable) and not callable(always) else (always,)
-        with (
-            start(**self.instance_settings()) as flux,
-            flux.environ(),
-            self.happen(flux, *conditions, stretch=stretch),
-        ):
+        flux = make_standalone(self.instance_settings())
+        # The day must be the same in whichever test it is repeated.
+        flux.lifecycle.keeps_job_ids = True
+        with flux, flux.environ(), self.happen(flux, *conditions, stretch=stretch):
             yield flux
 
 

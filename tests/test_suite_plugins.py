@@ -67,7 +67,7 @@ def test_only_refused_guests_are_skipped_on_a_login_node(pytester, monkeypatch):
         """
     )
     with pytest_flux.start(broker="embedded") as system:
-        prefix = with_system_socket(system.uri)
+        prefix = [*with_system_socket(system.uri), "--unsetenv", "FLUX_URI"]
         result = pytester.run(*prefix, sys.executable, "-m", "pytest", "-rs", "-p", "tests.login_node")
     result.assert_outcomes(skipped=1, failed=1)
     result.stdout.fnmatch_lines(["SKIPPED * `bwrap --dev-bind / / --tmpfs /run/flux` *"])

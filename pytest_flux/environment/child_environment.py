@@ -5,8 +5,8 @@ each nested instance. Features therefore arrive in any order. Each calls :func:`
 a directory from its kind alone, so that every route gives the same result:
 
 PATH
-    stand-ins (the newest first), our ``ssh``, the commands of fake nodes, the instance's `flux`, the user's entries.
-    The commands of the clock come just before the system's ``sleep``.
+    stand-ins (the newest first), the directory for later ones, our ``ssh``, the commands of fake nodes, the
+    instance's `flux`, the user's entries. The commands of the clock come just before the system's ``sleep``.
 
 PYTHONPATH
     our ``sitecustomize``, the bindings, the user's entries.
@@ -37,13 +37,21 @@ CLOCK_COMMANDS = f"{_PACKAGE}/embedded/libexec/clock"
 STARTUP = f"{_PACKAGE}/clock/startup"
 """The directory with our ``sitecustomize``."""
 
-ORDER = {"PATH": ("stand-in", "ssh", "fake node", "flux", "clock"), "PYTHONPATH": ("startup", "bindings")}
+ORDER = {"PATH": ("stand-in", "late", "ssh", "fake node", "flux", "clock"), "PYTHONPATH": ("startup", "bindings")}
 """The kinds of directories on each search path."""
 
 _PATH_OF = {kind: name for name, kinds in ORDER.items() for kind in kinds}
 
 SHELL_RC_PATH = "FLUX_SHELL_RC_PATH"
 """Lists the directories of stand-ins for the job shells of flux-core, and lets us recognize them on PATH."""
+
+LATE_PREFIX = "pytest-flux-late-"
+"""The start of the name of a directory on PATH into which later stand-ins are linked."""
+
+
+def is_for_late_stand_ins(place: str) -> bool:
+    """Whether an entry of PATH is such a directory."""
+    return os.path.basename(place).startswith(LATE_PREFIX)
 
 
 def is_in_any_installation(path: str, *ours: str) -> bool:
@@ -109,7 +117,8 @@ def _position(kind: str, places: list[str], environ: Mapping[str, str]) -> int |
         return next((index for index, place in enumerate(places) if _has_system_sleep(place)), None)
     order = ORDER[_PATH_OF[kind]]
     earlier = order[: order.index(kind)]
-    kinds = dict.fromkeys(entries(environ, SHELL_RC_PATH), "stand-in") | {
+    kinds = dict.fromkeys(filter(is_for_late_stand_ins, places), "late")
+    kinds |= dict.fromkeys(entries(environ, SHELL_RC_PATH), "stand-in") | {
         SSH_COMMANDS: "ssh",
         NODE_COMMANDS: "fake node",
         STARTUP: "startup",

@@ -9,6 +9,7 @@ BLOCK_ENDED = f"{_PARENT}the-environ-block-around-this-fixture-has-ended"
 ISOLATED = f"{_PARENT}your-flux-is-hidden--request-flux_instance-or-set-flux_isolate=false"
 LEFT_OPEN = f"{_PARENT}an-environ-block-is-still-open"
 STOPPED = f"{_PARENT}the-instance-has-stopped"
+UNCOVERED = f"{_PARENT}the-system-instance-is-no-longer-hidden"
 
 
 def is_dead(uri: str) -> bool:

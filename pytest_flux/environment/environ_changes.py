@@ -24,6 +24,7 @@ class Change:
         self.assigned = {name: after.get(name) for name in self.original}
         # A patch may bring back a value from before a restart.
         self._moves: list[Callable[[str], str]] = []
+        _changes.add(self)
 
     def undone(self, name: str, value: str | None) -> str | None:
         """Take the change out of a value, which the test may have changed since."""
@@ -37,15 +38,10 @@ class Change:
         for place in added:
             # Remove only the last occurrence, because the test may have put the same directory first.
             places.remove(place)
-        return (os.pathsep.join(places[::-1]) or old) if added else value
-
-    def undo(self) -> None:
-        """Remove from ``os.environ`` whatever remains of this change."""
-        for name in self.original:
-            assign(name, self.undone(name, os.environ.get(name)))
+        return (os.pathsep.join(places[::-1]) or None) if added else value
 
     def spare(self, value_of: Callable[[str], str | None]) -> None:
-        """Forget the variables for which :meth:`undo` would alter the value that ``value_of`` returns."""
+        """Forget the variables for which :meth:`undone` would alter the value that ``value_of`` returns."""
         for name in list(self.original):
             if self.undone(name, value := value_of(name)) != value:
                 del self.original[name]
@@ -60,19 +56,12 @@ class Change:
 in_effect: list[Change] = []
 """The open blocks and overrides, the newest last. Only ``instance/environ_blocks.py`` edits this list."""
 
-_snapshots: WeakSet[Change] = WeakSet()
-
-
-def since(before: Mapping[str, str]) -> Change:
-    """The change from ``before`` to the present environment, to be undone even after restarts."""
-    change = Change(before, dict(os.environ))
-    _snapshots.add(change)
-    return change
+_changes: WeakSet[Change] = WeakSet()
 
 
 def note_move(move: Callable[[str], str]) -> None:
-    """Tell the results of :func:`since` that the paths of a restarted instance have been replaced with ``move``."""
-    for change in list(_snapshots):
+    """Tell the changes so far that the paths of a restarted instance have been replaced with ``move``."""
+    for change in list(_changes):
         change._moves.append(move)
 
 

@@ -37,6 +37,8 @@ INTERNAL = {
         "PYTEST_FLUX_SHELL_INITRC": "The installed script that real job shells run after ours.",
         "PYTEST_FLUX_RENDEZVOUS": "Tells the workers of ``--flux-workers`` how to reach the controller.",
         "PYTEST_FLUX_INHERITED_URI": "Tells pytest-xdist's workers the address that ``flux_isolate`` has hidden.",
+        "PYTEST_FLUX_COVERED": "Tells pytest-xdist's workers the directories that ``flux_isolate`` has covered.",
+        "PYTEST_FLUX_SCANNED": "Tells pytest-xdist's workers that the suite does not use pytest-flux.",
         "PYTEST_FLUX_COVER_SELF": "Lets coverage measure our commands and brokers, for the package's own tests.",
         "PYTEST_FLUX_WATCH": "A file in which brokers record slow callbacks, for the package's own tests.",
     },

@@ -216,8 +216,9 @@ CODES = {
         "programs that were ended",
         "A program was killed because a stalled test was waiting for it, because it blocked the run after a "
         "stall, or because ``run()`` timed out. The notice also names programs that were killed along with their "
-        "instance: those of an instance from ``pytest_flux.start()``, and daemons that were started inside "
-        "``follow(processes=True)``. ``--flux-keep-programs`` does not prevent any of this.",
+        "instance: those of an instance that a wide fixture has started with ``pytest_flux.start()``, and daemons "
+        "that were started there inside ``follow(processes=True)``. ``--flux-keep-programs`` does not prevent any of "
+        "this.",
     ),
     "stale-worker": Code(
         NOTICE,
@@ -289,8 +290,15 @@ CODES = {
     "unused-instance": Code(
         MISTAKE,
         "instances that were never used",
-        "A call such as ``flux_instance(size=4)`` returns another instance, and the test has not used that one. "
-        "This is a guess unless the test discards the result and then uses the instance that it had before.",
+        "A call such as ``flux_instance(size=4)`` returns another instance, and the test has not used that object. "
+        "This is a guess unless the test discards the result, runs no plain command, and then uses the instance that "
+        "it had before.",
+    ),
+    "unread-jobs": Code(
+        MISTAKE,
+        "jobs in an instance that the test does not examine",
+        "Plain commands have submitted jobs to the instance that the test started last, but the test reads only the "
+        "jobs of an instance that it has left.",
     ),
     "ran-in-tmp": Code(
         MISTAKE,

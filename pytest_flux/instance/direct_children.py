@@ -11,6 +11,7 @@ from functools import cache, wraps
 from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
+from pytest_flux.environment.environ_changes import IMPLICIT
 from pytest_flux.environment.ownership.rule import STARTED_BY
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os, subprocess
@@ -27,6 +28,12 @@ class Watcher(Protocol):
 
 
 _watchers: WeakValueDictionary[str, Watcher] = WeakValueDictionary()
+_plain_starts = 0
+
+
+def count_plain_starts() -> int:
+    """How many programs have inherited a test's instance, without ``run()``, ``env`` or ``environ()``."""
+    return _plain_starts
 
 
 def watch(mark: str, watcher: Watcher) -> None:
@@ -44,8 +51,10 @@ def _wrap_popen() -> None:
     @wraps(start)
     def start_and_note(child: subprocess.Popen[Any], /, *arguments: Any, **keywords: Any) -> None:  # noqa: ANN401
         __tracebackhide__ = True
+        global _plain_starts  # noqa: PLW0603 - there is one Popen
         start(child, *arguments, **keywords)
         environ = arguments[_ENV] if len(arguments) > _ENV else keywords.get("env")
+        _plain_starts += IMPLICIT in (os.environ if environ is None else list(environ))
         watcher = _watchers.get(_mark_in(os.environ if environ is None else environ))
         # A test's patch may have made up the id.
         if watcher is not None and process_table.parent_of(child.pid) == os.getpid():

@@ -47,7 +47,6 @@ class _Block(environ_changes.Change):
         # Closing this stack ends the block. Closing it again does nothing.
         self.stack = ExitStack()
         self.is_over = False
-        self.is_implicit = lifecycle is not None and environ_changes.IMPLICIT in inside
         # Set when the block's instance is released: whether a value of FLUX_URI may lead to the user's own Flux.
         self.is_user_uri: Callable[[str | None], bool] | None = None
         self.has_fake_hosts = HOSTS_FILE in inside
@@ -59,16 +58,28 @@ class _Block(environ_changes.Change):
         is_own = uri and uri == self.inside.get("FLUX_URI")
         return self.is_user_uri is not None and not is_own and self.is_user_uri(uri)
 
+    def restored(self, name: str, value: str | None) -> str | None:
+        """The value of a variable after the block. One that the user has not opened spares their changes to PATH."""
+        return self.undone(name, value) if self.is_implicit and name.endswith("PATH") else self.original[name]
+
     def inherit(self, earlier: _Block) -> None:
         """Take over the restoration of a block that has ended first."""
-        self.original |= earlier.original
+        for name, value in earlier.assigned.items():
+            self.original[name] = earlier.restored(name, self.original.get(name, value))
         self.assigned = earlier.assigned | self.assigned
         self._lifecycles |= earlier._lifecycles
         self._programs |= earlier._programs
 
-    def restore(self) -> None:
+    def ending_values(self) -> dict[str, str | None]:
+        """The values that undo the block."""
+        # The end of `mock.patch.dict` may have removed the block already. Its original values were then the patch's.
+        is_lost = self.is_implicit and environ_changes.IMPLICIT not in os.environ
+        undo = self.undone if is_lost else self.restored
+        return {name: undo(name, os.environ.get(name)) for name in self.original}
+
+    def restore(self, values: Mapping[str, str | None]) -> None:
         """Undo the changes to ``os.environ``."""
-        for name, value in self.original.items():
+        for name, value in values.items():
             environ_changes.assign(name, value)
         # The block may have added programs, or outlived some.
         for program in self._programs:
@@ -85,7 +96,8 @@ class _Blocks:
     def __init__(self) -> None:
         self._open = cast("list[_Block]", environ_changes.in_effect)
         self._abandoned: list[_Block] = []
-        self._must_hide: list[Callable[[str | None], bool]] = []
+        # The dead address for the values of FLUX_URI that each function selects.
+        self._must_hide: dict[Callable[[str | None], bool], str] = {}
         # The value that each dead address has replaced. We may also have inherited one from an outer run.
         self._hidden: dict[str | None, str | None] = {}
         # One set of patches serves all blocks, because the patches read the names from the environment.
@@ -100,7 +112,9 @@ class _Blocks:
         self._lock = _thread.RLock()
 
     @contextmanager
-    def entering(self, lifecycle: Lifecycle, make_environ: Callable[[], dict[str, str]]) -> Iterator[None]:
+    def entering(
+        self, lifecycle: Lifecycle, make_environ: Callable[[], dict[str, str]], *, is_implicit: bool = False
+    ) -> Iterator[environ_changes.Change]:
         """Set ``os.environ`` to the result of ``make_environ``, which derives it from the present one.
 
         Other threads have to wait for that function, so it must not wait for the instance.
@@ -108,8 +122,10 @@ class _Blocks:
         with ExitStack() as stack:
             with self._lock:
                 before, inside = dict(os.environ), with_flags(make_environ())
+                if is_implicit:
+                    inside[environ_changes.IMPLICIT] = "1"
                 block = _Block(lifecycle, before, inside)
-                block.make_environ = make_environ
+                block.make_environ, block.is_implicit = make_environ, is_implicit
                 stack.callback(self._forget, block)
                 stack.push(block.stack)
                 self._enter(block, inside)
@@ -119,7 +135,7 @@ class _Blocks:
             block.stack.enter_context(bindings.importable(inside))
             block.stack.enter_context(watching_pools(before))
             try:
-                yield
+                yield block
             except BaseException as error:
                 self._last_error = (block.test, id(error))
                 raise
@@ -192,21 +208,24 @@ class _Blocks:
             self._abandoned += ending
         for block in ending:
             block.stack.close()
+        self.hide_again()
+
+    def hide_again(self) -> None:
+        """Correct FLUX_URI, because a patch of the test may have restored an outdated value."""
         with self._lock:
-            # A patch of the test may have restored an outdated value.
             self._set_uri(os.environ.get("FLUX_URI"))
 
     @contextmanager
-    def hiding(self, must_hide: Callable[[str | None], bool]) -> Iterator[None]:
+    def hiding(self, must_hide: Callable[[str | None], bool], dead: str) -> Iterator[None]:
         """Replace these values of FLUX_URI with a dead address, also if a block that ends would restore one."""
         with self._lock:
-            self._must_hide.append(must_hide)
+            self._must_hide[must_hide] = dead
             self._set_uri(os.environ.get("FLUX_URI"))
         try:
             yield
         finally:
             with self._lock:
-                self._must_hide.remove(must_hide)
+                del self._must_hide[must_hide]
                 self._set_uri(os.environ.get("FLUX_URI"))
 
     def abandoning_tests(self) -> list[str]:
@@ -219,10 +238,16 @@ class _Blocks:
                 self._abandoned.remove(block)
                 self._set_uri(os.environ.get("FLUX_URI"))
 
-    def set_uri(self, uri: str | None) -> None:
-        """Set or unset FLUX_URI for good, unless the value must be hidden."""
+    def assign(self, values: Mapping[str, str | None]) -> None:
+        """Set or unset variables outside any block. A value of FLUX_URI that must be hidden stays hidden."""
         with self._lock:
-            self._set_uri(uri)
+            for name, value in values.items():
+                if value == os.environ.get(name):
+                    continue
+                if name == "FLUX_URI":
+                    self._set_uri(value)
+                else:
+                    environ_changes.assign(name, value)
 
     def _set_uri(self, uri: str | None) -> None:
         """Set FLUX_URI. Make it dead for :meth:`hiding`, and outside all instances for an abandoned block."""
@@ -231,8 +256,8 @@ class _Blocks:
             uri = self._hidden.get(uri, uri)
         if is_outside and any(block.must_not_see(uri) for block in self._abandoned[:]):
             self._hidden[dead_uri.LEFT_OPEN], uri = uri, dead_uri.LEFT_OPEN
-        elif any(must_hide(uri) for must_hide in self._must_hide):
-            self._hidden[dead_uri.BLOCK_ENDED], uri = uri, dead_uri.BLOCK_ENDED
+        elif dead := next((dead for must_hide, dead in self._must_hide.items() if must_hide(uri)), None):
+            self._hidden[dead], uri = uri, dead
         if uri != os.environ.get("FLUX_URI"):
             environ_changes.assign("FLUX_URI", uri)
 
@@ -246,16 +271,17 @@ class _Blocks:
             if index < len(self._open):
                 self._open[index].inherit(block)
             else:
+                values = block.ending_values()
                 # A thread may still be inside the block, so it must not see the user's address even for a moment.
-                self._set_uri(block.original.pop("FLUX_URI", os.environ.get("FLUX_URI")))
-                block.restore()
+                self._set_uri(values.pop("FLUX_URI", os.environ.get("FLUX_URI")))
+                block.restore(values)
             self._update_host_names()
 
     def _update_host_names(self) -> None:
         if any(each.has_fake_hosts for each in self._open):
             self._host_names = self._host_names or host_names.install()
-            # Each block may have its own name.
-            host_names.forget_uname()
+            # Each block may have its own names, even in the same file.
+            host_names.forget_names()
         elif self._host_names is not None:
             patches, self._host_names = self._host_names, None
             patches.close()
@@ -276,5 +302,6 @@ make_finalizer = _blocks.make_finalizer
 end_abandoned = _blocks.end_abandoned
 abandoning_tests = _blocks.abandoning_tests
 hiding = _blocks.hiding
+hide_again = _blocks.hide_again
 override = _blocks.override
-set_uri = _blocks.set_uri
+assign = _blocks.assign

@@ -107,7 +107,8 @@ class FluxInstance(Hinting):
     """A Flux instance with ``settings.size`` brokers.
 
     In a test, the fixture ``flux_instance`` is already running. Call it to start another instance, with any keywords
-    of :class:`Settings`: ``flux_instance(size=4, recovery="dump.tar", rundir=tmp_path)``.
+    of :class:`Settings`: ``flux_instance(size=4, recovery="dump.tar", rundir=tmp_path)``. Plain commands then reach
+    the new instance.
 
     Elsewhere, use it as a context manager, or call :meth:`start` and :meth:`stop`. The instance is killed if the
     process that started it exits.
@@ -119,8 +120,8 @@ class FluxInstance(Hinting):
 
     _others = _OTHER_NAMES
     _is_owner = False
-    # Lets the plugin find out whether the instance is ever used.
-    _on_use: Callable[[], None] | None = None
+    # Lets the plugin find out how the instance is used. run() passes its command.
+    _on_use: Callable[..., None] | None = None
 
     def __init__(
         self,
@@ -143,6 +144,7 @@ class FluxInstance(Hinting):
         self.lifecycle = lifecycle or Lifecycle(
             settings or Settings(), keep=keep, durable=durable, trace=trace, output=output, lifeline=lifeline
         )
+        self._with_blocks: list[contextlib.ExitStack] = []
 
     @property
     def lifecycle(self) -> Lifecycle:
@@ -179,14 +181,23 @@ class FluxInstance(Hinting):
 
     def __enter__(self) -> FluxInstance:
         self.start()
+        with contextlib.ExitStack() as block:
+            if self.lifecycle.is_entered_by_block():
+                block.enter_context(self._environ(is_implicit=True))
+            self._with_blocks.append(block.pop_all())
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        if (faults := self.lifecycle.added.faults) is not None:
-            faults._end_with_run()
-        self._check_and_stop(sys._getframe(1).f_code if error is None else None)
+        try:
+            if (faults := self.lifecycle.added.faults) is not None:
+                faults._end_with_run()
+            self._check_and_stop(sys._getframe(1).f_code if error is None else None)
+        finally:
+            if self._with_blocks:
+                self._with_blocks.pop().close()
+            self.lifecycle.host.block_ended(self.lifecycle)
 
     @property
     def size(self) -> int:
@@ -241,7 +252,10 @@ class FluxInstance(Hinting):
             raise InstanceError(f"{first} (and {len(others)} more like it)" if others else first)
 
     def kill(self, rank: int | None = None) -> None:
-        """Kill the instance immediately; this is not reported as an error. With ``rank``, kill only that broker."""
+        """Kill the instance immediately; this is not reported as an error. With ``rank``, kill only that broker.
+
+        This is a crash of Flux: the programs that a test has started beside the instance run on until its teardown.
+        """
         if rank is None:
             if self.is_running:
                 self.lifecycle.host.before_stop(self.lifecycle, is_kill=True)
@@ -322,7 +336,7 @@ class FluxInstance(Hinting):
     def owner(self) -> FluxInstance:
         """The same instance with the owner's rights, for set-up: ``flux_instance.owner.run("flux queue stop")``."""
         view = FluxInstance(lifecycle=self.lifecycle)
-        view._is_owner = True
+        view._is_owner, view._on_use = True, self._on_use
         return view
 
     @property
@@ -359,7 +373,7 @@ class FluxInstance(Hinting):
         # `wrap` may contain `env NAME=VALUE`. Then NAME has that value in the brokers, so programs get it as well.
         wrapped = [word.partition("=")[0] for word in wrap_words(self.settings) if "=" in word]
         entered = enter(environ, self._endpoint, self.lifecycle.run.variables(), wrapped)
-        return Environment(self.lifecycle.job_environ(entered))
+        return Environment(self.lifecycle.program_environ(entered))
 
     @contextlib.contextmanager
     def environ(self) -> Iterator[None]:
@@ -372,12 +386,15 @@ class FluxInstance(Hinting):
         Blocks in several threads may overlap. The process has only one environment, which is that of the newest
         open block. If the instance is restarted, its open blocks get the new address.
         """
+        with self._environ(is_implicit=False):
+            yield
+
+    def _environ(self, *, is_implicit: bool) -> contextlib.AbstractContextManager[object]:
         from pytest_flux.instance.environ_blocks import entering
 
         # This may wait for the instance, so do it before other threads have to wait for us.
         self.lifecycle.run.variables()
-        with entering(self.lifecycle, lambda: self._entered(os.environ)):
-            yield
+        return entering(self.lifecycle, lambda: self._entered(os.environ), is_implicit=is_implicit)
 
     def path(self, path: str | os.PathLike[str]) -> Path:
         """Return the Path through which the test creates or reads a file of the sandbox, such as ``/p/scratch/in``.
@@ -462,6 +479,8 @@ class FluxInstance(Hinting):
         elif isinstance(argv, (list, Iterator)):
             # The result and the errors keep the command.
             argv = list(argv)
+        if on_use := self._on_use:
+            on_use(argv)
         if options.get("input") is not None:
             del defaults["stdin"]
         check = options.pop("check", False)

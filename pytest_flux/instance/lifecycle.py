@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux import _host, findings
 from pytest_flux.client.timeouts import to_seconds
+from pytest_flux.environment import child_environment
 from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.environment.ownership.rule import STARTED_BY
@@ -98,6 +99,9 @@ class Lifecycle:
         self._highest_saved: float = 0
         self.history = self._make_history()
         self.epoch = Epoch()
+        # The generator id in the job ids of embedded brokers, and whether it must stay 0 beside other instances.
+        self.generator = 0
+        self.keeps_job_ids = False
         self._has_run = False
         self._is_restart = False
         # What an orderly stop of this run must do first, if the instance saves its state.
@@ -277,7 +281,7 @@ class Lifecycle:
         self._disconnect()
         try:
             if self.run.is_stopping and self.is_running:
-                started_by.kill_programs(self.rundir, None if self.started_by is None else self.started_by())
+                started_by.kill_programs(self.rundir)
         finally:
             self.run.kill()
         self._end_after_success()
@@ -449,6 +453,10 @@ class Lifecycle:
 
     # -- the environment of programs
 
+    def is_entered_by_block(self) -> bool:
+        """Whether a ``with`` block must enter the instance by itself. In a test, the plugin does that."""
+        return False
+
     def update_command(self) -> None:
         """Tell the `flux` command of the pytest run that this process has entered or left the instance."""
         if self._command is not None:
@@ -462,6 +470,13 @@ class Lifecycle:
     def present_owners(self) -> list[str]:
         """The owners whose jobs get a new stand-in, the running one first; empty if the brokers are ours."""
         return [] if self.pid is not None else list(dict.fromkeys([*self.owners(), str(os.getpid())]))
+
+    def program_environ(self, environ: Mapping[str, str]) -> dict[str, str]:
+        """Like :meth:`job_environ`, for a program outside jobs. A copy of the result also finds later stand-ins."""
+        result = self.job_environ(environ)
+        if directory := self.added.listing.late_directory(self.run, *self.present_owners()[:1]):
+            child_environment.contribute(result, "late", directory)
+        return result
 
     def job_environ(self, environ: Mapping[str, str]) -> dict[str, str]:
         """Return ``environ`` with the variables that jobs need for stand-in programs and nested instances."""

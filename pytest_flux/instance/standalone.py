@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import atexit
-from typing import TYPE_CHECKING
+import threading
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux import _host
 from pytest_flux.clock import reports
 from pytest_flux.embedded import pedantic
+from pytest_flux.environment import environ_changes
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.preparation import with_capable_broker
@@ -34,6 +37,11 @@ class StandaloneLifecycle(Lifecycle):
         self.findings.remedies = remedies
         _running.add(self)
         super().begin()
+
+    def is_entered_by_block(self) -> bool:
+        """Outside pytest, the main thread enters it, unless that is inside a block of ``environ()``."""
+        is_main = _host.current() is _host.NO_HOST and threading.current_thread() is threading.main_thread()
+        return is_main and all(block.is_implicit for block in environ_changes.open_blocks()[-1:])
 
     def _end(self) -> str | None:
         kept = super()._end()
@@ -70,12 +78,19 @@ def start(size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> Flux
     The instance runs until you call ``stop()``, the ``with`` block exits, or Python exits. See :class:`Settings` for
     the keywords. Inside a test, the instance inherits the test's ``sandbox`` and ``sandbox_copy``, unless you pass
     ``sandbox=``. Raises SettingsError for an invalid setting, and InstanceError if the instance fails.
+
+    Plain commands reach the instance inside a ``with`` block of the main thread. In a test, they need no block.
     """
-    keywords = dict(with_size(size, given))
+    instance = make_standalone(with_size(size, given))
+    instance.start()
+    return instance
+
+
+def make_standalone(given: Mapping[str, Any]) -> FluxInstance:
+    """Return the instance of :func:`start`, without starting it."""
+    keywords = dict(given)
     if "sandbox" not in keywords:
         keywords = _host.current().inherited_sandbox() | keywords
     settings = update(Settings(), keywords, "pytest_flux.start()")
     settings = _host.current().adjust_settings(settings)
-    instance = FluxInstance(lifecycle=StandaloneLifecycle(with_capable_broker(settings)))
-    instance.start()
-    return instance
+    return FluxInstance(lifecycle=StandaloneLifecycle(with_capable_broker(settings)))

@@ -80,15 +80,10 @@ def kill_reason(occasion: str) -> Finding:
     return Finding("program-killed", f"was killed {occasion}")
 
 
-def kill_programs(rundir: str, mark: Mark | None) -> None:
-    """Kill the programs beside an instance that is being killed. Of tests and fixtures, only ``mark`` counts."""
-
-    def kill(started_by: str, reason: Finding) -> None:
-        end_and_report(lambda: dict.fromkeys(find_programs([rundir], started_by), BESIDE), reason)
-
-    kill(str(os.getpid()), kill_reason("together with its instance"))
-    if mark is not None and not mark.keeps_programs:
-        kill(mark.value, left_running("together with its instance"))
+def kill_programs(rundir: str) -> None:
+    """Kill the programs beside an instance that is being killed, except those that a teardown will end."""
+    reason = kill_reason("together with its instance")
+    end_and_report(lambda: dict.fromkeys(find_programs([rundir], str(os.getpid())), BESIDE), reason)
 
 
 def report_daemons(rundir: str) -> None:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Generator
+from threading import get_native_id
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -265,7 +266,7 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Announce a run of a test. Plugins may run a test several times."""
     state = state_of(item.config)
-    state.item, state.is_teardown = item, False
+    state.item, state.is_teardown, state.thread = item, False, get_native_id()
     item.config.hook.pytest_flux_before_setup(item=item)
 
 
@@ -287,6 +288,8 @@ def pytest_fixture_setup(
             request.config.hook.pytest_flux_wide_fixture_ran(request=request)
     if request.scope != "function":
         request.config.hook.pytest_flux_after_wide_fixture(request=request)
+    elif state.is_active:
+        request.config.hook.pytest_flux_after_function_fixture(request=request)
     return value
 
 

@@ -40,6 +40,7 @@ WHEN_ACTIVE = (
 WITH_INSTANCES = (
     "instances.ending",
     "instances.prestart",
+    "instances.standalone_programs",
     "instances.users",
     "reports.dumping",
     "reports.failure_report",
@@ -47,7 +48,9 @@ WITH_INSTANCES = (
     "features.environ.dead_values",
     "features.environ.of_test",
     "features.environ.open_blocks",
+    "features.environ.unread_jobs",
     "features.fake_nodes",
+    "features.job_ids",
     "features.own_requests",
     "features.stale_handles",
     "features.stuck.hooks",

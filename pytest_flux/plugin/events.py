@@ -64,6 +64,10 @@ def pytest_flux_after_wide_fixture(request: pytest.FixtureRequest) -> None:
     """That fixture has been set up."""
 
 
+def pytest_flux_after_function_fixture(request: pytest.FixtureRequest) -> None:
+    """A fixture that ends with the test has been set up."""
+
+
 def pytest_flux_before_call(item: pytest.Item) -> None:
     """The test function is about to run."""
 
@@ -145,6 +149,10 @@ def pytest_flux_before_stop(config: pytest.Config, pooled: PooledInstance) -> No
 
 def pytest_flux_history_started(config: pytest.Config, lifecycle: Lifecycle) -> None:
     """An instance has started a new history of jobs."""
+
+
+def pytest_flux_block_ended(lifecycle: Lifecycle) -> None:
+    """The ``with`` block of an instance has ended, in any thread."""
 
 
 def pytest_flux_no_jobs_listed(config: pytest.Config, lifecycle: Lifecycle) -> None:

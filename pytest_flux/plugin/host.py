@@ -95,8 +95,11 @@ class SessionHost(_host.Host):
 
             search.leave_clock(self._config, lifecycle)
 
+    def block_ended(self, lifecycle: Lifecycle) -> None:
+        self._config.hook.pytest_flux_block_ended(lifecycle=lifecycle)
+
     def no_jobs_listed(self, lifecycle: Lifecycle) -> None:
-        from pytest_flux.plugin.features.unused_instance import used_member
+        from pytest_flux.plugin.instances.member_uses import used_member
 
         if used_member() in ("jobs", "wait_all"):
             self._config.hook.pytest_flux_no_jobs_listed(config=self._config, lifecycle=lifecycle)

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
-from pytest_flux.environment.child_environment import SHELL_RC_PATH, entries
+from pytest_flux.environment.child_environment import SHELL_RC_PATH, entries, is_for_late_stand_ins
 from pytest_flux.sandbox import SandboxError
 from pytest_flux.sandbox.mounts import (
     CROWDED,
@@ -44,6 +44,7 @@ def find_bubblewrap(environ: Mapping[str, str]) -> str:
         raise SandboxError(f"bubblewrap needs Linux: {_FALLBACK}")
     # conda installs bubblewrap outside the system's directories, so only the stand-ins are left out.
     places = [place for place in entries(environ, "PATH") if place not in entries(environ, SHELL_RC_PATH)]
+    places = [place for place in places if not is_for_late_stand_ins(place)]
     path = shutil.which("bwrap", path=os.pathsep.join(places))
     if path is None:
         raise SandboxError(f"bwrap is not on PATH: install the package bubblewrap (apt, dnf, conda), or {_FALLBACK}")
@@ -58,14 +59,21 @@ def explain_failure(stderr: str) -> str:
     return cause
 
 
-def remedy_for_namespaces() -> str:
-    """Say how to allow user namespaces on this machine. A container shows its host's settings, but adds limits."""
-    for_container = f"if this is a container, start it with `--privileged` or `{_CONTAINER_OPTIONS}`"
+def find_restriction() -> str | None:
+    """If a kernel setting forbids user namespaces, return the ``NAME=VALUE`` that allows them."""
     for (name, forbidding), allowing in _RESTRICTIONS.items():
         with suppress(OSError), open(f"/proc/sys/{name.replace('.', '/')}", encoding="ascii") as file:
             if file.read().strip() == forbidding:
-                sysctl = f"allow user namespaces with `sudo sysctl {name}={allowing}`"
-                return f"{sysctl}; {for_container}, and run the sysctl on its host; or {_FALLBACK}"
+                return f"{name}={allowing}"
+    return None
+
+
+def remedy_for_namespaces() -> str:
+    """Say how to allow user namespaces on this machine. A container shows its host's settings, but adds limits."""
+    for_container = f"if this is a container, start it with `--privileged` or `{_CONTAINER_OPTIONS}`"
+    if setting := find_restriction():
+        sysctl = f"allow user namespaces with `sudo sysctl {setting}`"
+        return f"{sysctl}; {for_container}, and run the sysctl on its host; or {_FALLBACK}"
     return f"{for_container} to allow user namespaces, or {_FALLBACK}"
 
 

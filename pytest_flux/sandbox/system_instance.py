@@ -10,6 +10,7 @@ rejects included configuration files with such an owner, so we mount the user's 
 
 from __future__ import annotations
 
+import errno
 import shlex
 import warnings
 from collections.abc import Iterable
@@ -17,6 +18,7 @@ from contextlib import suppress
 from glob import glob
 
 from pytest_flux.sandbox import SandboxError, unshare
+from pytest_flux.sandbox.bubblewrap import find_restriction
 from pytest_flux.system.optional_features import O_PATH
 from pytest_flux.system.unpatched import open, os
 
@@ -50,10 +52,19 @@ def cover(sockets: Iterable[str]) -> dict[str, int]:
     except OSError as error:
         raise SandboxError(
             f"cannot hide the system instance in {directories[0]} from the tests, which needs a user namespace: "
-            f"{error.strerror or error}. To hide it only from code that keeps its environment variables, set "
+            f"{_explain(error)}. To hide it only from code that keeps its environment variables, set "
             f"{ISOLATE_BY}=variables, or flux_isolate_by = variables in the ini file"
         ) from None
     return descriptors
+
+
+def _explain(error: OSError) -> str:
+    """The kernel's errors for forbidden namespaces mislead."""
+    if error.errno in (errno.ENOSPC, errno.EPERM, errno.EACCES) and (setting := find_restriction()):
+        return f"they are disabled on this machine, and `sudo sysctl {setting}` would allow them"
+    if error.errno == errno.ENOSPC:
+        return "the sysctl user.max_user_namespaces or user.max_mnt_namespaces allows no more of them"
+    return str(error.strerror or error)
 
 
 def _require_single_thread() -> None:

@@ -250,7 +250,8 @@ def test_flux_start():
 def test_children_of_a_killed_test_return_to_real_time(tmp_path):
     script = """
         import os, subprocess, sys, time, pytest_flux
-        with pytest_flux.start(broker="embedded", clock="manual") as flux, flux.clock.follow(processes=True):
+        flux = pytest_flux.start(broker="embedded", clock="manual")
+        with flux.clock.follow(processes=True):
             subprocess.Popen([sys.executable, "-c", "import time; time.sleep(3600.2); print('woken')"])
             time.sleep(3600)
             os.kill(os.getpid(), 9)

@@ -27,7 +27,7 @@ CHANGING = {
     "groups": "join leave update",
     "job-exec": "critical-ranks fake-power override start",
     "job-info": "credit",
-    "job-ingest": "shutdown submit",
+    "job-ingest": "generator shutdown submit",
     "job-list": "job-state-pause job-state-unpause",
     "job-manager": (
         "exec-hello housekeeping-kill jobtap kill killall memo post-event.post purge purge-id "

@@ -56,7 +56,7 @@ def test_scenario(flux, client, tmp_path, request, turn):
     if ROW["scenario"] == "stall":
         # As a setting, a short timeout would also apply to the start of the bystander.
         request.config.pluginmanager.get_plugin("flux-stuck")._watch._stall_timeout = 0.3
-    if ROW["environ"] != "outside" and ROW["fixture"] != "call":
+    if ROW["environ"] != "outside":
         assert instance_uri(os.environ) == flux.uri
     stretch = {"follow": False, "stretch": "5s"}.get(ROW["clock"])
     with flux.clock.follow(stretch=stretch) if stretch is not None else contextlib.nullcontext():

@@ -130,10 +130,11 @@ def run_as_job(arguments):
 def run_on_login_node(arguments):
     """Run pytest beside a system instance, which must keep its job and receive no more."""
     require("bubblewrap")
+    outside = dict(os.environ)
     with pytest_flux.start(broker="embedded") as cluster:
         other = cluster.submit(["sleep", "1000"])
         command = [*with_system_socket(cluster.uri), sys.executable, "-m", "pytest", *arguments]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=200)
+        done = subprocess.run(command, env=outside, capture_output=True, text=True, timeout=200)
         assert (other.state, len(cluster.jobs)) == ("RUN", 1)
         return pytest.RunResult(done.returncode, done.stdout.splitlines(), done.stderr.splitlines(), 0)
 

@@ -58,6 +58,7 @@ class Sequence:
         self.has_clock = self.is_embedded and self.random.random() < 0.5
         self.size = self.random.choice([1, 3]) if self.is_embedded else 1
         settings = MANUAL_CLOCK if self.has_clock else {}
+        self.outer_uri = os.environ.get("FLUX_URI")
         self.flux = factory(self.size, broker=engine, statedir=self.statedir, exit_mode="leader", cores=1, **settings)
         self.precious = directory / "precious"
         self.precious.touch()
@@ -65,7 +66,7 @@ class Sequence:
         self.jobs, self.programs, self.stores = [], [], []
         self.brokers = list(self.flux.brokers)
         self.blocks = []
-        self.outer_uri = os.environ.get("FLUX_URI")
+        self.is_entered = True
         self.faults = self.flux.faults
         self.fault_events = 0
         self.has_fault = self.is_drained = self.has_condition = False
@@ -148,6 +149,7 @@ class Sequence:
         # Unlike stop(), the end of the block undoes the fault.
         self.is_drained = False
         self.note_stop()
+        self.is_entered = self.is_entered and bool(self.blocks)
 
     def prepare_stop(self):
         if self.run is not None and self.statedir and not self.is_embedded:
@@ -158,6 +160,7 @@ class Sequence:
 
     def note_start(self):
         self.run = self.run or Run()
+        self.is_entered |= not self.blocks
         if self.has_fault and not self.is_drained:
             self.fault_events += 1
             self.has_fault = False
@@ -315,10 +318,12 @@ class Sequence:
         assert self.flux.is_running == is_running
         assert self.flux.statedir == (self.statedir and str(self.statedir))
         assert self.precious.exists()
-        if not self.blocks:
-            assert os.environ.get("FLUX_URI") == self.outer_uri
+        if not self.blocks and not self.is_entered:
+            assert os.environ["FLUX_URI"] == self.outer_uri
         elif is_running:
             assert os.environ["FLUX_URI"] == self.flux.uri
+        else:
+            assert not os.path.exists(os.environ["FLUX_URI"].removeprefix("local://"))
         for rank, broker in enumerate(self.brokers):
             assert broker.is_running == (is_running and rank not in self.run.killed)
         for job in self.jobs:

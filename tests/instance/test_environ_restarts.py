@@ -4,6 +4,7 @@ import multiprocessing
 import os
 import shutil
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -18,9 +19,15 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def start():
-    """Start embedded instances that the plugin does not enter, so that the test's blocks are the only ones."""
-    with ExitStack() as stack:
-        yield lambda **settings: stack.enter_context(pytest_flux.start(broker="embedded", **settings))
+    """Start instances in a thread, where the plugin does not enter them, so the test's blocks are the only ones."""
+    with ExitStack() as stack, ThreadPoolExecutor(1) as pool:
+
+        def start(broker="embedded", **settings):
+            flux = pool.submit(pytest_flux.start, broker=broker, **settings).result()
+            stack.callback(flux.stop)
+            return flux
+
+        yield start
 
 
 def restart(flux):
@@ -42,17 +49,16 @@ def check_like_a_new_block(flux):
 
 
 @pytest.mark.parametrize("rundir", [None, "run", "long" * 30], ids=["temporary", "given", "long"])
-def test_a_block_follows_restarts(engine, short_path, rundir):
+def test_a_block_follows_restarts(engine, short_path, start, rundir):
     if rundir:
         (rundir := short_path / rundir).mkdir()
-    with pytest_flux.start(broker=engine, cores=2, rundir=rundir) as flux:
-        check_like_a_new_block(flux)
+    check_like_a_new_block(start(broker=engine, cores=2, rundir=rundir))
 
 
 def test_a_block_follows_a_simulated_site(flux_instance_factory):
-    # The plugin enters the first instance, and its block would follow the restarts too.
-    flux_instance_factory(broker="embedded")
     flux = flux_instance_factory(2, broker="embedded", role="guest", clock="manual", hosts="node[1-2]", pedantic=True)
+    # The plugin enters the last instance, and its block would follow the restarts too.
+    flux_instance_factory(broker="embedded")
     flux.program("solver")
     check_like_a_new_block(flux)
     with flux.environ():

@@ -131,7 +131,7 @@ def test_programs_have_the_environment_of_the_moment(
         assert "FLUX_KVS_NAMESPACE" not in flux.env
         # All that was on PATH is gone for the programs, too.
         monkeypatch.setenv("PATH", str(tmp_path))
-        assert flux.run("echo $PATH").stdout.rstrip().split(":")[1:] == [str(tmp_path)]
+        assert flux.run("echo $PATH").stdout.rstrip().split(":")[2:] == [str(tmp_path)]
 
 
 def test_programs_find_the_instance_whatever_their_environment(outside: pytest_flux.FluxInstance) -> None:

@@ -10,7 +10,7 @@ QUICK = 3
 COUNT = int(os.environ.get("MODEL_SEQUENCES", "30"))
 SEEDS = [pytest.param(seed, marks=[] if seed < QUICK else [pytest.mark.slow]) for seed in range(COUNT)]
 
-# The test runs inside this instance, so that only the steps of the model change FLUX_URI.
+# The end of a `with` block returns to this instance.
 pytestmark = pytest.mark.usefixtures("flux_instance")
 
 

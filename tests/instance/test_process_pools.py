@@ -85,7 +85,9 @@ def test_reused_workers_are_reported_when_they_get_a_task(run):
     from pytest_flux.instance import process_pools
     process_pools.SYSTEM_URI = "local:///no/system/instance"
     fork = get_context("fork")
-    with fork.Pool(1) as early, ThreadPool(1) as threads, start(broker="embedded") as second:
+    # Without a `with` block, the script does not enter this instance.
+    second = start(broker="embedded")
+    with fork.Pool(1) as early, ThreadPool(1) as threads:
         with start(broker="embedded") as first:
             uri, executor = first.uri, ProcessPoolExecutor(1, get_context("spawn"))
             for view in (first, first.owner):

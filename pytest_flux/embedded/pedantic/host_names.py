@@ -35,10 +35,8 @@ def install() -> ExitStack:
     stack = ExitStack()
     if _HOSTS_FILE not in os.environ:
         return stack
-    # An instance in the same run directory has written its names to the same file.
-    _read_hosts.cache_clear()
-    forget_uname()
-    stack.callback(forget_uname)
+    forget_names()
+    stack.callback(forget_names)
     _replace_globals(stack, {posix.uname: uname})
     for name in _PATCHES.keys() & sys.modules.keys():
         _PATCHES[name](stack, sys.modules[name])
@@ -193,7 +191,8 @@ def _replace(stack: ExitStack, owner: object, name: str, replacement: object) ->
     setattr(owner, name, replacement)
 
 
-def forget_uname() -> None:
-    """Make ``platform.node`` ask for the name again."""
+def forget_names() -> None:
+    """Read the names again, also for ``platform.node``. Instances in one run directory use the same file."""
+    _read_hosts.cache_clear()
     if "platform" in sys.modules:
         vars(sys.modules["platform"])["_uname_cache"] = None

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 
 from pytest_flux.environment import scratch
-from pytest_flux.environment.child_environment import NODE_COMMANDS
+from pytest_flux.environment.child_environment import NODE_COMMANDS, entries, is_for_late_stand_ins, withdraw
 from pytest_flux.environment.login_shell import keep_directories, kept_directories
 from pytest_flux.environment.stand_ins.search_path import add_to_path
 from pytest_flux.environment.stand_ins.stand_in import BY_PATH_SUFFIX, REPLACES_SUFFIX
@@ -47,6 +47,8 @@ def format_line(earlier_jobs: Iterable[int], owners: Iterable[str], directory: s
 
 def add_late_stand_ins(environ: dict[str, str], job_id: int, rundir: str) -> None:
     """Give a job the listed stand-ins, unless its environment already has one of the same name."""
+    # The links for programs outside jobs would also give the stand-in to a job that is older.
+    withdraw(environ, "late", *filter(is_for_late_stand_ins, entries(environ, "PATH")))
     late = list(_directories_for(environ, job_id, rundir))
     if not late:
         return

@@ -3,6 +3,8 @@
 Jobs can outlive the list, or run on another host, and their shells load code from the directories that it names. So
 the name in their environment is random, and appears only in a private directory. Another user may create a directory
 of the same name once ours is gone, but cannot know the name of the file.
+
+Programs outside jobs read no list. Their PATH names a directory beside it, which has a link to each stand-in.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux import _host
-from pytest_flux.environment.child_environment import SHELL_RC_PATH, entries
+from pytest_flux.environment.child_environment import LATE_PREFIX, SHELL_RC_PATH, entries
 from pytest_flux.environment.stand_ins import shell_list
 from pytest_flux.system.unpatched import _thread, open, os, tempfile
 
@@ -31,6 +33,8 @@ class Listing:
         self._suffix = f"-{os.urandom(8).hex()}"
         self._lines: dict[object, bytes] = {}
         self._written: list[str] = []
+        # For each link, the executables that have its name, the newest last.
+        self._links: dict[str, list[str]] = {}
         self._lock = _thread.allocate_lock()
 
     def path(self, run: BrokerRun) -> str | None:
@@ -50,6 +54,43 @@ class Listing:
         places = entries(environ, SHELL_RC_PATH)
         if run.engine() != "embedded" and shell_list.SHELL_RC not in places:
             environ[SHELL_RC_PATH] = os.pathsep.join([*places, shell_list.SHELL_RC])
+
+    def late_directory(self, run: BrokerRun, owner: str = "") -> str | None:
+        """The directory for the links, which exists only while it has one. Each ``owner`` has its own."""
+        if (path := self.path(run)) is None or os.pathsep in path:
+            return None
+        return f"{os.path.dirname(path)}/{LATE_PREFIX}{path.rpartition('-')[2]}{owner}"
+
+    def link(self, executable: str, run: BrokerRun, owners: list[str]) -> None:
+        """Offer a stand-in to the programs whose environment was copied before it existed."""
+        with self._lock:
+            for directory in filter(None, (self.late_directory(run, owner) for owner in owners or [""])):
+                link = f"{os.path.realpath(directory)}/{os.path.basename(executable)}"
+                self._links.setdefault(link, []).append(executable)
+                self._update_link(link)
+
+    def unlink(self, executable: str) -> None:
+        """Undo :meth:`link`. An older stand-in of the same name takes its place."""
+        with self._lock:
+            for link, executables in list(self._links.items()):
+                if executable in executables:
+                    executables.remove(executable)
+                    self._update_link(link)
+
+    def _update_link(self, link: str) -> None:
+        directory = os.path.dirname(link)
+        # The disk may be full, or the directory still in use.
+        with suppress(OSError):
+            if self._links[link]:
+                with suppress(FileExistsError):
+                    os.mkdir(directory, 0o700)
+                # The real program must not run even for a moment.
+                os.symlink(self._links[link][-1], f"{directory}/.new")
+                os.replace(f"{directory}/.new", link)
+            else:
+                del self._links[link]
+                os.unlink(link)
+                os.rmdir(directory)
 
     def put(self, program: object, line: bytes, run: BrokerRun) -> None:
         """Add or replace the line of a stand-in."""

@@ -226,6 +226,8 @@ class Program(Hinting):
                 install_stand_in(sandbox, self.name, self.path)
         self._is_offered = True
         self._list()
+        if "/" not in self.name:
+            self._listing.link(self.path, run, self._owners)
         self.add_to(os.environ)
 
     def _list(self) -> None:
@@ -275,6 +277,7 @@ class Program(Hinting):
         if self._process != os.getpid():
             return
         self._listing.remove(self)
+        self._listing.unlink(self.path)
         if self._link is not None:
             with suppress(OSError):
                 os.unlink(self._link)

@@ -10,7 +10,7 @@ from pytest_flux.environment.environ_changes import IMPLICIT, outside_blocks
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system import current_process
-from pytest_flux.system.unpatched import os
+from pytest_flux.system.unpatched import _thread, os
 
 _OF_EACH_TEST = ("PYTEST_CURRENT_TEST", IMPLICIT, "PYTEST_FLUX_STARTED_BY", "PYTEST_FLUX_STAND_INS_OF")
 """Variables that change for each test, and mean nothing to brokers."""
@@ -24,6 +24,20 @@ def is_forked(config: pytest.Config) -> bool:
 def is_teardown(config: pytest.Config) -> bool:
     """Whether the fixtures of the current test are being torn down."""
     return state_of(config).is_teardown
+
+
+def is_thread_of_test(config: pytest.Config) -> bool:
+    """Whether this is the thread in which pytest runs the current test."""
+    return state_of(config).thread == _thread.get_native_id()
+
+
+def has_function_fixtures(config: pytest.Config) -> bool:
+    """Whether a function fixture of the current test is still set up. Wider ones are torn down after those."""
+    state = state_of(config)
+    definitions = [
+        definition for request, definition in list(state.definitions.items()) if request.scope == "function"
+    ]
+    return state.item is not None and any(pytest_private.is_set_up(state.item, each) for each in definitions)
 
 
 def is_subtest(config: pytest.Config) -> bool:

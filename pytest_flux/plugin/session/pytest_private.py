@@ -34,6 +34,13 @@ def early_paths(config: pytest.Config) -> list[str]:
     return list(getattr(early_options(config), "file_or_dir", ()))
 
 
+def unknown_options(config: pytest.Config, args: list[str]) -> list[str]:
+    """The options on a command line that no plugin has added so far. Fallback: none, so values count as paths."""
+    with suppress(AttributeError):
+        return list(config._parser.parse_known_and_unknown_args(args)[1])
+    return []
+
+
 def add_early_path(config: pytest.Config, path: str) -> None:
     """Add a path in which pytest looks for the first conftests. Fallback: it finds them during collection."""
     with suppress(AttributeError):
@@ -87,6 +94,11 @@ def direct_fixtures(item: pytest.Item) -> Sequence[str]:
 def argument_fixtures(item: pytest.Item) -> Sequence[str]:
     """The fixtures that are arguments of the test function. Fallback: all its direct fixtures."""
     return getattr(getattr(item, "_fixtureinfo", None), "argnames", direct_fixtures(item))
+
+
+def argument_value(item: pytest.Item, name: str) -> object:
+    """The value of an argument of the test function; None if it has no such argument. Fallback: None."""
+    return getattr(item, "funcargs", {}).get(name) if name in argument_fixtures(item) else None
 
 
 def fixture_definitions(item: pytest.Item) -> list[pytest.FixtureDef[object]]:

@@ -35,6 +35,8 @@ class State:
     """``sys.executable`` before the first test. By then, conftests have repaired it, and no test has patched it."""
     item: pytest.Item | None = None
     next_item: pytest.Item | None = None
+    thread = 0
+    """The native id of the thread that runs the test."""
     terminal: int | None = None
     timer: tuple[pytest.Item, Any, float] | None = None
     """The test, the settings and the deadline of pytest-timeout's running timer."""
@@ -91,7 +93,8 @@ def may_have_flux() -> bool:
 def may_reach_flux(config: pytest.Config) -> bool:
     """Whether ``users_flux.py`` has anything to examine."""
     state = state_of(config)
-    if state.inherited_uri or state.inherited_system_uri:
+    # A worker of pytest-xdist does not see the socket that its controller has covered.
+    if state.inherited_uri or state.inherited_system_uri or b"PYTEST_FLUX_COVERED" in posix.environ:
         return True
     return posix.access("/run/flux/local", posix.F_OK) or may_have_flux()
 

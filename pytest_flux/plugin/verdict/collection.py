@@ -125,6 +125,9 @@ def register_of(item: pytest.Item) -> Register:
 def receive(config: pytest.Config, finding: Finding) -> None:
     """Keep a finding for the reports of the current test. Print an urgent one immediately."""
     state = state_of(config)
+    # Fixtures remove their directories before the instance stops, and a job may start just then.
+    if finding.code == "ran-in-tmp" and state.is_teardown:
+        return
     state.findings.setdefault((finding.code, finding.fact), finding)
     if finding.is_urgent and filters.judge(config, state.item)(finding) != filters.IGNORE:
         state.print_now(f"pytest-flux: {text.line(finding)}")

@@ -1,4 +1,4 @@
-"""What a teardown, a stall and ``kill()`` end and report. ``tests/combinations`` has the common bystanders."""
+"""What a teardown and a stall end and report. ``tests/combinations`` has the common bystanders."""
 
 import os
 import re
@@ -64,7 +64,7 @@ def test_only_the_programs_of_the_test_are_ended_and_named(run, keeps):
                 seen["worker"].start()
                 start("killed")
             flux_instance.kill()
-            assert ("killed" in running()) == {keeps}
+            assert "killed" in running()
 
         def test_pass(flux_instance):
             with flux_instance.environ():

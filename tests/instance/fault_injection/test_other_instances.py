@@ -13,6 +13,8 @@ SITE = {"broker": "embedded", "clock": "manual", "conf": {"fake-resources": {"nn
 @pytest.mark.slow
 def test_inner_jobs_and_jobs_of_other_instances_are_rejected(tmp_path):
     with pytest_flux.start(**SITE) as flux, pytest_flux.start(**SITE) as other:
+        # The ids collide, as they may outside pytest.
+        other.owner.rpc("job-ingest.generator", {"id": 0})
         own, foreign = flux.submit_mock("2h"), other.submit_mock("2h")
         assert own.id == foreign.id
         flux.run("flux batch -N1 --wrap flux run sleep 1h", cwd=tmp_path, check=True)

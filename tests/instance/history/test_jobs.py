@@ -176,6 +176,8 @@ def test_a_listing_of_purged_jobs_only_holds_for_its_connection():
         pytest_flux.start(broker="embedded", clock="manual") as old,
         pytest_flux.start(broker="embedded", clock="manual") as new,
     ):
+        # The ids collide, as they may outside pytest.
+        new.rpc("job-ingest.generator", {"id": 0})
         purged, live = (flux.submit([name]) for flux, name in ((old, "true"), (new, "false")))
         assert purged.id == live.id
         old.wait_all()

@@ -70,7 +70,8 @@ def test_following_the_clock_of_an_instance_that_the_test_has_not_entered(run):
 
         @pytest.mark.flux(broker="embedded", clock="manual", stall_timeout=3)
         def test(flux_instance):
-            other = flux_instance()
+            with flux_instance.environ():
+                other = flux_instance()
             flux_instance.submit_mock("1h")
             with other.clock.follow():
                 while subprocess.check_output(["flux", "jobs", "-n"]):

@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+from itertools import product
 
 import pytest
 
@@ -30,6 +31,9 @@ def test_changes_inside_a_block_count_for_new_instances(flux_instance, monkeypat
 @pytest.mark.flux(broker="embedded", clock="manual")
 def test_the_jobs_of_another_instance_get_nothing_from_the_block(flux_instance):
     other = flux_instance(clock=None)
+    assert "PYTEST_FLUX_CLOCK" not in os.environ
+    flux_instance.stop()
+    flux_instance.start()
     assert "PYTEST_FLUX_CLOCK" in os.environ
     for environ in (other.env, other.submit(["true"]).env):
         assert "PYTEST_FLUX_CLOCK" not in environ
@@ -37,15 +41,16 @@ def test_the_jobs_of_another_instance_get_nothing_from_the_block(flux_instance):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("scope", ["function", "module"])
 @pytest.mark.parametrize(
-    "choice",
+    ("scope", "choice"),
     [
-        "with cluster.environ(): yield",
-        "with pytest_flux.start(size=2) as own, own.environ(): yield",
-        "with pytest_flux.start(size=2) as own, mock.patch.dict(os.environ, own.env): yield",
+        *product(
+            ["function", "module"],
+            ["with cluster.environ(): yield", "with pytest_flux.start(size=2) as own, own.environ(): yield"],
+        ),
+        ("module", "with pytest_flux.start(size=2) as own, mock.patch.dict(os.environ, own.env): yield"),
     ],
-    ids=["block", "start", "variables"],
+    ids=["function-block", "function-start", "module-block", "module-start", "module-variables"],
 )
 def test_the_choice_of_a_fixture_wins_for_its_own_tests(run, scope, choice):
     source = f"""{HEAD}
@@ -94,10 +99,8 @@ def test_successive_instances_are_entered(flux_instance_factory, tmp_path):
 
 
 @pytest.mark.parametrize("rank", [None, 0])
-def test_only_a_dead_instance_gives_up_the_test(flux_instance_factory, rank):
+def test_a_crashed_instance_gives_up_the_test(flux_instance_factory, rank):
     first = flux_instance_factory()
-    flux_instance_factory().stop()
-    assert _address() == first.uri
     first.kill(rank)
     second = flux_instance_factory()
     assert _address() == second.uri
@@ -124,7 +127,7 @@ def test_a_restart_brings_the_test_back_from_a_running_instance(flux_instance):
     assert _address() == flux_instance.uri
     other.stop()
     other.start()
-    assert _address() == flux_instance.uri
+    assert _address() == other.uri
 
 
 def test_a_restart_brings_the_test_back_to_a_successor(flux_instance):

@@ -144,9 +144,9 @@ def test_each_test(run, scope):
     def test_late(request, turn):
         assert request.getfixturevalue("flux_instance").uri == os.environ["FLUX_URI"]
 
-    def test_first_instance(flux_instance_factory):
-        first, _ = flux_instance_factory(), flux_instance_factory()
-        assert os.environ["FLUX_URI"] == first.uri
+    def test_last_instance(flux_instance_factory):
+        _, last = flux_instance_factory(), flux_instance_factory()
+        assert os.environ["FLUX_URI"] == last.uri
 
     @pytest.mark.usefixtures("inside")
     class TestCommands(unittest.TestCase):

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import subprocess
 
 import pytest
 
@@ -180,3 +181,23 @@ def test_the_list_of_an_attached_instance_is_private_and_ends_with_a_killed_pyte
         assert pytester.runpytest_subprocess("--flux-attach").ret == -signal.SIGKILL
     path = (pytester.path / "list").read_text()
     eventually(lambda: not os.path.exists(path), "the removal of the list")
+
+
+@pytest.mark.parametrize("source", ["os.environ", "env"])
+def test_a_direct_call_with_an_early_copy_of_the_environment(flux_instance_factory, engine, source):
+    flux = flux_instance_factory(broker=engine)
+    early = os.environ.copy() if source == "os.environ" else flux.env
+    for text in ("first", "second"):
+        flux.program("uname", stdout=text)
+        assert subprocess.check_output(["uname"], env=early, text=True) == text
+    flux.lifecycle.end_use()
+    assert subprocess.check_output(["uname"], env=early, text=True) == "Linux\n"
+
+
+def test_an_earlier_job_of_a_plain_command_keeps_the_real_program(flux_instance_factory, engine):
+    flux = flux_instance_factory(broker=engine)
+    flux.stop_queue()
+    subprocess.run(["flux", "submit", "uname"], check=True)
+    flux.program("uname", stdout="stand-in")
+    flux.start_queue()
+    assert flux.wait_all()[0].output(text=True).stdout == "Linux\n"

@@ -29,9 +29,10 @@ def test_only_unused_results_are_reported(run):
             with flux_instance(size=1).environ():
                 pass
         """
-    result = run(source, "--flux-scope=session", "--flux-report=report.html")
+    # A test that enters the instance may use it without the object.
+    result = run(source, "--flux-scope=session", "--flux-report=report.html", "--flux-environ=no")
     result.assert_outcomes(passed=3, failed=1, skipped=1)
-    result.stdout.fnmatch_lines(["E *assert 1 == 2*", "*(size=2*which was never used*", "*flux: broker*"])
+    result.stdout.fnmatch_lines(["E *assert 1 == 2*", "*(size=2*whose object was never used*", "*flux: broker*"])
     assert re.findall(r"::test_(\w+): .*calling flux_instance.*never used", result.stdout.str()) == [
         "dropped",
         "failing",
@@ -68,10 +69,14 @@ def test_only_a_discarded_result_fails_and_only_if_another_instance_is_used(run)
             for size in (1, 2):
                 flux_instance(size=size)
 
+        def test_tool_reads_the_new_instance(flux_instance):
+            flux_instance(size=2)
+            assert int(subprocess.check_output(["flux", "getattr", "size"])) == flux_instance.size + 1
+
         def test_needed_for_some_parameters(flux_instance, large):
             flux_instance.submit(["true"]).check()
         """
     result = run(source)
-    result.assert_outcomes(passed=2, failed=3)
+    result.assert_outcomes(passed=3, failed=3)
     failed = re.findall(r"FAILED \S+::test_(\w+)", result.stdout.str())
     assert failed == ["wrong_request", "wrong_program", "wrong_fixture"]

@@ -50,6 +50,7 @@ def test_early_options(pytester):
     config = pytester.parseconfig("first")
     private.add_early_path(config, "second")
     assert private.early_options(config).file_or_dir == private.early_paths(config) == ["first", "second"]
+    assert private.unknown_options(config, ["-x", "--data", "first"]) == ["--data"]
 
 
 @pytest.mark.slow
@@ -338,4 +339,5 @@ def test_workers(pytester):
 @pytest.mark.usefixtures("recwarn")
 def test_the_fixtures_that_a_test_names_itself(request, tmpdir):
     assert list(private.argument_fixtures(request.node)) == ["request", "tmpdir"]
+    assert [private.argument_value(request.node, name) for name in ("tmpdir", "recwarn")] == [tmpdir, None]
     assert {"recwarn", "tmpdir"} <= set(private.direct_fixtures(request.node)) < set(request.fixturenames)

@@ -39,6 +39,7 @@ OF_OTHERS = {
     *("._final", "._errors", "._take_errors"),  # likewise
     *("._created", "._listing", "._of_run", "._owners"),  # likewise
     *("._directory", "._new_jobs", "._on_use", "._run_program"),  # likewise, and our FluxInstance
+    *("._entered", "._is_owner"),  # likewise
     "._add",  # our Faults
     '"_findings',  # our JobFailed
     *('"_active', '"_asyncio', "._exception", "._fileobj2output", "._popen"),  # futures and child processes
@@ -81,6 +82,8 @@ def test_the_fallbacks_for_missing_attributes():
     assert pytest_private.is_set_up(item, object())
     assert pytest_private.requested_fixtures(item) == ["a"]
     assert pytest_private.direct_fixtures(item) == pytest_private.argument_fixtures(item) == ["a"]
+    assert pytest_private.argument_value(item, "a") is None
+    assert pytest_private.unknown_options(config, ["--data"]) == []
     assert pytest_private.fixture_definitions(item) == []
     assert pytest_private.definition_of(item, "a") is None
     assert pytest_private.run_state(item) == [{}, []]

@@ -287,6 +287,7 @@ def test_reports_have_the_jobs_of_every_instance(run):
                 assert flux.submit("echo no input >&2; exit 1").wait().status == "COMPLETED"
 
         def test_same_id(first, second):
+            second.rpc("job-ingest.generator", {"id": 0})
             assert first.submit(["false"]).wait().id != second.submit(["false"]).wait().id
 
         class Expected(Exception):

@@ -19,7 +19,7 @@ from pytest_flux.embedded.broker.jobs.store import encode_value
 from pytest_flux.embedded.broker.jobs.submission_log import SubmissionLog
 from pytest_flux.embedded.pedantic.ignored import check_job
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.fluid import FluidGenerator, fluid_timestamp, nested_origin
+from pytest_flux.protocol.fluid import MAX_GENERATOR, FluidGenerator, fluid_timestamp, nested_origin
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.job_state import (
     FLAG_DEBUG,
@@ -63,6 +63,7 @@ class JobIngestService(Service):
         self._batch = manager.batch
         self._attributes = attributes
         self._generator: FluidGenerator | None = None
+        self._generator_id = 0
         self._hosts: frozenset[str] | None = None
         self._pipeline = Pipeline(manager.config, arguments, self._known_hosts)
         self._is_shut_down = False
@@ -81,8 +82,21 @@ class JobIngestService(Service):
         if self._generator is None:
             generator, first = nested_origin(self._attributes.get("jobid-path") or "/")
             begin = max(fluid_timestamp(self._manager.table.max_jobid) + 1, first)
-            self._generator = FluidGenerator(generator, begin, self._now())
+            self._generator = FluidGenerator(self._generator_id or generator, begin, self._now())
         return self._generator
+
+    @method("generator")
+    def set_generator(self, request: Request) -> Answer:
+        """``{id}`` → nothing. Our own method, with which the instances of one test get different job ids."""
+        generator = request.field("id", int)
+        if not 0 <= generator < MAX_GENERATOR:
+            raise FluxError(errno.EINVAL, f"invalid generator id {generator}: expected 0 to {MAX_GENERATOR - 1}")
+        if generator != self._generator_id:
+            self._generator_id = generator
+            if self._generator is not None:
+                # Job ids must keep ascending.
+                self._generator = FluidGenerator(generator, self._generator.timestamp(self._now()) + 1, self._now())
+        return {}
 
     @method("submit", roles=ALL)
     def submit(self, request: Request) -> Later:

@@ -25,6 +25,12 @@ local function prepend(variable, directory)
     end
 end
 
+-- The links for programs outside jobs would also give the stand-in to a job that is older.
+local path, count = (shell.getenv("PATH") or ""):gsub("[^:]*/pytest%-flux%-late%-[^:/]*:", "")
+if count > 0 then
+    shell.setenv("PATH", path)
+end
+
 local enclosing = os.getenv("PYTEST_FLUX_STAND_INS")
 local named = shell.getenv("PYTEST_FLUX_STAND_INS")
 local lists = {named or enclosing}

@@ -1,7 +1,8 @@
 """Keep the variables of a finished ``environ()`` block, stand-in or ``follow()`` away from later tests.
 
 ``monkeypatch`` saves the value that a variable has inside the block, and may restore it after the block has ended.
-So after each teardown, we undo our finished changes once more, the newest first. Other changes are the user's own.
+So after the teardown of each fixture, we undo our finished changes once more, the newest first. Other changes are the
+user's own.
 """
 
 from __future__ import annotations
@@ -13,13 +14,15 @@ import pytest
 
 from pytest_flux.environment import environ_changes
 from pytest_flux.environment.ownership.rule import variable_of
+from pytest_flux.instance import environ_blocks
 from pytest_flux.system.unpatched import os
 
 _PLUGIN = "flux-dead-values"
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_flux_after_start(config: pytest.Config) -> None:
-    """Start to record changes."""
+    """Start to record changes, before the test enters the instance."""
     if not config.pluginmanager.has_plugin(_PLUGIN):
         config.pluginmanager.register(DeadValues(), _PLUGIN)
 
@@ -31,12 +34,20 @@ def record(config: pytest.Config, before: Mapping[str, str], is_over: Callable[[
         values.record(before, is_over)
 
 
+def keep_present(config: pytest.Config) -> None:
+    """Accept the values that the end of a block has restored, even if a finished block has had them too."""
+    values = config.pluginmanager.get_plugin(_PLUGIN)
+    if values is not None:
+        values.spare_present()
+
+
 class DeadValues:
     """The plugin that keeps the changes until the teardown after their end."""
 
     def __init__(self) -> None:
         # Each change, with a function that tells whether its author has undone it.
         self._changes: dict[environ_changes.Change, Callable[[], bool]] = {}
+        self._last_before: Mapping[str, str] = {}
         # The environment before the current test. The first test is already running, and may have patched it.
         self._unpatched: dict[str, str] | None = None
 
@@ -47,7 +58,12 @@ class DeadValues:
 
     def record(self, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
         """Keep a change, except for values that the test started with: those are right when they come back."""
-        change = environ_changes.since(before)
+        # When the new change ends, it restores these values, which the test may have set itself.
+        if before != self._last_before:
+            self._last_before = before
+            for earlier in self._finished():
+                earlier.spare(before.get)
+        change = environ_changes.Change(before, dict(os.environ))
         change.spare(self._original)
         self._changes[change] = is_over
 
@@ -56,21 +72,32 @@ class DeadValues:
 
     def pytest_flux_after_wide_fixture(self) -> None:
         """The values of a wide fixture outlast the test, so they count as unpatched."""
-        self._spare_present()
+        self.spare_present()
         self._unpatched = dict(os.environ)
 
-    def _spare_present(self) -> None:
+    def spare_present(self) -> None:
         """Spare the values that a wide fixture or a test sets itself, as with ``os.environ.update(instance.env)``."""
         for change in self._finished():
             change.spare(os.environ.get)
 
-    pytest_runtest_teardown = _spare_present
+    pytest_runtest_teardown = spare_present
+
+    def pytest_fixture_post_finalizer(self, request: pytest.FixtureRequest) -> None:
+        """Let the teardown of an earlier fixture find the environment that it has left."""
+        if request.scope == "function":
+            self._undo_finished()
+
+    def _undo_finished(self) -> None:
+        # Other threads must not see the steps in between.
+        values: dict[str, str | None] = {}
+        for change in self._finished():
+            values |= {name: change.undone(name, values.get(name, os.environ.get(name))) for name in change.original}
+        environ_blocks.assign(values)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_flux_after_teardown(self) -> None:
         """Remove the values that have come back."""
-        for change in self._finished():
-            change.undo()
+        self._undo_finished()
         self._changes = {change: is_over for change, is_over in self._changes.copy().items() if not is_over()}
 
     def _finished(self) -> list[environ_changes.Change]:

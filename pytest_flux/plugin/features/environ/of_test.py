@@ -1,131 +1,93 @@
-"""Enter ``environ()`` for each test that has an instance.
+"""The rule: plain commands reach the instance that the test has started or restarted last.
 
-The block begins as soon as the test has the instance, and ends in step with its fixtures, so that it nests with their
-changes to ``os.environ``. Fixtures of wide scope stay outside: the end of the block would undo their changes to PATH.
+The instances that a test has entered form a list, and ``os.environ`` names the last one. An instance leaves the list
+at the end of its ``with`` block, or with the test or fixture that has entered it. A stop leaves it there, so that
+commands fail. ``docs/architecture/environment.rst`` has the reasons.
 
-The test has not asked for this block, so the explicit choices of its fixtures come first: another instance that one
-of them has entered, and a `flux` of their own on PATH.
-
-A test whose instance has stopped enters the next one that it starts, and returns when it restarts one that it has
-left. Each new block nests in the old one.
+The test has not asked for these blocks, so its explicit choices come first: a block of ``environ()``, an address in
+FLUX_URI, and a `flux` of its own on PATH.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import ExitStack
+from dataclasses import dataclass
+from functools import partial
 from itertools import takewhile
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 import pytest
 
-from pytest_flux.environment import child_environment, dead_uri, environ_changes
+from pytest_flux.environment import dead_uri, environ_changes
 from pytest_flux.environment.login_node import instance_uri
-from pytest_flux.instance import environ_blocks
-from pytest_flux.launcher.engine import is_installed
+from pytest_flux.instance.flux_instance import FluxInstance
+from pytest_flux.instance.standalone import StandaloneLifecycle
+from pytest_flux.plugin.features.environ import unread_jobs
+from pytest_flux.plugin.features.environ.implicit_block import ImplicitBlock
 from pytest_flux.plugin.instances import run, users
 from pytest_flux.plugin.instances.sharing.roles import Role
-from pytest_flux.plugin.session import current
+from pytest_flux.plugin.session import current, pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options, resolve_settings
-from pytest_flux.system.unpatched import os, shutil
+from pytest_flux.system.unpatched import _thread, os
 
 if TYPE_CHECKING:
-    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 
 __tracebackhide__ = True
 _PLUGIN = "flux-test-environ"
 
 
-def pytest_flux_after_start(config: pytest.Config) -> None:
-    """Register the plugin."""
-    if not config.pluginmanager.has_plugin(_PLUGIN) and options.value_of(config, "environ") != "no":
-        config.pluginmanager.register(EnvironOfTests(config), _PLUGIN)
+def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> None:
+    """Register the plugin, and tell it about the instance."""
+    if options.value_of(config, "environ") != "no":
+        if (plugin := config.pluginmanager.get_plugin(_PLUGIN)) is None:
+            config.pluginmanager.register(plugin := EnvironOfTests(config), _PLUGIN)
+        plugin.follow_start(instance)
 
 
-class _Block:
-    """The environment of one instance, until :attr:`stack` is closed.
+class _Owner(Protocol):
+    """The test or function fixture whose code is running."""
 
-    ``replaced`` has the instances whose place ``pooled`` has taken after a stop, with the oldest first.
-    """
-
-    def __init__(
-        self, config: pytest.Config, pooled: PooledInstance, replaced: list[PooledInstance], *, is_alive: bool
-    ) -> None:
-        self._config = config
-        self.pooled = pooled
-        self.replaced = replaced
-        self._instance = instance = pooled.instance
-        self.stack = ExitStack()
-        if is_alive:
-            self._enter()
-        else:
-            # The commands of the remaining steps must fail, and not reach an enclosing instance.
-            self.stack.callback(environ_blocks.override({"FLUX_URI": dead_uri.STOPPED}))
-        self._run = instance.lifecycle.run
-        self._entered_with = instance.settings if is_alive else None
-        # A stopped instance no longer knows its address.
-        self._uri = instance.uri if is_alive else dead_uri.STOPPED
-
-    def _enter(self) -> None:
-        mocks = _directory_of_mock(self._config)
-
-        def make_environ() -> dict[str, str]:
-            environ = self._instance._entered(os.environ) | {environ_changes.IMPLICIT: "1"}
-            if mocks is not None:
-                child_environment.contribute(environ, "flux", mocks)
-            return environ
-
-        self._instance.lifecycle.run.variables()
-        self.stack.enter_context(environ_blocks.entering(self._instance.lifecycle, make_environ))
-
-    def follow_restart(self) -> None:
-        """Enter an instance that was stopped or has new settings, unless the test has chosen another address."""
-        instance = self._instance
-        self._uri = instance.uri
-        # An open block follows any other restart by itself.
-        if instance.lifecycle.run is self._run or instance.settings == self._entered_with:
-            return
-        if instance_uri(os.environ) in (dead_uri.STOPPED, instance.uri):
-            # Both blocks end together, so the first also undoes what the second would restore.
-            self._enter()
-            self._run, self._entered_with = instance.lifecycle.run, instance.settings
-
-    def gives_way_to(self, started: PooledInstance) -> bool:
-        """Whether the test moves to an instance that it has started. Its own choice of an address comes first."""
-        if started is self.pooled or instance_uri(os.environ) not in (dead_uri.STOPPED, self._uri):
-            return False
-        if environ_changes.open_blocks():
-            newest = environ_changes.open_blocks()[-1]
-            if not newest.is_implicit and newest.lifecycle is self._instance.lifecycle:
-                return False
-        return started in self.replaced or not self.pooled.is_alive()
+    def addfinalizer(self, finalizer: Callable[[], object], /) -> None: ...
 
 
-def _directory_of_mock(config: pytest.Config) -> str | None:
-    """The directory of the first `flux` on PATH, if the suite has put it there and it is no installed Flux."""
-    inherited = os.fsdecode(state_of(config).search_path)
-    if os.environ.get("PATH") == inherited:
-        return None
-    command = shutil.which("flux", path=environ_changes.outside_blocks().get("PATH", os.defpath))
-    if command is None or os.path.dirname(command) in inherited.split(os.pathsep) or is_installed(command):
-        return None
-    return os.path.dirname(command)
+class _Teardown(ExitStack):
+    """Stands for the fixture that is being torn down, which pytest does not name."""
+
+    def addfinalizer(self, finalizer: Callable[[], object], /) -> None:
+        self.callback(finalizer)
+
+
+@dataclass(eq=False)
+class _Entry:
+    """An instance that ``owner`` has entered. ``requested`` is None if it has started the instance with a call."""
+
+    instance: FluxInstance
+    owner: _Owner
+    requested: PooledInstance | None
+
+
+def _is_of_call(pooled: PooledInstance) -> bool:
+    return pooled.keywords is not None and pooled.scope == "function"
 
 
 class EnvironOfTests:
-    """The plugin that enters the instance of ``flux_instance``, or else the test's first instance."""
+    """The plugin that keeps ``os.environ`` at the last instance that the test has entered."""
 
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
-        # The newest block is last.
-        self._blocks: list[_Block] = []
+        self._entries: list[_Entry] = []
+        # A block for each owner nests with the changes that fixtures make to the environment.
+        self._blocks: dict[_Owner, ImplicitBlock] = {}
+        self._teardown = _Teardown()
+        self._offered: set[PooledInstance] = set()
+        self._outer_blocks = environ_changes.open_blocks()
+        self._lock = _thread.RLock()
 
-    @property
-    def _entered(self) -> dict[PooledInstance, _Block]:
-        """The newest block of each instance that the test has entered."""
-        return {block.pooled: block for block in self._blocks}
+    # -- the instances that a test requests as fixtures
 
     @pytest.hookimpl(wrapper=True, trylast=True)
     def pytest_fixture_setup(self) -> Generator[None, object, object]:
@@ -134,94 +96,191 @@ class EnvironOfTests:
         return (yield)
 
     @pytest.hookimpl(tryfirst=True)
-    def pytest_runtest_call(self) -> None:
-        """Do the same for a test that has no such fixture."""
+    def pytest_runtest_call(self, item: pytest.Item) -> None:
+        """Do the same for a test that has no such fixture. One that names ``flux_instance`` begins there."""
         self._offer_all()
+        named = pytest_private.argument_value(item, resolve_settings.FIXTURE)
+        # An override of the fixture may return the view with the owner's rights, which plain commands do not get.
+        lifecycle = named.lifecycle if isinstance(named, FluxInstance) else None
+        if own := [entry.instance for entry in self._entries if entry.instance.lifecycle is lifecycle]:
+            self._enter(_Entry(own[0], item, None))
 
     def pytest_flux_requested_again(self) -> None:
         """Follow a test that looks up its own import of a fixture, after it has entered that of a cached one."""
-        if not all(map(self._is_primary, self._entered)):
+        if not all(self._is_primary(entry.requested) for entry in self._entries if entry.requested):
+            self._offered = {pooled for pooled in self._offered if pooled.scope == "function"}
             self._offer_all()
 
-    def _is_primary(self, pooled: PooledInstance) -> bool:
-        item = current.current_item(self._config)
-        return item is None or users.role_of(pooled, item) is Role.PRIMARY
+    def pytest_flux_provided(self, pooled: PooledInstance) -> None:
+        """Follow a fixture or a call of the factory that has provided an instance."""
+        if _is_of_call(pooled) and not current.is_in_wide_fixture(self._config):
+            self._offered.add(pooled)
+            self._follow_call(pooled.instance)
+        else:
+            self._offer(pooled)
 
     def _offer_all(self) -> None:
-        item = current.current_item(self._config)
-        if item is None:
+        if (item := current.current_item(self._config)) is None:
             return
         used = users.held_by(item, with_enclosing=False)
         # An instance from an earlier import takes the position of the test's own, which is the newest of its name.
         positions = {pooled.fixture: position for position, pooled in enumerate(used)}
         for pooled in sorted(used, key=lambda pooled: positions[pooled.fixture]):
-            self._offer(pooled, is_started_by_test=False)
+            self._offer(pooled)
 
-    def pytest_flux_after_start(self, instance: FluxInstance) -> None:
-        """Follow an instance that the test or its fixture has started again."""
+    def _offer(self, pooled: PooledInstance) -> None:
+        """Among the instances that a test requests, ``flux_instance`` comes first, and otherwise the first one."""
+        owner = self._owner()
+        if pooled in self._offered or owner is None or owner is self._teardown or not self._is_primary(pooled):
+            return
+        if not (pooled.keeps_state or (pooled.instance.is_running and pooled.is_alive())):
+            return
+        present = self._entries[-1].requested if self._entries else None
+        is_second = pooled.name != resolve_settings.FIXTURE and present is not None and self._is_primary(present)
+        # An explicit choice may end before the test begins, so offer the instance again after that.
+        if is_second or self._enter(_Entry(pooled.instance, owner, pooled)):
+            self._offered.add(pooled)
+
+    def _is_primary(self, pooled: PooledInstance) -> bool:
+        item = current.current_item(self._config)
+        return item is None or users.role_of(pooled, item) is Role.PRIMARY
+
+    # -- the instances that a test starts
+
+    def follow_start(self, instance: FluxInstance) -> None:
+        """Follow ``pytest_flux.start()`` and restarts. The new instance of a fixture is not held yet."""
         item = current.current_item(self._config)
         if item is None:
             return
-        for pooled in users.held_by(item, with_enclosing=False):
-            if pooled.instance is not instance:
-                continue
-            if pooled in self._entered:
-                self._entered[pooled].follow_restart()
-            # A broken instance is being replaced by the pool.
-            if not pooled.broken:
-                self._offer(pooled, is_started_by_test=True)
+        # A broken instance is being replaced by the pool.
+        held = [pooled.instance for pooled in users.held_by(item, with_enclosing=False) if not pooled.broken]
+        if instance in held or (isinstance(instance.lifecycle, StandaloneLifecycle) and not instance._is_owner):
+            self._follow_call(instance)
 
-    def pytest_flux_provided(self, pooled: PooledInstance) -> None:
-        """Follow a fixture or a call of the factory that has provided an instance."""
-        self._offer(pooled, is_started_by_test=pooled.keywords is not None and pooled.scope == "function")
+    def _follow_call(self, instance: FluxInstance) -> None:
+        """Enter an instance that has just started, unless that is the work of a wide fixture."""
+        owner = self._owner()
+        if owner is None or current.is_in_wide_fixture(self._config):
+            return
+        entered = [entry.instance for entry in self._entries]
+        # Another thread can give the test an instance of the factory, but not take it out of a running one.
+        if not current.is_thread_of_test(self._config) and (
+            not instance.lifecycle.is_of_fixture or (entered and entered[-1].lifecycle.is_leader_alive())
+        ):
+            return
+        if self._enter(_Entry(instance, owner, None)):
+            unread_jobs.note_move(self._config, instance, entered)
 
-    def _is_better(self, pooled: PooledInstance) -> bool:
-        """Whether an instance takes precedence over those that the test has entered."""
-        if pooled in self._entered:
-            return False
-        return pooled.name == resolve_settings.FIXTURE or not any(map(self._is_primary, self._entered))
+    def pytest_flux_block_ended(self, lifecycle: Lifecycle) -> None:
+        """At the end of a ``with`` block, return to the newest instance that is still entered."""
+        self._leave([entry for entry in self._entries if entry.instance.lifecycle is lifecycle], self._owner())
 
-    def _offer(self, pooled: PooledInstance, *, is_started_by_test: bool) -> None:
-        """Enter an instance, unless the test is inside a better one, or this is not the test's own code."""
+    def pytest_flux_before_orderly_stop(self, instance: FluxInstance) -> None:
+        """The brokers of another process keep running after a stop, but plain commands must fail all the same."""
+        with self._lock:
+            owner, is_last = self._owner(), bool(self._entries) and self._entries[-1].instance is instance
+            if is_last and owner and instance.lifecycle.pid is None and not self._has_explicit_choice(instance):
+                self._block_of(owner).move_nowhere(instance)
+
+    pytest_flux_before_kill = pytest_flux_before_orderly_stop
+
+    def pytest_flux_after_function_fixture(self, request: pytest.FixtureRequest) -> None:
+        """A fixture that has stopped its instance leaves the test where it was."""
+        started = [entry for entry in self._entries if entry.owner is request and entry.requested is None]
+        self._leave([entry for entry in started if not entry.instance.is_running], request)
+        was_outside = not self._entries and all(map(_is_of_call, self._offered))
+        if was_outside and request in self._blocks:
+            self._blocks[request].close()
+
+    # -- the list
+
+    def _owner(self) -> _Owner | None:
+        """None outside the test and its function fixtures. A wide fixture that they request counts for its caller."""
         state = state_of(self._config)
         if state.is_teardown:
-            return
-        if self._is_better(pooled):
-            replaced = []
-        elif is_started_by_test and self._blocks and self._blocks[-1].gives_way_to(pooled):
-            newest = self._blocks[-1]
-            replaced = list(takewhile(lambda each: each is not pooled, [*newest.replaced, newest.pooled]))
-        else:
-            return
-        if not self._is_primary(pooled):
-            return
-        # A test may request a wide fixture while it runs. The block then belongs to the caller.
-        requests = list(takewhile(lambda request: request.scope == "function", state.requests))
-        owner: pytest.FixtureRequest | pytest.Item
-        if requests:
-            owner = requests[-1]
-        elif state.is_called and state.item is not None:
-            owner = state.item
-        else:
-            return
-        if self._has_fixture_chosen(pooled):
-            return
-        is_alive = pooled.instance.is_running and pooled.is_alive()
-        if is_alive or pooled.keeps_state:
-            block = _Block(self._config, pooled, replaced, is_alive=is_alive)
-            self._blocks.append(block)
-            block.stack.callback(self._blocks.remove, block)
-            owner.addfinalizer(block.stack.close)
+            return self._teardown if current.has_function_fixtures(self._config) else None
+        if requests := list(takewhile(lambda request: request.scope == "function", state.requests)):
+            return requests[-1]
+        return state.item if state.is_called else None
 
-    def _has_fixture_chosen(self, pooled: PooledInstance) -> bool:
-        """Whether a fixture has entered one of the test's instances, or has set the address of another one."""
-        item, enclosing = current.current_item(self._config), run.pool_of(self._config).enclosing
+    def _enter(self, entry: _Entry) -> bool:
+        with self._lock:
+            if self._has_explicit_choice(entry.instance):
+                return False
+            self._block_of(entry.owner)
+            self._entries.append(entry)
+            entry.owner.addfinalizer(partial(self._release, entry))
+            self._move(entry.owner, entry.instance)
+            return True
+
+    def _release(self, entry: _Entry) -> None:
+        # After the last entry of an owner, the end of its block restores the environment.
+        has_others = any(each.owner is entry.owner and each is not entry for each in self._entries)
+        self._leave([entry], entry.owner if has_others else None)
+
+    def _leave(self, leaving: list[_Entry], owner: _Owner | None) -> None:
+        with self._lock:
+            last = self._entries[-1] if self._entries else None
+            self._entries = [entry for entry in self._entries if entry not in leaving]
+            if last is None or last not in leaving or owner is None or self._has_explicit_choice(last.instance):
+                return
+            if self._entries:
+                self._move(owner, self._entries[-1].instance)
+            elif (pool := run.pool_if_any(self._config)) is not None and pool.enclosing is not None:
+                self._move(owner, pool.enclosing.instance)
+            else:
+                self._block_of(owner).move_nowhere(last.instance)
+
+    def _move(self, owner: _Owner, instance: FluxInstance) -> None:
+        if not any(block.is_at(instance) for block in self._blocks.values()):
+            self._block_of(owner).move_to(instance)
+
+    def _block_of(self, owner: _Owner) -> ImplicitBlock:
+        if owner not in self._blocks:
+            self._blocks[owner] = ImplicitBlock(self._config)
+            owner.addfinalizer(lambda: self._blocks.pop(owner).close())
+        return self._blocks[owner]
+
+    # -- explicit choices
+
+    def _has_explicit_choice(self, instance: FluxInstance) -> bool:
+        """Whether the test or one of its fixtures has opened a block, or set an address, that we must leave alone."""
+        item, pool = current.current_item(self._config), run.pool_if_any(self._config)
         if item is None:
             return False
-        instances = [each for each in users.instances_of(item) if enclosing is None or each is not enclosing.instance]
-        if environ_changes.open_blocks():
-            newest = environ_changes.open_blocks()[-1]
-            if not newest.is_implicit and any(newest.lifecycle is each.lifecycle for each in instances):
+        enclosing = None if pool is None or pool.enclosing is None else pool.enclosing.instance
+        instances = [each for each in users.instances_of(item) if each is not enclosing]
+        blocks = environ_changes.open_blocks()
+        if blocks and not (newest := blocks[-1]).is_implicit:
+            is_of_fixture = any(newest.lifecycle is each.lifecycle for each in instances)
+            if is_of_fixture or newest not in self._outer_blocks:
                 return True
-        others = {each.uri for each in instances if each is not pooled.instance and each.lifecycle.pid is not None}
-        return bool(others) and instance_uri(environ_changes.outside_blocks()) in others
+        if self._entries:
+            uri = instance_uri(os.environ)
+            # An address that the test has had before may come back at the end of a patch.
+            is_ours = dead_uri.is_dead(uri) or any(block.has_seen(uri) for block in self._blocks.values())
+            return bool(uri) and not is_ours
+        uri = instance_uri(environ_changes.outside_blocks())
+        return any(uri == each.uri for each in instances if each is not instance and each.lifecycle.pid is not None)
+
+    def pytest_flux_before_setup(self) -> None:
+        """The blocks so far are those of earlier tests, of wide fixtures, or of the session."""
+        self._outer_blocks = environ_changes.open_blocks()
+
+    def pytest_flux_wide_fixture_ran(self) -> None:
+        """So are the blocks that such a fixture has opened."""
+        if self._owner() is None:
+            self._outer_blocks = environ_changes.open_blocks()
+
+    # -- the teardown
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_fixture_post_finalizer(self) -> None:
+        """Leave the instances that the fixture's teardown has entered."""
+        self._teardown.close()
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_flux_after_teardown(self) -> None:
+        """Forget the test."""
+        self._teardown.close()
+        self._offered.clear()

@@ -21,7 +21,7 @@ _LATE_USE = "flux-late-use"
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_flux_before_conftests(config: pytest.Config) -> None:
+def pytest_flux_before_conftests(config: pytest.Config, args: list[str]) -> None:
     """Hide the user's Flux if the suite uses us. Raises UsageError."""
     state = state_of(config)
     if state.is_isolated or not options.early_value(config, "isolate"):
@@ -35,7 +35,7 @@ def pytest_flux_before_conftests(config: pytest.Config) -> None:
         from pytest_flux.plugin.features.isolation import late_use, suite_scan
 
         has_setting = interface.is_given_early(config, *(setting.key for setting in OPTIONS.values()))
-        if has_setting or suite_scan.finds_use(config):
+        if has_setting or (not late_use.is_scanned_by_controller(config) and suite_scan.finds_use(config, args)):
             _isolate(config)
         else:
             config.pluginmanager.register(late_use.LateUse(config), _LATE_USE)
@@ -43,7 +43,7 @@ def pytest_flux_before_conftests(config: pytest.Config) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     """Decide again, because a conftest may have set the option, or loaded our plugin. Raises UsageError."""
-    pytest_flux_before_conftests(config)
+    pytest_flux_before_conftests(config, [os.fspath(word) for word in config.invocation_params.args])
     if state_of(config).is_isolated and not options.value_of(config, "isolate"):
         raise pytest.UsageError(
             "flux_isolate = false: a conftest sets this too late, because your own Flux is hidden before conftests "

@@ -16,9 +16,11 @@ from typing import Any
 import pytest
 
 from pytest_flux.environment import dead_uri, enclosing_job
+from pytest_flux.environment.child_environment import entries
 from pytest_flux.instance.setting_table.table import OPTIONS
 from pytest_flux.launcher.engine import find_system_sockets
 from pytest_flux.plugin.features.isolation import hiding
+from pytest_flux.plugin.features.isolation.lifted_cover import LiftedCover
 from pytest_flux.plugin.features.isolation.removed_uri import RemovedUri
 from pytest_flux.plugin.session import pytest_private, users_flux
 from pytest_flux.plugin.session.state import state_of
@@ -26,6 +28,8 @@ from pytest_flux.plugin.settings import options
 from pytest_flux.sandbox import SandboxError, system_instance
 from pytest_flux.system.unpatched import os
 
+_COVERED = "PYTEST_FLUX_COVERED"
+"""The variable in which the workers of pytest-xdist get the directories that their controller has covered."""
 _BY_VARIABLES = f"{system_instance.ISOLATE_BY}=variables (or flux_isolate_by = variables)"
 
 
@@ -59,21 +63,25 @@ def hide(config: pytest.Config, *, with_namespace: bool) -> None:
     """Hide the enclosing and the system instance for as long as the suite's code can run. Raises UsageError."""
     hidden = users_flux.default_uri(config)
     sockets = find_system_sockets(os.environ) if with_namespace else []
-    if sockets:
-        _cover(config, sockets)
-    values: dict[str, str | None] = dict.fromkeys([*enclosing_job.to_hide(os.environ), users_flux.INHERITED])
+    # A worker of pytest-xdist inherits the namespace of its controller.
+    covered = _cover(config, sockets) if sockets else entries(os.environ, _COVERED)
+    if covered:
+        config.pluginmanager.register(LiftedCover(config, covered), "flux-lifted-cover")
+    names = [*enclosing_job.to_hide(os.environ), users_flux.INHERITED, _COVERED]
+    values: dict[str, str | None] = dict.fromkeys(names)
     if users_flux.default_uri(config):
         values["FLUX_URI"] = dead_uri.ISOLATED
     if any(os.environ.get(name) != value for name, value in values.items()):
         hiding.hide(config, values)
     state_of(config).is_isolated = True
     if hidden:
-        config.pluginmanager.register(HiddenFlux(config, hidden, has_namespace=bool(sockets)), "flux-hidden")
+        config.pluginmanager.register(HiddenFlux(config, hidden, covered if sockets else []), "flux-hidden")
     if users_flux.system_uri(config):
         config.pluginmanager.register(RemovedUri(config), "flux-removed-uri")
 
 
-def _cover(config: pytest.Config, sockets: list[str]) -> None:
+def _cover(config: pytest.Config, sockets: list[str]) -> list[str]:
+    """Return the directories that are now covered."""
     try:
         descriptors = system_instance.cover(sockets)
     except SandboxError as error:
@@ -81,15 +89,16 @@ def _cover(config: pytest.Config, sockets: list[str]) -> None:
     for descriptor in descriptors.values():
         config.add_cleanup(partial(os.close, descriptor))
     users_flux.note_cover(config, descriptors)
+    return list(descriptors)
 
 
 class HiddenFlux:
     """The plugin that tells the user, and the workers of pytest-xdist, about the hidden instance at ``uri``."""
 
-    def __init__(self, config: pytest.Config, uri: str, *, has_namespace: bool) -> None:
+    def __init__(self, config: pytest.Config, uri: str, covered: list[str]) -> None:
         self._config = config
         self._uri = uri
-        self._has_namespace = has_namespace
+        self._covered = covered
         self._has_loaded_conftests = False
         config.add_cleanup(self._explain_conftest)
 
@@ -97,7 +106,9 @@ class HiddenFlux:
     def pytest_xdist_setupnodes(self) -> None:
         """Tell local workers the hidden address. The tasks of ``--flux-workers`` get that of their own node."""
         if not options.value_of(self._config, "workers"):
-            hiding.hide(self._config, {users_flux.INHERITED: users_flux.inherited_uri(self._config)})
+            covered = os.pathsep.join(self._covered) or None
+            uri = users_flux.inherited_uri(self._config)
+            hiding.hide(self._config, {users_flux.INHERITED: uri, _COVERED: covered})
 
     def pytest_flux_command(self) -> None:
         """Note that pytest has got past the first conftests."""
@@ -115,7 +126,7 @@ class HiddenFlux:
 
     def _advice(self) -> str:
         advice = ["a test that needs Flux must request flux_instance"]
-        if self._has_namespace:
+        if self._covered:
             advice.append(f"if the user namespace breaks a test, as it does sudo, set {_BY_VARIABLES}")
         advice.append("to let tests reach your real jobs, set flux_isolate = false")
         return f"flux: your own instance at {self._uri} was hidden: {'; '.join(advice)}"

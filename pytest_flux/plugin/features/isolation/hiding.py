@@ -1,7 +1,8 @@
 """Hide variables from a test suite for as long as its code can run, which is longer than the session.
 
 Threads, exit handlers and destructors run after pytest's last hook. So the ``pytest`` command never gets the
-variables back. A program that has called ``pytest.main()`` does, except while the suite's exit handlers run.
+variables back. A program that has called ``pytest.main()`` does, except while the suite's exit handlers run. If that
+program is itself a test file, all its exit handlers are the suite's.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from contextlib import ExitStack
 import pytest
 
 from pytest_flux.instance import environ_blocks
-from pytest_flux.plugin.session.caller import is_pytest_the_program
+from pytest_flux.plugin.session.caller import is_program_a_test_file, is_pytest_the_program
 
 
 def hide(config: pytest.Config, values: Mapping[str, str | None]) -> None:
@@ -23,7 +24,8 @@ def hide(config: pytest.Config, values: Mapping[str, str | None]) -> None:
         return
     # Exit handlers run in reverse order, so these two surround the ones that are registered during the session.
     at_exit = ExitStack()
-    atexit.register(at_exit.close)
+    if not is_program_a_test_file(config):
+        atexit.register(at_exit.close)
 
     def end_session() -> None:
         give_back()

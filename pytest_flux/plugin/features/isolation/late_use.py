@@ -13,8 +13,16 @@ import pytest
 from pytest_flux.plugin.session import definitions, pytest_private, users_flux
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import interface, options
+from pytest_flux.system.unpatched import os
 
 __tracebackhide__ = True
+_SCANNED = "PYTEST_FLUX_SCANNED"
+"""While pytest-xdist starts its workers, the root directory of a suite in which the controller has found no use."""
+
+
+def is_scanned_by_controller(config: pytest.Config) -> bool:
+    """Whether this is a worker that need not read the suite again. The programs of its tests do not inherit that."""
+    return os.environ.pop(_SCANNED, None) == str(config.rootpath)
 
 
 class LateUse:
@@ -23,16 +31,35 @@ class LateUse:
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
         self._session: pytest.Session | None = None
-        self._is_used = self._has_stopped = self._has_failed_attempt = False
+        self._is_used = self._has_failed_attempt = False
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_collection(self, session: pytest.Session) -> None:
         """Remember the session."""
         self._session = session
 
+    def pytest_itemcollected(self, item: pytest.Item) -> None:
+        """Find the uses that another plugin has added, also in the tests that -k or -m will deselect."""
+        if not self._is_used and definitions.has_flux_fixture(item):
+            self._note_use()
+
     def pytest_collection_finish(self, session: pytest.Session) -> None:
-        """Find the uses that another plugin has added, before the first test runs."""
-        self._is_used |= interface.is_any_given(self._config) or any(map(definitions.has_flux_fixture, session.items))
+        """Hooks may have added options or fixtures since then."""
+        if interface.is_any_given(self._config) or any(map(definitions.has_flux_fixture, session.items)):
+            self._note_use()
+
+    @pytest.hookimpl(optionalhook=True)
+    def pytest_xdist_setupnodes(self) -> None:
+        """Spare the local workers the scan."""
+        os.environ[_SCANNED] = str(self._config.rootpath)
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_sessionstart(self) -> Generator[None, object, object]:
+        """The workers start during this hook."""
+        try:
+            return (yield)
+        finally:
+            os.environ.pop(_SCANNED, None)
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_setup(self) -> Generator[None]:
@@ -48,19 +75,22 @@ class LateUse:
     @pytest.hookimpl(tryfirst=True)
     def pytest_flux_after_start(self) -> None:
         """Notice the first instance of any kind."""
-        self._is_used = True
+        self._note_use()
         self._stop()
 
-    def _stop(self) -> None:
+    def _note_use(self) -> None:
         from pytest_flux.plugin.features.isolation import hidden_flux
 
-        # A conftest may have turned the isolation off. A second failure could come while pytest makes a report.
+        self._is_used = True
+        # A conftest may have turned the isolation off. If not, hooks, teardowns and exit handlers are yet to run.
+        if options.value_of(self._config, "isolate") and not state_of(self._config).is_isolated:
+            hidden_flux.hide(self._config, with_namespace=False)
+
+    def _stop(self) -> None:
+        # A second failure could come while pytest makes a report.
         if self._has_failed_attempt or not options.value_of(self._config, "isolate"):
             return
-        if not (self._has_stopped or state_of(self._config).is_isolated):
-            # Teardowns and exit handlers are still to come.
-            hidden_flux.hide(self._config, with_namespace=False)
-        self._has_stopped = self._has_failed_attempt = True
+        self._has_failed_attempt = True
         reason = (
             "flux: this suite uses pytest-flux, but that showed too late to hide your own instance at "
             f"{users_flux.default_uri(self._config)} from it; set flux_isolate = true in the ini file, or "

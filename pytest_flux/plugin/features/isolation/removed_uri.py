@@ -69,12 +69,12 @@ class RemovedUri:
             return
         self._borrowers.remove(request)
         if os.environ.get("FLUX_URI") == dead_uri.ISOLATED:
-            environ_blocks.set_uri(None)
+            environ_blocks.assign({"FLUX_URI": None})
 
     def _put_back(self) -> None:
         is_guest = os.environ.get(SYSTEM_URI) not in (None, self._inherited_system_uri)
         if self._began_with_uri and not (_has_uri() or self._removers or is_guest):
-            environ_blocks.set_uri(dead_uri.ISOLATED)
+            environ_blocks.assign({"FLUX_URI": dead_uri.ISOLATED})
 
 
 def _has_uri() -> bool:

@@ -1,105 +1,68 @@
-"""Find out whether a suite uses pytest-flux, without running any of its code.
-
-The result must not depend on which of the suite's tests are selected. So besides pytest's arguments, we read the
-top-level directory that contains each, and all that a plain ``pytest`` would collect. Without an ini file, the root
-may be a home directory, so of that we read only its own files and the directories whose names start with "test".
-"""
+"""Find out whether a suite uses pytest-flux, from the text of its files, without running any of its code."""
 
 from __future__ import annotations
 
 import ast
 import re
 import warnings
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
 from difflib import get_close_matches
-from glob import escape, glob
 from pathlib import Path  # noqa: TID251 - runs before any test
 
 import pytest
 
 from pytest_flux.instance.setting_table.table import KEYWORDS, OPTIONS
 from pytest_flux.plugin import hooks
-from pytest_flux.plugin.session import pytest_private
-from pytest_flux.system.unpatched import os
+from pytest_flux.plugin.features.isolation.suite_files import files_of_suite
 
 _FIXTURES = frozenset({"flux_executor", "flux_instance", "flux_instance_async", "flux_instance_factory"})
 _HOOKS = frozenset(name for name in vars(hooks) if name.startswith("pytest_"))
 _KEYS = frozenset(setting.key for setting in OPTIONS.values())
-_WORTH_PARSING = re.compile(rb"pytest_flux|flux.?in[st]|flux_executor|mark\.flux|option\.flux_")
-_SIGNS_OF_ENVIRONMENT = ("pyvenv.cfg", "conda-meta")
+_WORTH_PARSING = re.compile(rb"pytest_flux|flux.?in[st]|flux_executor|mark\.flux|option\.flux_|addoption")
+_OUR_NAMES = re.compile(rb"pytest_flux|flux_instance|flux_executor|mark\.flux|option\.flux_")
 
 
-def finds_use(config: pytest.Config) -> bool:
+def finds_use(config: pytest.Config, args: list[str]) -> bool:
     """Whether a file of the suite imports us, calls our markers, or requests our fixtures."""
     if any(re.match(r"pytest[-_]flux(?![-\w])", name) for name in config.getini("required_plugins")):
         return True
     requested, defined = set(config.getini("usefixtures")), set()
-    for path in _files(config):
-        for node in _nodes(path):
+    options_with_value: set[str] = set()
+    for path in files_of_suite(config, args, options_with_value):
+        source = _read(path)
+        if not _WORTH_PARSING.search(source):
+            continue
+        tree = _parse(source)
+        # A typo in the only file that uses us must not expose the user's jobs to the rest of the suite.
+        if tree is None and _OUR_NAMES.search(source):
+            return True
+        if tree is None:
+            continue
+        for node in ast.walk(tree):
             if _is_use(node):
                 return True
             requested.update(_requested_by(node))
             defined.update(_defined_by(node))
+            options_with_value.update(_options_with_value(node))
     # A suite may have a fixture of its own with the name of one of ours.
     missing = [name for name in requested - defined if name.startswith("flux")]
     # A misspelled name fails its test, but the other fixtures still run.
     return not _FIXTURES.isdisjoint(missing) or bool(get_close_matches("flux_instance", missing, cutoff=0.9))
 
 
-# -- the files
+def _read(path: Path) -> bytes:
+    with suppress(OSError):
+        return path.read_bytes()
+    return b""
 
 
-def _files(config: pytest.Config) -> Iterator[Path]:
-    root = config.rootpath
-    arguments = [word.partition("::")[0] for word in pytest_private.early_paths(config)]
-    places = [Path(os.path.abspath(config.invocation_params.dir / word)) for word in arguments]
-    places = [place for place in places if os.path.exists(place)]
-    of_ini = [place for pattern in config.getini("testpaths") for place in _matches(root, pattern)]
-    if config.inipath is not None and not of_ini:
-        of_ini = [root]
-    if not places and not (of_ini and config.invocation_params.dir == root):
-        places = [config.invocation_params.dir]
-    tops = [root / place.relative_to(root).parts[0] for place in places if root in place.parents]
-    seen: set[Path] = set()
-    for place in [*places, *of_ini, *tops, *root.glob("test*/")]:
-        yield from _below(place, config.getini("norecursedirs"), seen)
-    yield from (path for path in root.glob("*.py") if path not in seen)
-
-
-def _matches(root: Path, pattern: str) -> list[Path]:
-    return [Path(name) for name in glob(os.path.join(escape(str(root)), pattern), recursive=True)]
-
-
-def _below(place: Path, excluded: list[str], seen: set[Path]) -> Iterator[Path]:
-    """The Python files at and below a path, except in the directories that pytest skips, and those already seen."""
-    if place in seen:
-        return
-    seen.add(place)
-    if place.suffix == ".py":
-        yield place
-    for directory, subdirectories, names in os.walk(place):
-        paths = [Path(directory, name) for name in names if name.endswith(".py")]
-        yield from (path for path in paths if path not in seen)
-        seen.update(paths, [Path(directory)])
-        inner = (Path(directory, name) for name in subdirectories)
-        subdirectories[:] = [path.name for path in inner if path not in seen and not _is_skipped(path, excluded)]
-
-
-def _is_skipped(directory: Path, excluded: list[str]) -> bool:
-    if any(map(directory.match, ["__pycache__", *excluded])):
-        return True
-    return any(os.path.exists(directory / name) for name in _SIGNS_OF_ENVIRONMENT)
-
-
-def _nodes(path: Path) -> Iterator[ast.AST]:
-    """The syntax of a file that mentions one of our names. It is for pytest to report a broken file."""
-    with suppress(OSError, SyntaxError, ValueError, RecursionError), warnings.catch_warnings():
+def _parse(source: bytes) -> ast.AST | None:
+    """It is for pytest to report a broken file."""
+    with suppress(SyntaxError, ValueError, RecursionError, MemoryError), warnings.catch_warnings():
         warnings.simplefilter("ignore")
-        # Reading a named pipe would block.
-        if path.is_file() and _WORTH_PARSING.search(source := path.read_bytes()):
-            return ast.walk(ast.parse(source))
-    return iter(())
+        return ast.parse(source)
+    return None
 
 
 # -- the signs in a file
@@ -159,6 +122,16 @@ def _defined_by(node: ast.AST) -> list[str]:
             if _name_of(decorator) == "fixture":
                 return [node.name]
     return []
+
+
+def _options_with_value(node: ast.AST) -> list[str]:
+    """The names of the option that a call of ``addoption`` adds, if that certainly takes a value."""
+    if not isinstance(node, ast.Call) or _name_of(node.func) != "addoption":
+        return []
+    keywords = {each.arg: each.value for each in node.keywords}
+    actions = _strings([keywords.get("action", ast.Constant("store"))])
+    # The key None stands for `**keywords`.
+    return _strings(node.args) if None not in keywords and actions in (["store"], ["append"], ["extend"]) else []
 
 
 def _name_of(node: ast.AST) -> str:

@@ -16,7 +16,7 @@ from weakref import WeakKeyDictionary
 
 import pytest
 
-from pytest_flux.environment import environ_changes
+from pytest_flux.environment import dead_uri, environ_changes
 from pytest_flux.environment.login_node import SYSTEM_URI, instance_uri
 from pytest_flux.instance import environ_blocks
 from pytest_flux.instance.setting_table.table import SCOPES
@@ -143,7 +143,7 @@ def hiding_users_flux(request: pytest.FixtureRequest) -> AbstractContextManager[
         is_ours = instance is not None and not instance.lifecycle.history.is_foreign
         return not is_ours and users_flux.is_reachable_through(config, uri)
 
-    return environ_blocks.hiding(must_hide)
+    return environ_blocks.hiding(must_hide, dead_uri.BLOCK_ENDED)
 
 
 def _socket_of(config: pytest.Config, uri: str | None) -> str:

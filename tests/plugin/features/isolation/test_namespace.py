@@ -70,6 +70,7 @@ class TestOnEmbeddedBrokers:
         result.stderr.fnmatch_lines(
             ["*cannot hide the system instance in /run/flux*PYTEST_FLUX_ISOLATE_BY=variables*"]
         )
+        assert ("user.max_user_namespaces" in result.stderr.str()) == (obstacle == "disabled")
 
         cluster.add_jobs("conftest")
         cluster.python(*program, prefix=prefix, PYTEST_FLUX_ISOLATE_BY="variables").assert_outcomes(passed=1)

@@ -1,11 +1,12 @@
 """Which suites count as users of pytest-flux, and are isolated without any setting."""
 
 import os
-import textwrap
 
 import pytest
 
+from pytest_flux.plugin.features.isolation import suite_files
 from pytest_flux.plugin.features.isolation.suite_scan import finds_use
+from tests.plugin.features.isolation.files import write
 
 USES = [
     "import pytest_flux",
@@ -24,6 +25,8 @@ USES = [
     "@pytest.fixture\ndef flux_instance(flux_instance): pass",
     "pytestmark = pytest.mark.usefixtures('flux_instance')",
     "def test_it(request): request.getfixturevalue('flux_executor')",
+    "def test_it(flux_instance:",
+    "import pytest_flux\n<<<<<<< HEAD",
     "pattern = '\\d'\ndef test_it(flux_instance): pass",
     "\ufeffimport os\r\nimport pytest_flux\r\n",
 ]
@@ -38,26 +41,25 @@ OTHERS = [
     "@pytest.fixture\ndef flux_instance(): pass\ndef test_it(flux_instance): pass",
     "@fixture(name='flux_executor')\ndef make(): pass\ndef test_it(flux_executor): pass",
     "def pytest_configure(config): config.option.flux_queue = 2",
-    "def test_it(flux_instance:",
+    "print flux_integral",
+    "def pytest_addoption(parser:",
 ]
 
 
-def write(directory, files):
-    for name, text in files.items():
-        (directory / name).parent.mkdir(parents=True, exist_ok=True)
-        (directory / name).write_bytes(textwrap.dedent(text).encode())
+def finds(pytester, *arguments):
+    return finds_use(pytester.parseconfig(*arguments), list(arguments))
 
 
 @pytest.mark.parametrize("source", [*USES, *OTHERS])
 def test_signs_in_a_file(pytester, source):
     write(pytester.path, {"pytest.ini": "", "tests/helpers.py": source})
-    assert finds_use(pytester.parseconfig()) == (source in USES)
+    assert finds(pytester) == (source in USES)
 
 
 @pytest.mark.parametrize("line", ["usefixtures = flux_instance", "required_plugins = pytest-flux>=1"])
 def test_signs_in_the_ini_file(pytester, line):
     pytester.makeini(f"[pytest]\n{line}")
-    assert finds_use(pytester.parseconfig()) is True
+    assert finds(pytester) is True
 
 
 @pytest.mark.parametrize(
@@ -73,18 +75,92 @@ def test_signs_in_the_ini_file(pytester, line):
         ("tests/build/test_z.py", [], False),
         ("tests/build/test_z.py", ["tests/build"], True),
         ("python/lib/test_z.py", [], False),
+        ("tests/test_z.py", ["-onorecursedirs=. build"], True),
+        ("other/old/test_z.py", ["-onorecursedirs=other/old"], False),
+        ("runs/1/test_z.py", ["--ignore=runs"], False),
+        ("runs/1/test_z.py", ["--ignore-glob=r*"], False),
+        ("tests/flux/test_z.py", ["--ignore=tests/flux"], True),
+        ("src/tests/flux/test_z.py", ["--ignore", "src/tests/flux"], True),
+        ("checks/flux/test_z.py", ["--ignore=checks/flux", "-otestpaths=checks"], True),
     ],
 )
 def test_files_of_the_suite(pytester, user, arguments, is_found):
     files = {"pytest.ini": "", "tests/unit/test_a.py": "", "python/pyvenv.cfg": "", user: "import pytest_flux"}
     write(pytester.path, files)
     os.mkfifo(pytester.path / "tests/pipe.py")
-    assert finds_use(pytester.parseconfig(*arguments)) == is_found
+    assert finds(pytester, *arguments) == is_found
 
 
 def test_the_value_of_a_conftests_option_is_not_taken_for_the_suite(pytester):
     write(pytester.path, {"data/input.txt": "", "tests/test_a.py": "import pytest_flux"})
-    assert finds_use(pytester.parseconfig("data")) is True
+    assert finds(pytester, "data") is True
+
+
+@pytest.mark.parametrize("directory", ["data", "../data"])
+@pytest.mark.parametrize(("keywords", "is_found"), [("", False), ("action='store_true'", True), ("**more", True)])
+def test_only_the_word_after_a_flag_is_a_path(pytester, monkeypatch, directory, keywords, is_found):
+    conftest = f"more = {{}}\ndef pytest_addoption(parser): parser.addoption('--data', {keywords})"
+    files = {"pytest.ini": "", "tests/conftest.py": conftest, f"{directory}/deep/test_z.py": "import pytest_flux"}
+    write(pytester.mkdir("project"), files)
+    monkeypatch.chdir("project")
+    arguments = ["-c", "pytest.ini", "tests", "--data", directory]
+    found = []
+
+    class Early:
+        @pytest.hookimpl(tryfirst=True)
+        def pytest_load_initial_conftests(self, early_config, args):
+            found.append(finds_use(early_config, args))
+
+    pytester.plugins.append(Early())
+    pytester.parseconfig(*arguments)
+    assert found == [is_found]
+
+
+@pytest.mark.parametrize(
+    ("start", "marker", "user", "is_found"),
+    [
+        ("run", "", "src/other/test_z.py", False),
+        ("run", "", "src/plain/tests/cluster/test_z.py", True),
+        (".", "src/plain/.git", "src/other/test_z.py", False),
+        (".", "src/plain/.git", "src/plain/test_z.py", True),
+    ],
+)
+def test_neighbours_of_a_project_without_an_ini_file(pytester, monkeypatch, start, marker, user, is_found):
+    test = "src/plain/tests/unit/test_a.py"
+    write(pytester.path, {test: "", "run/log": "", marker or "notes": "", user: "import pytest_flux"})
+    monkeypatch.chdir(start)
+    assert finds(pytester, str(pytester.path / test)) == is_found
+
+
+def test_each_directory_is_listed_once_despite_links(pytester, monkeypatch):
+    write(pytester.path, {"pytest.ini": "", **{f"tests/{number}/test_a.py": "" for number in range(20)}})
+    for name, target in {"loop": ".", "parent": "../..", "broken": "broken", "twin": "1"}.items():
+        (pytester.path / "tests" / name).symlink_to(target)
+    listed, scandir = [], suite_files.os.scandir
+    monkeypatch.setattr(
+        suite_files.os, "scandir", lambda path: listed.append(os.path.realpath(path)) or scandir(path)
+    )
+    assert not finds(pytester, "tests/1", "tests/2/test_a.py")
+    below = [path for path in listed if path != str(pytester.path)]
+    assert len(below) == len(set(below)) == 21
+
+
+@pytest.mark.slow
+def test_workers_do_not_scan_again(pytester, monkeypatch):
+    counter = """
+        import os, sys
+
+        def note(event, arguments):
+            if event == "open" and str(arguments[0]).endswith("helper.py"):
+                os.mkdir(f"read-by-{os.getpid()}")
+
+        sys.addaudithook(note)
+    """
+    test = "import os\ndef test_it(): assert 'PYTEST_FLUX_SCANNED' not in os.environ"
+    write(pytester.path, {"pytest.ini": "", "counter.py": counter, "helper.py": "", "test_a.py": test})
+    monkeypatch.setenv("FLUX_URI", "local:///missing")
+    pytester.runpytest_subprocess("-p", "counter", "-n2").assert_outcomes(passed=1)
+    assert len(list(pytester.path.glob("read-by-*"))) == 1
 
 
 @pytest.mark.slow
