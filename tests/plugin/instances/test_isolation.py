@@ -49,7 +49,8 @@ def test_remembered_flux_serves_the_current_instance(run, scope):
     @pytest.mark.flux(role="guest", size=2)
     def test_other_guest(flux_instance, flux_instance_factory):
         for role in ("guest", "owner"):
-            flux_instance_factory(1, role=role).submit(["true"]).wait()
+            with flux_instance.environ():
+                flux_instance_factory(1, role=role).submit(["true"]).wait()
             # Check this first: without the link, `flux` would look for the machine's system instance.
             assert os.readlink(os.path.dirname(find()) + "/.system-uri") == flux_instance.uri
         assert flux("getattr", "size") == flux("getattr", "size", env={}) == "2"
