@@ -25,6 +25,7 @@ from pytest_flux.embedded.pedantic import host_names
 from pytest_flux.environment import dead_uri, environ_changes
 from pytest_flux.environment.launcher_variables import with_flags
 from pytest_flux.environment.login_node import instance_uri
+from pytest_flux.environment.login_shell import keep_directories, kept_directories
 from pytest_flux.environment.site_environ import HOSTS_FILE
 from pytest_flux.instance.process_pools import note_restart, watching_pools
 from pytest_flux.system.unpatched import _thread, os, time
@@ -81,6 +82,9 @@ class _Block(environ_changes.Change):
         """Undo the changes to ``os.environ``."""
         for name, value in values.items():
             environ_changes.assign(name, value)
+        if not kept_directories(os.environ):
+            # A stand-in may have moved a BASH_ENV that was set inside the block to a variable of ours.
+            keep_directories(os.environ, [])
         # The block may have added programs, or outlived some.
         for program in self._programs:
             program.remove_from(os.environ)
