@@ -4,7 +4,7 @@ The test's side is ``instance/programs/``. One of these starts for every task, s
 and uses only Python's built-in modules. Importing ``os`` and this package would add a third to its run time.
 
 A reaction to a signal is known only once the test has answered, but the test can see the call, and send the signal,
-before that. So the process blocks such signals while it asks.
+before that. So the process blocks such signals while it asks, except during the waits of the stand-in's function.
 """
 
 import _signal  # type: ignore[import-not-found]
@@ -14,6 +14,11 @@ import posix
 import select  # noqa: TID251 - never runs inside pytest
 import sys
 import time  # noqa: TID251 - never runs inside pytest
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
 
 CANNOT_RUN = 126
 """The exit code if the stand-in itself fails, as for a command that a shell cannot execute."""
@@ -42,6 +47,7 @@ ANSWER, WAIT, RESUME = b"a", b"w", b"r"
 _CLOCK_VARIABLE = ("PYTEST_FLUX_CLOCK", b"PYTEST_FLUX_CLOCK")
 _SANDBOX_MARKER = "/.pytest-flux-sandbox"
 _MAX_DESCRIPTORS = 16
+_LENGTH_BYTES = 8
 _LONGEST_REAL_SLEEP = 86400.0
 _ORPHAN_RECHECK = 0.2
 _LONGEST_DEFERRAL = 2.0
@@ -61,7 +67,7 @@ def main(
 
     ``signals`` are known to have a reaction. With ``may_react``, a function can add others.
     """
-    mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, signals) - set(signals)
+    handlers = _Handlers(signals)
     # Undo Python's handling, so that every signal has the effect that it has on a program written in C.
     if _signal.getsignal(_signal.SIGINT) is _signal.default_int_handler:
         _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
@@ -69,21 +75,43 @@ def main(
     if environ is None:
         environ = _initial_environ()
     try:
-        real_program, run, reactions = _ask(address, argv, environ, may_react=may_react)
-        wakeup = _catch(list(reactions))
-        _signal.pthread_sigmask(_signal.SIG_SETMASK, mask - set(reactions))
-        if real_program:
-            _signal.signal(_signal.SIGXFSZ, _signal.SIG_DFL)
-            posix.execve(real_program, argv, environ)
-        status = _perform(run, reactions, wakeup) or 0
+        answer = _ask(address, argv, environ, handlers, may_react=may_react)
+        status = answer if isinstance(answer, int) else _follow_answer(answer, argv, environ, handlers)
     except (OSError, EOFError) as error:
         sys.stderr.write(f"{argv[0]} (stand-in from flux_instance.program): {error}\n")
         return CANNOT_RUN
     if status < 0:
-        if -status in reactions:
-            _signal.signal(-status, _signal.SIG_DFL)
-        posix.kill(posix.getpid(), -status)
+        handlers.raise_signal(-status)
     return status
+
+
+def _follow_answer(answer: _Answer, argv: list[str], environ: _Environ, handlers: "_Handlers") -> int:
+    real_program, run, reactions = answer
+    handlers.catch(set(reactions))
+    if real_program:
+        _signal.signal(_signal.SIGXFSZ, _signal.SIG_DFL)
+        posix.execve(real_program, argv, environ)
+    return _perform(run, reactions, handlers.wakeup, []) or 0
+
+
+def encode(value: "Any") -> bytes:  # noqa: ANN401
+    """Convert a value for the socket between the process and the test."""
+    data = marshal.dumps(value)
+    return len(data).to_bytes(_LENGTH_BYTES, "big") + data
+
+
+def decode(receive: "Callable[[int], bytes]") -> "Any":  # noqa: ANN401
+    """Read a result of :func:`encode`. Raises EOFError."""
+
+    def read(size: int) -> bytearray:
+        data = bytearray()
+        while len(data) < size:
+            if not (piece := receive(min(size - len(data), 1 << 20))):
+                raise EOFError("the connection to the test was closed")
+            data += piece
+        return data
+
+    return marshal.loads(read(int.from_bytes(read(_LENGTH_BYTES), "big")))
 
 
 def main_of_link(address: str, argv: list[str], signals: list[int], *, may_react: bool) -> int:
@@ -113,28 +141,32 @@ def _initial_environ() -> _Environ:
         return posix.environ
 
 
-def _ask(address: str, argv: list[str], environ: _Environ, *, may_react: bool) -> _Answer:
+def _ask(
+    address: str, argv: list[str], environ: _Environ, handlers: "_Handlers", *, may_react: bool
+) -> _Answer | int:
+    """Return the answer, or the exit code if a reaction has ended the run while the function was waiting."""
     clock_path = next((value for name, value in environ.items() if name in _CLOCK_VARIABLE), "")
     # A virtual clock could jump while a signal is deferred. Nor does it need that: it waits for the answer.
     defers = may_react and not clock_path
-    mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals() if defers else ())
+    if defers:
+        _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals())
     stdin = [] if sys.stdin is None else [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, bytes(4))]
     connection, clock = _socket.socket(_socket.AF_UNIX), _socket.socket(_socket.AF_UNIX)
     try:
         _announce_call(clock, clock_path)
         connection.connect(address)
         connection.sendmsg([b"\0"], stdin)
-        connection.sendall(marshal.dumps((argv, posix.getcwd(), environ, posix.getpid(), _own_sandbox())))
-        connection.shutdown(_socket.SHUT_WR)
+        connection.sendall(encode((argv, posix.getcwd(), environ, posix.getpid(), _own_sandbox())))
         if defers and not _wait_for_input([connection.fileno()], _LONGEST_DEFERRAL):
-            _signal.pthread_sigmask(_signal.SIG_SETMASK, mask)
-        while (message := connection.recvmsg(1, _socket.CMSG_LEN(4 * _MAX_DESCRIPTORS)))[0] in (WAIT, RESUME):
-            if message[0] == WAIT:
-                _signal.pthread_sigmask(_signal.SIG_SETMASK, mask)
-                _wait_with_function(
-                    connection, [each for *_, data in message[1] for each in memoryview(data).cast("i")]
-                )
-        return marshal.loads(b"".join(iter(lambda: connection.recv(1 << 16), b"")))  # type: ignore[no-any-return]
+            handlers.block()
+        while True:
+            kind, attached, *_ = connection.recvmsg(1, _socket.CMSG_LEN(4 * _MAX_DESCRIPTORS))
+            value = decode(connection.recv)
+            if kind == ANSWER:
+                return value  # type: ignore[no-any-return]
+            descriptors = [each for *_, data in attached for each in memoryview(data).cast("i")]
+            if kind == WAIT and (status := _wait_with_function(connection, value, descriptors, handlers)) is not None:
+                return status
     finally:
         connection.close()
         clock.close()
@@ -154,19 +186,19 @@ def _announce_call(clock: _socket.socket, path: str | bytes) -> None:
         clock.sendall(b'{"calling": %d}\n' % posix.getpid())
 
 
-def _wait_with_function(test: _socket.socket, descriptors: list[int]) -> None:
-    """Count as waiting on the clock until one of ``descriptors`` is readable, or the test sends more."""
-    size = int.from_bytes(test.recv(2, _socket.MSG_WAITALL), "big")
-    clock, alarm = marshal.loads(test.recv(size, _socket.MSG_WAITALL))
-    connection = _socket.socket(_socket.AF_UNIX)
-    try:
-        if not connection.connect_ex(clock):
-            connection.sendall(alarm)
-        _wait_for_input([test.fileno(), *descriptors])
-    finally:
-        connection.close()
-        for descriptor in descriptors:
-            posix.close(descriptor)
+def _wait_with_function(
+    test: _socket.socket, wait: tuple[_Part, dict[int, _Part], bool], descriptors: list[int], handlers: "_Handlers"
+) -> int | None:
+    """Wait until the time has passed, one of ``descriptors`` is readable, or the test sends more."""
+    part, reactions, confirms = wait
+    handlers.catch(set(reactions))
+    status = _perform(part, reactions, handlers.wakeup, [test.fileno(), *descriptors])
+    handlers.block()
+    for descriptor in descriptors:
+        posix.close(descriptor)
+    if confirms and status is None:
+        test.sendall(RESUME)
+    return status
 
 
 def _wait_for_input(descriptors: list[int], seconds: float | None = None) -> list[int]:
@@ -177,28 +209,54 @@ def _wait_for_input(descriptors: list[int], seconds: float | None = None) -> lis
     return [descriptor for descriptor, _ in poll.poll(None if seconds is None else seconds * 1000)]
 
 
-def _catch(signals: list[int]) -> list[int]:
-    """Catch signals. Return the descriptor from which their numbers can be read, if there are any."""
-    if not signals:
-        return []
-    reader, writer = posix.pipe()
-    posix.set_blocking(writer, False)
-    _signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
-    for signum in signals:
-        _signal.signal(signum, lambda *_: None)
-    return [reader]
+class _Handlers:
+    """The signals that have a reaction. At first, those in ``expected`` are blocked."""
+
+    def __init__(self, expected: list[int]) -> None:
+        self.wakeup: list[int] = []
+        """The descriptor from which the numbers of caught signals can be read, if there are any."""
+        self._expected = set(expected)
+        self._inherited_mask = _signal.pthread_sigmask(_signal.SIG_BLOCK, expected) - self._expected
+        self._replaced: dict[int, int] = {}
+
+    def catch(self, signals: set[int]) -> None:
+        """Catch exactly these signals, and let the others have their usual effect."""
+        if signals and not self.wakeup:
+            reader, writer = posix.pipe()
+            posix.set_blocking(writer, False)
+            _signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+            self.wakeup = [reader]
+        for signum in self._replaced.keys() - signals:
+            _signal.signal(signum, self._replaced.pop(signum))
+        for signum in signals - self._replaced.keys():
+            self._replaced[signum] = _signal.signal(signum, lambda *_: None)
+        _signal.pthread_sigmask(_signal.SIG_SETMASK, self._inherited_mask - signals)
+
+    def block(self) -> None:
+        """Block only the signals that may have a reaction."""
+        _signal.pthread_sigmask(_signal.SIG_SETMASK, {*self._inherited_mask, *self._expected, *self._replaced})
+
+    def raise_signal(self, signum: int) -> None:
+        """Die of a signal, even if it has a reaction."""
+        if signum in self._replaced:
+            _signal.signal(signum, _signal.SIG_DFL)
+        _signal.pthread_sigmask(_signal.SIG_UNBLOCK, [signum])
+        posix.kill(posix.getpid(), signum)
 
 
-def _perform(part: _Part, reactions: dict[int, _Part], wakeup: list[int]) -> int | None:
-    """Carry out the run or a reaction. Return the status, or None if the interrupted part resumes."""
+def _perform(part: _Part, reactions: dict[int, _Part], wakeup: list[int], until: list[int]) -> int | None:
+    """Carry out the run, a wait or a reaction. Return the status, or None if the interrupted part resumes.
+
+    The time of the part is cut short when one of the descriptors ``until`` is readable.
+    """
     clock, alarm, seconds, status, stdout, stderr, files, resumes = part
     sleep = _Sleep(clock, alarm, seconds)
     try:
-        while signum := sleep.wait(wakeup):
+        while signum := sleep.wait(wakeup, until):
             if signum in reactions:
                 sleep.set_paused(is_paused=True)
                 others = {other: each for other, each in reactions.items() if other != signum}
-                if (final := _perform(reactions[signum], others, wakeup)) is not None:
+                if (final := _perform(reactions[signum], others, wakeup, [])) is not None:
                     return final
                 sleep.set_paused(is_paused=False)
     finally:
@@ -227,11 +285,12 @@ class _Sleep:
                 self.close()
         self._send(alarm)
 
-    def wait(self, wakeup: list[int]) -> int:
+    def wait(self, wakeup: list[int], until: list[int]) -> int:
         """Return the next caught signal, or 0 when the time has passed. A signal at the same instant comes first."""
         while self._connection is not None:
-            if _wait_for_input([*wakeup, self._connection.fileno()]) != [self._connection.fileno()]:
-                return posix.read(wakeup[0], 1)[0]
+            ready = _wait_for_input([*wakeup, *until, self._connection.fileno()])
+            if ready != [self._connection.fileno()]:
+                return _read_signal(wakeup, ready)
             try:
                 if self._connection.recv(4096):
                     return 0
@@ -239,13 +298,13 @@ class _Sleep:
                 pass
             self.close()
         longest = _ORPHAN_RECHECK if self._has_clock else _LONGEST_REAL_SLEEP
-        while not _wait_for_input(wakeup, min(max(self._end - time.monotonic(), 0), longest)):
+        while not (ready := _wait_for_input([*wakeup, *until], min(max(self._end - time.monotonic(), 0), longest))):
             if time.monotonic() >= self._end:
                 return 0
             if self._has_clock and (self._parent == 1 or posix.getppid() != self._parent):
                 # See is_abandoned() in clock_socket.py.
                 posix.kill(posix.getpid(), _signal.SIGKILL)
-        return posix.read(wakeup[0], 1)[0]
+        return _read_signal(wakeup, ready)
 
     def set_paused(self, *, is_paused: bool) -> None:
         """Stop counting time, or continue."""
@@ -268,6 +327,10 @@ class _Sleep:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
+
+
+def _read_signal(wakeup: list[int], ready: list[int]) -> int:
+    return posix.read(wakeup[0], 1)[0] if wakeup and wakeup[0] in ready else 0
 
 
 def _write(path: str, data: bytes) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -13,6 +13,7 @@ from pytest_flux.instance.programs.call import Call
 from pytest_flux.instance.programs.origin import Origin
 from pytest_flux.instance.programs.outcome import Outcome, Plan
 from pytest_flux.instance.programs.stdin import Input
+from pytest_flux.instance.programs.waits import OtherTasks
 from pytest_flux.protocol.hidden_values import Environment
 from pytest_flux.system.unpatched import _thread, os
 
@@ -33,6 +34,9 @@ class Launch:
         self.lowest_rank = rank
         self.lock = _thread.allocate_lock()
         self.plan: Plan | None = None
+        self.early_plan = Plan(Outcome(), {})
+        """The plan of the keywords alone, which applies while the function runs."""
+        self.other_tasks = OtherTasks()
         self._leaders: dict[str, int] = {}
         self._input: Input | None = None
         self._is_being_killed: bool | None = None
@@ -58,12 +62,17 @@ class Launch:
         assert plan is not None
         # A task that exits early must not deliver the results of a job that is then killed.
         is_leader = self._leads("run", rank, plan.takes_common_time)
-        outcome = plan.of(rank, is_leader=is_leader)
+        return plan.of(rank, is_leader=is_leader)._replace(on_signal=self._reactions_of("reactions", plan, rank))
+
+    def early_reactions_of(self, rank: int) -> Mapping[int, Outcome]:
+        """Return the reactions of a task while the function runs. Only ``other_tasks`` may call this."""
+        return self._reactions_of("early reactions", self.early_plan, rank)
+
+    def _reactions_of(self, part: str, plan: Plan, rank: int) -> Mapping[int, Outcome]:
         if not plan.common.on_signal:
-            return outcome
+            return plan.reactions_of(rank, is_leader=False)
         is_suitable = plan.is_ordinary if any(map(plan.is_ordinary, range(self.size))) else plan.has_common_reactions
-        is_leader = self._leads("reactions", rank, is_suitable)
-        return outcome._replace(on_signal=plan.reactions_of(rank, is_leader=is_leader))
+        return plan.reactions_of(rank, is_leader=self._leads(part, rank, is_suitable))
 
     def _leads(self, part: str, rank: int, is_suitable: Callable[[int], bool]) -> bool:
         """Whether a task is the one that prints and writes in this part of the launch."""

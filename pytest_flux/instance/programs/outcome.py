@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from datetime import timedelta
 from typing import Any, NamedTuple, TypedDict
 
@@ -72,6 +74,11 @@ class Plan(NamedTuple):
         outcome = self.common if is_leader and not has_failure else self.common.without_results()
         return outcome._replace(**self.by_rank.get(rank, {}))
 
+    def without_end(self) -> Plan:
+        """The same for tasks whose run never finishes, but that still react to signals."""
+        by_rank = {rank: {**own, "takes": math.inf} for rank, own in self.by_rank.items()}
+        return Plan(self.common._replace(takes=math.inf), by_rank)
+
     def reactions_of(self, rank: int, *, is_leader: bool) -> Mapping[int, Outcome]:
         """Return the reactions of a task. As in :meth:`of`, only a leader produces the common output and files."""
         if not self.has_common_reactions(rank):
@@ -133,14 +140,28 @@ class Behaviour:
         self.may_react = function is not None or any(map(callable, series))
         """Whether a function may return reactions to further signals."""
 
-    def decide(self, call: Call, number: int, size: int) -> Plan:
-        """Return the plan of a launch in a job of ``size`` tasks. ``number`` counts launches from 0."""
-        by_rank = {rank: keywords.pick(call, number) for rank, keywords in self._by_rank.items() if rank < size}
-        return Plan(Outcome(**{**self._common.pick(call, number), **self._call_function(call, number)}), by_rank)
+    def decide(
+        self,
+        call: Call,
+        number: int,
+        size: int,
+        around_function: Callable[[Plan], AbstractContextManager[object]] = nullcontext,
+    ) -> Plan:
+        """Return the plan of a launch in a job of ``size`` tasks. ``number`` counts launches from 0.
 
-    def _call_function(self, call: Call, number: int) -> dict[str, Any]:
+        ``around_function`` gets the plan of the keywords alone, and returns the context in which the function runs.
+        """
+        by_rank = {rank: keywords.pick(call, number) for rank, keywords in self._by_rank.items() if rank < size}
+        plan = Plan(Outcome(**self._common.pick(call, number)), by_rank)
+        if self._function is None:
+            return plan
+        with around_function(plan):
+            changes = self._call_function(self._function, call, number)
+        return plan._replace(common=plan.common._replace(**changes))
+
+    def _call_function(self, function: Callable[[Call], object], call: Call, number: int) -> dict[str, Any]:
         try:
-            returned = None if self._function is None else self._function(call)
+            returned = function(call)
         except SystemExit as stop:
             returned = _keywords_of_exit(stop.code)
         if returned is None:

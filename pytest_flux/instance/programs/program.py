@@ -13,12 +13,13 @@ A stand-in for a path is started by the job shell instead (``embedded/broker/exe
 from __future__ import annotations
 
 import traceback
-from collections.abc import Callable, Mapping, MutableMapping
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
+from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
+from pytest_flux.client import waiting
 from pytest_flux.client.hints import EMBEDDED_MARKER, Hinting
-from pytest_flux.clock.inspection.job_pipes import is_shell
 from pytest_flux.clock.thresholds import LONGEST_KILL
 from pytest_flux.environment import clock_socket
 from pytest_flux.environment.stand_ins import shell_list, stand_in
@@ -33,6 +34,7 @@ from pytest_flux.instance.programs.directory import (
 )
 from pytest_flux.instance.programs.executable import check_name, file_name, replace_function, write_executable
 from pytest_flux.instance.programs.launches import Launch, Launches
+from pytest_flux.instance.programs.messages import make_answer
 from pytest_flux.instance.programs.missing_path import find_missing_path
 from pytest_flux.instance.programs.moment import find_moment
 from pytest_flux.instance.programs.origin import Origin, Origins
@@ -40,14 +42,13 @@ from pytest_flux.instance.programs.outcome import Behaviour, Outcome, Plan
 from pytest_flux.instance.programs.reentry import find_callers, find_real_program, running_function
 from pytest_flux.instance.programs.server import Request, Server
 from pytest_flux.instance.programs.stdin import Input
-from pytest_flux.instance.programs.waits import sharing_waits
+from pytest_flux.instance.programs.waits import Task, TaskEnded, holding_clock, sharing_real_waits
 from pytest_flux.protocol.job_request import counted
 from pytest_flux.sandbox import own_directory
 from pytest_flux.sandbox.access import install_stand_in
 from pytest_flux.sandbox.link_guard import guard_links
 from pytest_flux.sandbox.originals import Originals
 from pytest_flux.system.directories import discard_tree
-from pytest_flux.system.process_table import parent_of
 from pytest_flux.system.unpatched import _thread, os
 
 if TYPE_CHECKING:
@@ -338,19 +339,22 @@ class Program(Hinting):
             launch, rank, socket = self._join_launch(request)
             if self._behaviour.reads_stdin:
                 stdin.wait_for_end()
+            task = Task(request, rank, socket)
+            launch.other_tasks.add(task)
             with launch.lock:
                 is_recorded = launch.offer_input(rank, stdin)
                 if launch.plan is None:
                     self._report_missing_path(launch.call)
-                    with sharing_waits(request, socket), running_function(callers | {self.name}):
-                        launch.plan = self._make_plan(launch)
+                    with holding_clock(task), running_function(callers | {self.name}):
+                        launch.plan = self._make_plan(launch, task)
+                    launch.other_tasks.close()
                 outcome = self._check_writes(request, launch.outcome_of(rank))
                 # The clock stands still while a job is killed, so a program that its handler starts needs real time.
                 or_real = bool(socket) and 0 < outcome.takes <= LONGEST_KILL and launch.is_being_killed()
         finally:
             stdin.release(is_recorded=is_recorded)
             self._lifecycle.run.connections.close_own()
-        return _make_answer(request, outcome, socket, or_real=or_real)
+        return make_answer(request, outcome, socket, or_real=or_real)
 
     def _pass_to_real_program(self, request: Request) -> tuple[Any, ...]:
         if request.stdin is not None:
@@ -360,7 +364,7 @@ class Program(Hinting):
         problem = f"the function has called {self.name}, but there is no real program to run"
         remedy = "install it, or return its results from the function, as in {'stdout': 'text'}"
         error = FileNotFoundError(f"program({self.name!r}): {problem}; {remedy}")
-        return _make_answer(request, self._fail(error), "", or_real=False)
+        return make_answer(request, self._fail(error), "", or_real=False)
 
     def _join_launch(self, request: Request) -> tuple[Launch, int, str]:
         """Return the launch of a process, its rank, and the socket of its clock."""
@@ -380,48 +384,49 @@ class Program(Hinting):
                 self._has_reported_path = True
                 self._lifecycle.findings.add(finding)
 
-    def _make_plan(self, launch: Launch) -> Plan:
+    def _make_plan(self, launch: Launch, task: Task) -> Plan:
         try:
             with self._originals.guarding() if self._originals else nullcontext():
-                return self._behaviour.decide(launch.call, launch.number, launch.size)
+                around_function = partial(self._sharing_waits, launch, task)
+                return self._behaviour.decide(launch.call, launch.number, launch.size, around_function)
+        except TaskEnded:
+            # As in a parallel application, the other tasks wait for the lost one until Flux ends them.
+            return launch.early_plan.without_end()
         except BaseException as error:  # noqa: BLE001 - also pytest.fail(); check() raises it again
             return Plan(self._fail(error), {})
 
+    @contextmanager
+    def _sharing_waits(self, launch: Launch, first: Task, early_plan: Plan) -> Iterator[None]:
+        def find_reactions(task: Task) -> Mapping[int, Outcome]:
+            # The answer will report a refused write.
+            with waiting.real_time, suppress(PermissionError):
+                reactions = launch.early_reactions_of(task.rank)
+                self._refuse_real_files(task.request, reactions.values())
+                return reactions
+            return {}
+
+        launch.early_plan = early_plan
+        with launch.other_tasks.waiting(first, find_reactions), sharing_real_waits(first):
+            yield
+
     def _check_writes(self, request: Request, outcome: Outcome) -> Outcome:
-        """Fail a process that would write to real files, because it runs outside the sandbox like the test."""
-        if self._originals is not None and request.sandbox == own_directory():
-            try:
-                for each in (outcome, *outcome.on_signal.values()):
-                    self._originals.check_writes(self.name, request.cwd, each.writes)
-            except PermissionError as error:
-                return self._fail(error)
+        try:
+            self._refuse_real_files(request, [outcome, *outcome.on_signal.values()])
+        except PermissionError as error:
+            return self._fail(error)
         return outcome
+
+    def _refuse_real_files(self, request: Request, parts: Iterable[Outcome]) -> None:
+        """Raise PermissionError if a process would write to real files, because it runs outside the sandbox."""
+        if self._originals is not None and request.sandbox == own_directory():
+            for each in parts:
+                self._originals.check_writes(self.name, request.cwd, each.writes)
 
     def _fail(self, error: BaseException) -> Outcome:
         """Keep an error for :meth:`check`, and return the outcome of a process that reports it."""
         self._errors.append(_safe_for_teardown(self.name, error))
         text = "".join(traceback.format_exception(error))
         return Outcome(status=stand_in.CANNOT_RUN, stderr=text.encode(errors="backslashreplace"))
-
-
-def _make_answer(request: Request, outcome: Outcome, socket: str, *, or_real: bool) -> tuple[Any, ...]:
-    """The message for the process: see ``_Answer`` in ``environment/stand_ins/stand_in.py``."""
-    is_task = bool(socket) and is_shell(parent_of(request.pid))
-
-    def describe(part: Outcome, *, or_real: bool, reacts: bool) -> tuple[Any, ...]:
-        alarm = clock_socket.alarm_request(
-            part.takes, request.pid, request.env, or_real=or_real, works=True, reacts=reacts
-        )
-        # A task that takes no time is due now, and waits for its turn. Otherwise it would race with the first poll.
-        clock = socket if part.takes or (is_task and not reacts) else ""
-        return clock, alarm, part.takes, part.status, part.stdout, part.stderr, dict(part.writes), part.resume
-
-    # Only the clock will know whether the signal has come to kill the job.
-    reactions = {
-        signum: describe(each, or_real=each.takes <= LONGEST_KILL, reacts=True)
-        for signum, each in outcome.on_signal.items()
-    }
-    return "", describe(outcome, or_real=or_real, reacts=False), reactions
 
 
 def _safe_for_teardown(name: str, error: BaseException) -> BaseException:

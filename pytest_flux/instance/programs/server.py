@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import errno
-import marshal
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import closing, suppress
 from typing import Any, NamedTuple
 
@@ -14,7 +13,16 @@ from pytest_flux.findings import Finding
 from pytest_flux.findings.shortage import shortage_of
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, accept, bind, receive_descriptors, socket, socketpair
+from pytest_flux.system.sockets import (
+    AF_UNIX,
+    SOCK_STREAM,
+    accept,
+    bind,
+    receive_descriptors,
+    send_descriptors,
+    socket,
+    socketpair,
+)
 from pytest_flux.system.unpatched import _thread, os, select
 
 _BACKLOG = 4096
@@ -31,6 +39,14 @@ class Request(NamedTuple):
     connection: socket
     sandbox: str
     """The directory of the sandbox in which the process runs; empty if there is none."""
+
+    def send(self, kind: bytes, value: Any, descriptors: Collection[int] = ()) -> None:  # noqa: ANN401
+        """Send a message to the process."""
+        if descriptors:
+            send_descriptors(self.connection, kind, list(descriptors))
+            self.connection.sendall(stand_in.encode(value))
+        else:
+            self.connection.sendall(kind + stand_in.encode(value))
 
 
 class Server:
@@ -90,7 +106,8 @@ class Server:
         # A stand-in can be killed at any moment, even halfway through its request, and so can its instance.
         with closing(connection), suppress(EOFError, InstanceError):
             try:
-                connection.sendall(stand_in.ANSWER + marshal.dumps(self._answer(_receive_request(connection))))
+                request = _receive_request(connection)
+                request.send(stand_in.ANSWER, self._answer(request))
             except FluxError:
                 # The errno is a broker's, which reports its own limits.
                 pass
@@ -114,7 +131,7 @@ class Server:
 def _receive_request(connection: socket) -> Request:
     _, descriptors = receive_descriptors(connection, 1, 1)
     try:
-        argv, cwd, environ, pid, sandbox = marshal.loads(b"".join(iter(lambda: connection.recv(1 << 16), b"")))
+        argv, cwd, environ, pid, sandbox = stand_in.decode(connection.recv)
     except BaseException:
         for descriptor in descriptors:
             os.close(descriptor)

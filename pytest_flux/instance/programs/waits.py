@@ -1,73 +1,226 @@
-"""Let a virtual clock move while a stand-in's function waits for the instance.
+"""Share the waits of a stand-in's function with the processes of its launch.
 
-The clock moves only when every process of a job waits for it. It sees the stand-in process, but not the thread of the
-test that runs the function. So whenever that thread blocks on a connection to a broker, the process tells the clock
-that it waits, until the connection is readable. The process watches the connection itself: if it relied on the
-thread, the clock could jump again between the broker's response and the moment at which the thread wakes up.
+The function runs in a thread of the test, but it stands for the work of a process. So whenever it waits, the process
+waits too (``environment/stand_ins/stand_in.py``), which has three effects:
+
+* A virtual clock can move, because it sees the process wait. If the function waits for a broker, the process watches
+  that connection itself. Otherwise the clock could jump again between the response and the moment at which the thread
+  wakes up.
+* The process can react to a signal. The function continues only after that, if at all.
+* The function ends with the process.
 """
 
 from __future__ import annotations
 
-import marshal
-from collections.abc import Collection, Iterator
-from contextlib import closing, contextmanager, suppress
+import sys
+import threading
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
-from threading import get_native_id
+from math import inf
+from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client import waiting
-from pytest_flux.environment import clock_socket
+from pytest_flux.clock.following.packages import is_real
 from pytest_flux.environment.stand_ins import stand_in
-from pytest_flux.instance.programs.server import Request
+from pytest_flux.instance.programs.messages import describe_reactions, describe_wait
 from pytest_flux.system.acting_for import acting_for
-from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, send_descriptors, socket
-from pytest_flux.system.unpatched import select
+from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
+from pytest_flux.system.unpatched import _thread, select, time
+
+if TYPE_CHECKING:
+    from types import FrameType
+
+    from pytest_flux.instance.programs.outcome import Outcome
+    from pytest_flux.instance.programs.server import Request
+
+_REAL_WAITS = {"Event.wait": "threading", "run": "subprocess", "Popen.wait": "subprocess"}
+"""The modules of these functions. We go by names, because the test may have mocked the objects."""
+
+
+class TaskEnded(BaseException):
+    """Ends a function whose process has exited. Like SystemExit, it passes through ``except Exception``."""
+
+
+class Task:
+    """The process behind ``request``. ``clock`` is the path of the clock's socket, or empty."""
+
+    def __init__(self, request: Request, rank: int, clock: str) -> None:
+        self.request = request
+        self.rank = rank
+        self.clock = clock
+        self.reactions: Mapping[int, Outcome] = {}
+        """Those that the process has until the function returns."""
+
+    def begin_wait(
+        self, seconds: float, descriptors: Collection[int] = (), *, is_virtual: bool, confirms: bool
+    ) -> None:
+        """Let the process wait for ``seconds``, until a descriptor is readable, or until the next message."""
+        wait = describe_wait(self.request, self.clock if is_virtual else "", seconds)
+        reactions = describe_reactions(self.request, self.reactions, self.clock)
+        # The process may have been killed.
+        with suppress(OSError):
+            self.request.send(stand_in.WAIT, (wait, reactions, confirms), descriptors)
+
+    def end_wait(self) -> None:
+        """End the wait of :meth:`begin_wait`."""
+        with suppress(OSError):
+            self.request.send(stand_in.RESUME, None)
+
+    def await_confirmation(self) -> None:
+        """Block until the process has finished its wait, including any reactions. Raises TaskEnded."""
+        with suppress(OSError):
+            if self.request.connection.recv(1):
+                return
+        raise TaskEnded
+
+    def require_alive(self) -> None:
+        """Raise TaskEnded if the process has exited."""
+        poll = select.poll()
+        poll.register(self.request.connection.fileno(), select.POLLHUP)
+        if poll.poll(0):
+            raise TaskEnded
+
+
+class OtherTasks:
+    """The tasks of a launch that wait while its function runs for the first one. They must not hold the clock."""
+
+    def __init__(self) -> None:
+        self._lock = _thread.allocate_lock()
+        self._tasks: list[Task] = []
+        self._find_reactions: Callable[[Task], Mapping[int, Outcome]] | None = None
+        self._is_over = False
+
+    def add(self, task: Task) -> None:
+        """Add a task, before it waits for the lock of the launch."""
+        with self._lock:
+            if not self._is_over:
+                self._tasks.append(task)
+                self._let_wait(task)
+
+    @contextmanager
+    def waiting(self, first: Task, find_reactions: Callable[[Task], Mapping[int, Outcome]]) -> Iterator[None]:
+        """In this block, the tasks count as sleeping. ``first`` must hold the clock until they have woken."""
+        with self._lock:
+            self._tasks.remove(first)
+            self._find_reactions = find_reactions
+            first.reactions = find_reactions(first)
+            for task in self._tasks:
+                self._let_wait(task)
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._find_reactions = None
+                for task in self._tasks:
+                    task.end_wait()
+
+    def close(self) -> None:
+        """Forget the tasks, because the launch has its plan."""
+        with self._lock:
+            self._is_over, self._tasks = True, []
+
+    def _let_wait(self, task: Task) -> None:
+        if self._find_reactions is not None:
+            task.reactions = self._find_reactions(task)
+            if task.clock or task.reactions:
+                task.begin_wait(inf, is_virtual=True, confirms=False)
 
 
 @contextmanager
-def sharing_waits(request: Request, clock: str) -> Iterator[None]:
-    """In this block, this thread holds the clock, except while it waits on it. ``clock`` is a path, or empty."""
-    if not clock:
-        yield
-        return
-    with closing(socket(AF_UNIX, SOCK_STREAM)) as connection:
-        connection.connect_ex(clock)
-        acting_for.wait = partial(_wait_as_process, request, clock)
-        acting_for.sleep = partial(_sleep_as_process, request, clock)
-        acting_for.hold = partial(_set_hold, connection, request.pid)
-        try:
+def holding_clock(task: Task) -> Iterator[None]:
+    """In this block, this thread holds the clock, except while it waits on it. Its waits may raise TaskEnded."""
+    with ExitStack() as stack:
+        stack.callback(_stop_acting)
+        acting_for.wait = partial(_wait_for_broker, task)
+        if task.clock:
+            connection = stack.enter_context(closing(socket(AF_UNIX, SOCK_STREAM)))
+            connection.connect_ex(task.clock)
+            acting_for.sleep = partial(_sleep_on_clock, task)
+            acting_for.hold = partial(_set_hold, connection, task.request.pid)
             acting_for.hold(True)
-            yield
-        finally:
-            acting_for.wait = acting_for.sleep = acting_for.hold = None
+        yield
+
+
+def _stop_acting() -> None:
+    acting_for.wait = acting_for.sleep = acting_for.hold = None
 
 
 def _set_hold(connection: socket, pid: int, is_firm: bool) -> None:
     # The instance may have ended.
     with suppress(OSError):
-        connection.sendall(b'{"calling": %d, "thread": %d, "reads": %d}\n' % (pid, get_native_id(), not is_firm))
+        message = b'{"calling": %d, "thread": %d, "reads": %d}\n' % (pid, threading.get_native_id(), not is_firm)
+        connection.sendall(message)
 
 
-def _wait_as_process(
-    request: Request, clock: str, poll: select.poll, timeout: float | None, descriptors: Collection[int], **_: bool
+@contextmanager
+def _sharing_wait(task: Task, descriptors: Collection[int] = (), *, is_virtual: bool) -> Iterator[None]:
+    task.require_alive()
+    is_shared = bool(task.reactions or (is_virtual and task.clock))
+    if is_shared:
+        task.begin_wait(inf, descriptors, is_virtual=is_virtual, confirms=bool(task.reactions))
+    try:
+        yield
+    finally:
+        if is_shared:
+            task.end_wait()
+    if task.reactions:
+        task.await_confirmation()
+    task.require_alive()
+
+
+def _wait_for_broker(
+    task: Task, poll: select.poll, timeout: float | None, descriptors: Collection[int], **_: bool
 ) -> list[tuple[int, int]]:
     if waiting.real_time.depth:
         return poll.poll(timeout)
-    details = marshal.dumps(
-        (clock, clock_socket.alarm_request(float("inf"), request.pid, request.env, or_real=False))
-    )
-    # The process may have been killed.
-    with suppress(OSError):
-        send_descriptors(request.connection, stand_in.WAIT, list(descriptors))
-        request.connection.sendall(len(details).to_bytes(2, "big") + details)
+    with _sharing_wait(task, descriptors, is_virtual=True):
+        poll.register(task.request.connection.fileno(), select.POLLHUP)
+        try:
+            return poll.poll(timeout)
+        finally:
+            poll.unregister(task.request.connection.fileno())
+
+
+def _sleep_on_clock(task: Task, seconds: float) -> None:
+    task.begin_wait(seconds, is_virtual=True, confirms=True)
+    task.await_confirmation()
+
+
+@contextmanager
+def sharing_real_waits(task: Task) -> Iterator[None]:
+    """In this block, also share this thread's real sleeps, and its waits for events and subprocesses.
+
+    These cannot be interrupted, so the function ends when they are over. Only a profile function sees them without
+    affecting the other threads.
+    """
+    waits: dict[FrameType, ExitStack] = {}
+    sleep = time.sleep
+
+    def observe(frame: FrameType, event: str, argument: Any) -> None:  # noqa: ANN401
+        if argument is sleep:
+            caller, is_start = frame, event == "c_call"
+        elif frame.f_code.co_qualname in _REAL_WAITS and event in ("call", "return"):
+            if _REAL_WAITS[frame.f_code.co_qualname] != frame.f_globals.get("__name__"):
+                return
+            caller, is_start = frame.f_back or frame, event == "call"
+        else:
+            return
+        if not is_start and frame in waits:
+            waits.pop(frame).close()
+        elif is_start and not waits and _is_users(caller):
+            waits[frame] = ExitStack()
+            waits[frame].enter_context(_sharing_wait(task, is_virtual=False))
+
+    earlier = sys.getprofile()
+    sys.setprofile(observe)
     try:
-        return poll.poll(timeout)
+        yield
     finally:
-        with suppress(OSError):
-            request.connection.sendall(stand_in.RESUME)
+        sys.setprofile(earlier)
 
 
-def _sleep_as_process(request: Request, clock: str, seconds: float) -> None:
-    with closing(socket(AF_UNIX, SOCK_STREAM)) as connection, suppress(OSError):
-        connection.connect(clock)
-        connection.sendall(clock_socket.alarm_request(seconds, request.pid, request.env, or_real=False))
-        connection.recv(4096)
+def _is_users(frame: FrameType) -> bool:
+    """Our own operations must not be cut short, and neither must ``Thread.start()``, which waits for an event."""
+    module = frame.f_globals.get("__name__") or ""
+    return not is_real(module) and module != "threading" and not waiting.real_time.depth
