@@ -25,6 +25,9 @@ BORROWED = "PYTEST_FLUX_BORROWED_CLOCK"
 
 SLEEP_DIRECTORY = child_environment.CLOCK_COMMANDS
 
+PLAIN, PRECISE, FOR_FILES = "plain", "precise", "files"
+"""The purposes of :func:`read_clock`."""
+
 ORPHAN_RECHECK = 0.2
 """Seconds between two calls of :func:`is_abandoned`."""
 
@@ -86,9 +89,12 @@ def _quote(ids: str) -> str:
     return '"' + "".join(each for each in ids if each.isalnum() or each == "/") + '"'
 
 
-def read_clock(timeout: float = 30.0) -> int | None:
-    """The time in microseconds since the epoch; None if the clock cannot be reached."""
-    answer = _receive(_send(b'{"now": true}\n'), timeout)
+def read_clock(purpose: str, timeout: float = 30.0) -> int | None:
+    """The time in nanoseconds since the epoch; None if the clock cannot be reached.
+
+    No two ``PRECISE`` readings agree, even while time stands still. ``FOR_FILES`` prepares the log of file times.
+    """
+    answer = _receive(_send(f'{{"now": "{purpose}"}}\n'.encode()), timeout)
     return int(answer) if answer else None
 
 

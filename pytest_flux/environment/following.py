@@ -46,6 +46,11 @@ def file_log(directory: str) -> str:
     return f"{directory.removesuffix(_SUFFIX)}.times"
 
 
+def time_file(directory: str) -> str:
+    """The file from which shells read the time (``embedded/broker/clock/readings.py``)."""
+    return f"{directory.removesuffix(_SUFFIX)}.now"
+
+
 def future_stamps(directory: str) -> str:
     """The list of the files whose times a program has set in the future (``file_times.py``)."""
     return f"{directory.removesuffix(_SUFFIX)}.future"

@@ -467,7 +467,7 @@ def test_a_timeout_says_that_it_was_virtual(flux):
 )
 @pytest.mark.skipif(sys.platform != "linux", reason="needs GNU date")
 def test_days_count_from_the_virtual_date(text, day):
-    arguments = at_time(["-u", "-d", text, "+%F"], 946_684_800_000_000)
+    arguments = at_time(["-u", "-d", text, "+%F"], 946_684_800 * 10**9)
     assert subprocess.check_output(["date", *arguments], text=True).strip() == day
 
 

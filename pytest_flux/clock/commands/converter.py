@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pytest_flux.clock.following.file_times import FileTimes
-from pytest_flux.environment import following
+from pytest_flux.environment import clock_socket, following
 from pytest_flux.environment.clock_socket import read_clock
 from pytest_flux.system.unpatched import os, time
 
@@ -11,14 +11,15 @@ _YEAR = 365 * 86400 * 10**9
 
 
 class Converter:
-    """Converts the times of files at the present moment. Raises LookupError if processes do not follow the clock."""
+    """Converts the times of files at the present moment. Raises LookupError if there is no clock."""
 
     def __init__(self) -> None:
-        now = read_clock()
+        now = read_clock(clock_socket.FOR_FILES)
         if now is None:
             raise LookupError("no clock")
-        self.now, self._real = now * 1000, time.time_ns()
-        self._times = FileTimes(os.environ[following.VARIABLE])
+        self.now, self._real = now, time.time_ns()
+        self.directory = following.directory_of(os.environ[clock_socket.VARIABLE])
+        self._times = FileTimes(self.directory)
         self._times.refresh()
 
     def to_virtual(self, stamp: int) -> int:

@@ -10,7 +10,7 @@ from typing import NoReturn
 
 from pytest_flux.clock.commands.common import find_real_command, other_options, run_real_command
 from pytest_flux.clock.commands.converter import Converter
-from pytest_flux.environment.clock_socket import read_clock
+from pytest_flux.environment.clock_socket import PLAIN, PRECISE, read_clock
 from pytest_flux.system.unpatched import open, os, subprocess, time
 
 _SECOND = 1_000_000_000
@@ -29,7 +29,7 @@ _WEEKDAY = rf"\b(?:({'|'.join(_ORDINALS)}) +)?({'|'.join(_WEEKDAYS)})(?:s|nes|rs
 
 
 def at_time(arguments: list[str], now: int) -> list[str]:
-    """Change the arguments of ``date`` so that it takes ``now``, in microseconds, for the present time."""
+    """Change the arguments of ``date`` so that it takes ``now``, in nanoseconds, for the present time."""
     # getopt knows no optional values, so it must not see the option for ISO 8601.
     words = []
     for word in arguments:
@@ -44,22 +44,25 @@ def at_time(arguments: list[str], now: int) -> list[str]:
         return arguments
     if not all(operand.startswith("+") for operand in operands):
         return arguments
-    seconds, microseconds = divmod(now, 1_000_000)
+    seconds, fraction = divmod(now, _SECOND)
     if sys.platform == "darwin":
         return ["-r", str(seconds), *arguments]
     files = [value for name, value in pairs if name in ("-r", "--reference")]
     if files:
         return [*_for_file(files[-1]), *other_options(pairs, ("-r", "--reference")), *iso, *operands]
     if any(name in ("-f", "--file") for name, _ in pairs):
-        return _for_list(pairs, [*iso, *operands], now * 1000) or arguments
+        return _for_list(pairs, [*iso, *operands], now) or arguments
     wanted = [value for name, value in pairs if name in ("-d", "--date")]
     if not wanted:
         # BusyBox rejects a fraction, so we pass one only if it may be shown.
-        is_precise = any("N" in word or word.endswith("ns") for word in arguments)
-        return ["-d", f"@{seconds}.{microseconds:06}" if is_precise else f"@{seconds}", *arguments]
+        return ["-d", f"@{seconds}.{fraction:09}" if _shows_fraction(arguments) else f"@{seconds}", *arguments]
     options = other_options(pairs, ("-d", "--date"))
-    completed = _complete_date(wanted[-1], now * 1000, is_utc=not _UTC.isdisjoint(options))
+    completed = _complete_date(wanted[-1], now, is_utc=not _UTC.isdisjoint(options))
     return ["-d", completed, *options, *iso, *operands]
+
+
+def _shows_fraction(arguments: list[str]) -> bool:
+    return any(re.search(r"%[-_^#+\d]*N|^-.*[I=]ns$|^ns$", word) for word in arguments)
 
 
 def _for_list(pairs: list[tuple[str, str]], others: list[str], now: int) -> list[str]:
@@ -138,5 +141,5 @@ def _complete_date(text: str, now: int, *, is_utc: bool) -> str:
 
 def main(arguments: list[str]) -> NoReturn:
     """Run the system's ``date`` at the time of the clock."""
-    now = read_clock()
+    now = read_clock(PRECISE if _shows_fraction(arguments) else PLAIN)
     run_real_command("date", arguments if now is None else at_time(arguments, now))

@@ -95,7 +95,7 @@ def _newer_test(letter: str, moment: int, converter: Converter) -> list[str]:
     if (last := converter.last_virtual_stamp) is not None and moment < last < stamp:
         alternatives += ["-o", name, _as_date(moment), "!", name, _as_date(last)]
     if converter.is_ambiguous(second):
-        mark = ["-exec", "/bin/sh", "-c", _TOUCH, following.guessed_stamps(os.environ[following.VARIABLE]), ";"]
+        mark = ["-exec", "/bin/sh", "-c", _TOUCH, following.guessed_stamps(converter.directory), ";"]
         alternatives += ["-o", name, _as_date(second - 1), "!", name, _as_date(second), *mark]
     return ["(", name, _as_date(stamp), *alternatives, ")"] if alternatives else [name, _as_date(stamp)]
 
@@ -104,11 +104,12 @@ def _parse_limit(text: str, now: int) -> int:
     """Parse the date of ``-newermt``. Raises ValueError.
 
     A script notes the time, writes files, and looks for the newer ones, all while the clock stands still. So these
-    files are newer than the present time if it is spelled out, but not newer than "now".
+    files are newer than the present time if it is spelled out, but not newer than "now". With a fraction, `date` is
+    slightly ahead of the clock.
     """
     moment = parse_date(text, now)
-    if moment == now and parse_date(text, now + _SECOND) == moment:
-        return moment - 1
+    if 0 <= moment - now < _AHEAD and parse_date(text, now + _SECOND) == moment:
+        return now - 1
     return moment
 
 

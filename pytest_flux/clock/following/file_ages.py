@@ -1,7 +1,7 @@
 """The broker logs its jumps outside ``follow(processes=True)`` blocks, so that files age (``file_times.py``).
 
 The kernel stamps files with a clock that ticks every few milliseconds. To tell the files before a jump from those
-after it, we may have to wait for the next tick. Most instances never have such a block, so until the first one
+after it, we may have to wait for the next tick. Most instances never convert the time of a file, so until one does,
 these waits have a small budget. Beyond it, a file that is written just before a jump may get a time after the jump.
 """
 
@@ -22,11 +22,17 @@ class FileAges:
 
     def __init__(self, directory: str) -> None:
         self.is_needed = False
-        """Whether the instance has had a block."""
+        """Whether the instance has had a block, or a command has converted the time of a file."""
         self._directory = directory
         self._times = FileTimes(directory)
         self._credit, self._refilled = thresholds.FILE_CLOCK_BUDGET, time.monotonic()
         self._logged = 0
+
+    def note_reader(self, now: int) -> None:
+        """Called before a command converts the times of files. It needs an entry, even if time has never moved."""
+        self.is_needed = True
+        if not os.path.exists(following.file_log(self._directory)):
+            self._times.end_moment(time.time_ns(), now * 1000, is_exact=True)
 
     def note_jump(self, now: int, goal: int, *, is_look: bool) -> None:
         """Called before time moves from ``now`` to ``goal``. Inside a block, the test logs its own looks."""

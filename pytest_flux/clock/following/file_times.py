@@ -1,4 +1,4 @@
-"""Convert the times of files between real and virtual time, under ``follow(processes=True)``.
+"""Convert the times of files between real and virtual time, in jobs and under ``follow(processes=True)``.
 
 Tools compare these times with the clock, for example to find a stale heartbeat file. The kernel stamps files with the
 real time, so the test (or, outside a block, the broker) logs when each virtual moment ended, and readers translate.
@@ -110,6 +110,12 @@ class FileTimes:
         if stamp % _SECOND or not self._ends or not self._ends[0] - _SECOND < stamp <= real:
             return False
         return self._look_up(min(stamp + _SECOND - 1, real), now) - self._look_up(stamp, now) > 2 * _SECOND
+
+    def skipped(self, start: int, end: int, real: int) -> int:
+        """About how much time the clock has jumped over between two moments. ``real`` is the present time."""
+        moments, stamps = [*self._starts, end], [*self._ends, real]
+        jumps = range(bisect_left(self._starts, start), bisect_left(self._starts, end))
+        return sum(max(min(moments[at + 1], end) - moments[at] - (stamps[at + 1] - stamps[at]), 0) for at in jumps)
 
     def is_recent(self, stamp: int) -> bool:
         """Whether a file was written after the start of the log."""

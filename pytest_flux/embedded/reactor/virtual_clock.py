@@ -35,7 +35,7 @@ class VirtualClock(Clock):
     is the same time in microseconds.
     """
 
-    __slots__ = ("_base", "_goal", "_now", "_periodic", "on_unattended_timer", "start")
+    __slots__ = ("_base", "_goal", "_now", "_periodic", "on_change", "on_unattended_timer", "start")
 
     is_virtual = True
 
@@ -48,6 +48,8 @@ class VirtualClock(Clock):
         self._periodic = Timers()
         self.on_unattended_timer: Callable[[Timer, float], None] | None = None
         """Carries out :meth:`expire_if_unattended`. Only the broker that moves the clock can do that."""
+        self.on_change: Callable[[], None] | None = None
+        """Called after :meth:`move`, :meth:`run` and :meth:`stop`."""
 
     def monotonic(self) -> float:
         """Seconds since the start."""
@@ -79,6 +81,10 @@ class VirtualClock(Clock):
         """
         return self._now if self._base is not None else self._goal, self._base
 
+    def upcoming(self) -> int:
+        """Microseconds since the start, once the timers of the present move have run."""
+        return max(self._moment(), self._goal)
+
     def follow(self, moment: int, base: int | None) -> None:
         """Copy the state of another broker's clock.
 
@@ -94,18 +100,26 @@ class VirtualClock(Clock):
     def move(self, moment: int) -> None:
         """Move a stopped clock to a moment, in microseconds since the start. The loop then calls due timers."""
         self._goal = max(self._goal, moment)
+        self.note_change()
 
     def run(self) -> None:
         """Let time pass at the pace of the system."""
         if self._base is None:
             self._now = self._goal
             self._base = _real_now()
+            self.note_change()
 
     def stop(self) -> None:
         """Stop the clock."""
         if self._base is not None:
             self._now = self._goal = self._moment()
             self._base = None
+            self.note_change()
+
+    def note_change(self) -> None:
+        """Call ``on_change``. Whoever sets ``start`` must do that too."""
+        if self.on_change is not None:
+            self.on_change()
 
     # -- timers
 

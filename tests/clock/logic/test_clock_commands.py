@@ -41,8 +41,8 @@ def test_the_real_command_is_the_next_on_path(tmp_path, monkeypatch, capsys):
     ("arguments", "expected"),
     [
         ("+%s", f"-d|@{NOW}|+%s"),
-        ("+%N", f"-d|@{NOW}.000005|+%N"),
-        ("-Ins", f"-d|@{NOW}.000005|-Ins"),
+        ("+%N", f"-d|@{NOW}.000005000|+%N"),
+        ("-Ins", f"-d|@{NOW}.000005000|-Ins"),
         ("010100002001", "010100002001"),
         ("-f|/missing", "-f|/missing"),
         ("-u|-r|/missing", "-r|/missing|-u"),
@@ -54,18 +54,18 @@ def test_the_real_command_is_the_next_on_path(tmp_path, monkeypatch, capsys):
 )
 def test_date(monkeypatch, arguments, expected):
     monkeypatch.setattr(date, "subprocess", mock.Mock(**{"run.return_value.returncode": 1}))
-    assert "|".join(date.at_time(arguments.split("|"), NOW * 1_000_000 + 5)) == expected
+    assert "|".join(date.at_time(arguments.split("|"), NOW * 10**9 + 5000)) == expected
 
 
 def test_date_on_macos(monkeypatch):
     monkeypatch.setattr(date, "sys", SimpleNamespace(platform="darwin"))
-    assert date.at_time(["+%s"], NOW * 1_000_000) == ["-r", str(NOW), "+%s"]
+    assert date.at_time(["+%s"], NOW * 10**9) == ["-r", str(NOW), "+%s"]
 
 
 def test_only_future_times_are_noted(monkeypatch):
     monkeypatch.setattr(converter, "FileTimes", times := mock.Mock())
-    monkeypatch.setattr(converter, "read_clock", mock.Mock(side_effect=[1, None]))
-    monkeypatch.setenv(converter.following.VARIABLE, "/clock.d")
+    monkeypatch.setattr(converter, "read_clock", mock.Mock(side_effect=[1000, None]))
+    monkeypatch.setenv(converter.clock_socket.VARIABLE, "/clock")
     at_1000 = converter.Converter()
     for moment in 1000, 1001:
         at_1000.make_stamp(moment, ["/file"])
@@ -152,5 +152,5 @@ def test_the_digits_of_touch():
     ],
 )
 def test_incomplete_dates_mean_what_they_meant_to_gnu_date_in_2000(text, expected):
-    arguments = date.at_time(["-ud", text, "+%F %R"], NOW * 1_000_000)
+    arguments = date.at_time(["-ud", text, "+%F %R"], NOW * 10**9)
     assert subprocess.check_output(["date", *arguments], text=True) == f"{expected}\n"

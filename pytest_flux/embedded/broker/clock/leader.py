@@ -86,7 +86,7 @@ class LeadingTimekeeper(RootTimekeeper):
         self._table = HoldTable(reactor, self._sleepers, self._look_again)
         self.overdue = OverdueSleeps(self, reactor, workload, self._sleepers, self._table)
         processes = self._sleepers, self._table, self.outliving
-        self.socket = SocketService(self, router, *processes, lambda: bool(self._drivers))
+        self.socket = SocketService(self, router, *processes, self._file_ages, lambda: bool(self._drivers))
         self.auto = AutoHolds(self, workload, *processes)
         job_times = JobTimes(self, self._sleepers, self.outliving.directory, workload.waits_for_site)
         self.inspections = Inspections(self, reactor, *processes, job_times, self._describe_leadership)
@@ -327,7 +327,7 @@ class LeadingTimekeeper(RootTimekeeper):
             self.polling.note_move(is_to_timer=moment == self.next_timer())
             self._table.report_real_timers(self._drivers_look, moment - now)
             is_look = bool(self._advances) and self._advances[0].look is not None
-            self._file_ages.is_needed = self.outliving.has_had_block
+            self._file_ages.is_needed |= self.outliving.has_had_block
             self._file_ages.note_jump(self.clock.start + now, self.clock.start + moment, is_look=is_look)
         self.stops.has_news = self.stops.has_news or moment == self.next_timer()
         self.clock.move(moment)

@@ -3,8 +3,8 @@
 The client side is ``environment/clock_socket.py``. Each message is a line of JSON, and the first one is a
 request:
 
-``{"now": true}``
-    The answer is the time, in microseconds since the epoch.
+``{"now": PURPOSE}``
+    The answer is the time, in nanoseconds since the epoch. ``read_clock`` on the client side lists the purposes.
 ``{"sleep": SECONDS, "pid": PID, "job": PATH, "task": RANK, "or_real": BOOLEAN, ...}``
     The answer is sent when the time has passed. SECONDS is null for a sleep without end. The flag ``watch`` marks a
     ``timeout`` command, ``works`` a stand-in, and ``reacts`` its reaction to a signal. Around a reaction, a stand-in

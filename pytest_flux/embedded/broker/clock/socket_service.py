@@ -9,16 +9,18 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.clock import thresholds
 from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
 from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
+from pytest_flux.embedded.broker.clock.readings import PreciseReadings, TimeFile
 from pytest_flux.embedded.broker.clock.root import RootTimekeeper
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.table import HoldTable
 from pytest_flux.embedded.broker.clock.turns import Turn
 from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS
-from pytest_flux.environment import clock_socket
+from pytest_flux.environment import clock_socket, following
 from pytest_flux.protocol.job_state import RUN
 from pytest_flux.protocol.message import USERID_UNKNOWN
 
 if TYPE_CHECKING:
+    from pytest_flux.clock.following.file_ages import FileAges
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.reactor.reactor import Reactor
 
@@ -33,6 +35,7 @@ class SocketService:
         sleepers: Sleepers,
         table: HoldTable,
         outliving: OutlivingJobs,
+        file_ages: FileAges,
         has_driver: Callable[[], bool],
     ) -> None:
         self._keeper = keeper
@@ -41,10 +44,14 @@ class SocketService:
         self._table = table
         self._outliving = outliving
         self._has_driver = has_driver
+        self._file_ages = file_ages
+        self._readings = PreciseReadings()
+        self._time_file: TimeFile | None = None
         self._listener: ClockListener | None = None
 
     def listen(self, reactor: Reactor, path: str) -> None:
         """Open the clock socket, and publish its path to the programs that brokers start. Raises OSError."""
+        self._time_file = TimeFile(reactor, self._keeper.clock, following.time_file(following.directory_of(path)))
         self._listener = ClockListener(reactor, path, self._serve)
         self._listener.on_starved = self._end_running_jobs
         os.environ[clock_socket.VARIABLE] = path
@@ -56,7 +63,10 @@ class SocketService:
         self._router.rpc("job-manager.raiseall", jobs | exception, lambda _: None)
 
     def close(self) -> None:
-        """Close the clock socket."""
+        """Close the clock socket, and remove the time file."""
+        if self._time_file is not None:
+            self._time_file.close()
+            self._time_file = None
         if self._listener is not None:
             self._listener.close()
             self._listener = None
@@ -87,4 +97,10 @@ class SocketService:
         elif "join" in request:
             self._keeper.add_nested(channel)
         else:
-            channel.send(round(self._keeper.clock.time() * MICROSECONDS))
+            channel.send(self._read_clock(request))
+
+    def _read_clock(self, request: dict[str, Any]) -> int:
+        now = round(self._keeper.clock.time() * MICROSECONDS)
+        if request["now"] == clock_socket.FOR_FILES:
+            self._file_ages.note_reader(now)
+        return self._readings.take(now) if request["now"] == clock_socket.PRECISE else now * 1000

@@ -37,11 +37,11 @@ def make_clock(attributes: Attributes) -> VirtualClock:
 
 def make_shared_clock(attributes: Attributes) -> VirtualClock | None:
     """Make the clock of a nested broker, which starts at the outermost instance's time. None if that is gone."""
-    now = clock_socket.read_clock()
+    now = clock_socket.read_clock(clock_socket.PLAIN)
     if now is None:
         return None
     attributes.set("clock.mode", SHARED)
-    return VirtualClock(now / MICROSECONDS)
+    return VirtualClock(now // 1000 / MICROSECONDS)
 
 
 def _parse_start(text: str) -> float:
@@ -74,4 +74,5 @@ def set_start(clock: VirtualClock, attributes: Attributes, start: int) -> None:
     """Set the start of the clock, in microseconds since the epoch. Timers are still due after the same delays."""
     if start != clock.start:
         clock.start = start
+        clock.note_change()
         attributes.correct("broker.starttime", f"{start / MICROSECONDS:.2f}")
