@@ -256,7 +256,14 @@ CODES = {
         "shells that check(strict=True) could not watch",
         "``check(strict=True)`` has passed, but the job ran commands with ``bash -c``, or gave them to bash as its "
         "input. A failure among these commands counts only if it becomes the exit status of that bash. "
-        "The notice also names a script that may set its own ERR trap through a helper function.",
+        "The notice also names a script that may set its own ERR trap through a helper function, and an EXIT "
+        "trap with a bare ``exit``.",
+    ),
+    "real-time-shown": Code(
+        NOTICE,
+        "scripts whose timers did not follow the virtual clock",
+        "``check()`` has passed, but a script uses ``$SECONDS`` or a similar variable that shows real time, although "
+        "the clock has jumped. If the script also compared the value, ``check()`` would fail.",
     ),
     "unsupported-flux": Code(
         NOTICE,

@@ -142,8 +142,10 @@ KINDS = [
         Bug("write_in_read_only_directory", "job.sh", "seq 100", "seq 100 >reference/steps.txt\necho finished",
             "test_script_in_checkout", "Permission denied"),
     ]),
-    Kind("Script: failed program", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
+    Kind("Script: failed program, where bash records it", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [
         Bug("copy_fails_without_strict", "job.sh", "cp energy.txt", "cp energy.dat", "test_script", "cp energy.dat"),
+        Bug("copy_fails_in_wrapper", "job.sh", "cp energy.txt", 'run() { "$@"; }; run cp energy.dat', "test_script",
+            "cp energy.dat"),
         Bug("copy_fails", "job.sh", "cp energy.txt", "cp energy.dat", "test_script_strictly", "cp energy.dat"),
     ]),
     Kind("Script: failed command inside ``bash -c`` or ``bash <<EOF``",
@@ -151,9 +153,13 @@ KINDS = [
         Bug("copy_fails_in_inline_shell", "job.sh", "cp energy.txt saved.txt",
             "bash <<EOF\ncp energy.dat saved.txt\necho saved\nEOF", "test_script_strictly", ""),
     ]),
-    Kind("Script: failed command before a pipe",
+    Kind("Script: failed command before a pipe, with ``&``, or in sh",
          Row(MISSED, MISSED, MISSED, MISSED, CANNOT_RUN), [
         Bug("copy_fails_before_pipe", "job.sh", "cp energy.txt saved.txt", "cat energy.dat | tee saved.txt",
+            "test_script_strictly", ""),
+        Bug("copy_fails_in_background", "job.sh", "cp energy.txt saved.txt", "cp energy.dat saved.txt & wait",
+            "test_script_strictly", ""),
+        Bug("copy_fails_in_sh", "job.sh", "cp energy.txt saved.txt", "sh -c 'cp energy.dat saved.txt; echo saved'",
             "test_script_strictly", ""),
     ]),
     Kind("Script: here-document that never ends", Row(CAUGHT, CAUGHT, CAUGHT, CAUGHT, CANNOT_RUN), [

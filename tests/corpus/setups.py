@@ -64,6 +64,8 @@ class Escape(NamedTuple):
 EXCEPTIONS = {
     "copy_fails_in_inline_shell": Escape(NOTICE, "such a shell cannot be watched, and correct scripts have them too"),
     "copy_fails_before_pipe": Escape(MISSED, "as for `set -e`, only the last command of a pipeline counts"),
+    "copy_fails_in_background": Escape(MISSED, "`wait` without an argument always succeeds"),
+    "copy_fails_in_sh": Escape(MISSED, "only bash can be watched"),
     "poll_always_fails_without_filter": Escape(MISSED, "correct tools probe too, so the filter is opt-in"),
     "job_of_fixture_fails": Escape(NOTICE, "a correct test may assert that it has submitted no job itself"),
     "misspelled_shell_option": Escape(MISSED, "flux-core also ignores unknown shell options"),

@@ -75,7 +75,9 @@ unset -f _flux_find_functions
         # Watch the scripts of jobs. A task has a job id, and a batch script has an instance of its own.
         if [[ -d ${PYTEST_FLUX_SPOOL-} && ! ${PYTEST_FLUX_UNWATCHED-} &&
             (${FLUX_JOB_ID-} || ${FLUX_URI-} == ?* && local://$PYTEST_FLUX_SPOOL != "${FLUX_URI%/local-*}"/*) ]]; then
-            eval "$(. "${BASH_SOURCE%/*}/watch.bash" "$-$_flux_flags" "$(trap -p ERR DEBUG RETURN CHLD)" || :)"
+            eval "$(. "${BASH_SOURCE%/*}/watch.bash" "$-$_flux_flags" "$(trap -p ERR DEBUG RETURN CHLD)" watch || :)"
+        elif [[ ${PYTEST_FLUX_CLOCK-} && ${FLUX_JOB_ID-}${FLUX_ENCLOSING_ID-} ]]; then
+            eval "$(. "${BASH_SOURCE%/*}/watch.bash" "$-$_flux_flags" '' '' || :)"
         fi
         eval "unset _flux_file _flux_flags; ${_flux_flags:+set -$_flux_flags}"
     } 2>/dev/null

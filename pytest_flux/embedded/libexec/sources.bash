@@ -1,7 +1,7 @@
 # Read a script and the files that it sources, without running any of their text. This is a part of watch.bash.
 
 max_size=262144 max_files=20 max_expansions=200
-files=0 expansions=0
+files=0 expansions=0 libraries=
 
 sources="$command_start(source|\\\\?\\.)$blank"
 # The `cd` in `$(cd DIR && pwd)` does not last.
@@ -99,10 +99,10 @@ search_path() {
     return 0
 }
 
-# Add all sourced files to `code`, or set `reason`.
+# Add the sourced files to `code` and `libraries`. Set `reason` if one cannot be read.
 read_sourced_files() {
-    local input value before argument position=0
-    while [[ ! $reason && ${code:position} =~ $sources ]]; do
+    local input value before argument position=0 attempts=0
+    while ((++attempts <= 2 * max_files)) && [[ ${code:position} =~ $sources ]]; do
         before=${code:position}
         before=${before%%"$BASH_REMATCH"*}
         ((position += ${#before} + ${#BASH_REMATCH}))
@@ -111,7 +111,8 @@ read_sourced_files() {
         if ((files <= max_files)) && expand_word && search_path && is_anchored &&
             [[ -f $value && -r $value && $value != /dev/* && $value != /proc/* ]]; then
             read_script "$value"
-        else
+            libraries+=$text$newline
+        elif [[ ! $reason ]]; then
             reason="a file that it sources cannot be read in advance (\`${argument//_flux_source_+([0-9])/BASH_SOURCE}\`)"
         fi
     done

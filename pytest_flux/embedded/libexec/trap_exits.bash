@@ -18,11 +18,13 @@ plain_variable='^[$]([[:alpha:]_][[:alnum:]_]*|[{][[:alpha:]_][[:alnum:]_]*[}])'
 
 # Set `actions` to the text of all `trap` commands, up to their signals.
 find_actions() {
-    local input=$code
+    local input=$code before
     actions=
     while [[ $input =~ $trap$blank(--$blank)?$word ]]; do
         actions+=$BASH_REMATCH$newline
-        input=${input#*"$BASH_REMATCH"}
+        # Removing the start with a pattern would take quadratic time.
+        before=${input%%"$BASH_REMATCH"*}
+        input=${input:${#before}+${#BASH_REMATCH}}
     done
 }
 
@@ -91,8 +93,7 @@ runs_other_code() {
 }
 
 may_lack_status() {
-    local actions pieces piece argument name blocks= doubtful=' ' numbers=(' ') numbers_at_traps=() used=() unset_names=()
-    find_actions
+    local pieces piece argument name blocks= doubtful=' ' numbers=(' ') numbers_at_traps=() used=() unset_names=()
     runs_other_code && return
     [[ $code =~ $computes_status ]] || return
     split_code

@@ -11,6 +11,7 @@ import errno
 import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from functools import cache, cached_property, partial
 from typing import TYPE_CHECKING, NamedTuple
@@ -28,6 +29,7 @@ from pytest_flux.instance.history.missing_programs import (
 from pytest_flux.instance.history.scripts.job_scripts import JobScripts
 from pytest_flux.instance.history.scripts.languages import languages_of, translate
 from pytest_flux.instance.history.scripts.records import Failure, Records
+from pytest_flux.instance.history.scripts.timers import Jumps
 from pytest_flux.instance.history.shared_files import SharedFiles
 from pytest_flux.instance.history.shell_errors import (
     ENDLESS_HERE_DOCUMENT,
@@ -55,6 +57,8 @@ _READ_ONLY = "Read-only file system"
 _KEEP_FILE = "send it to a file that stays in place, with --error=PATH"
 _END_DOCUMENT = "any later commands did not run: put the end marker alone on a line, without spaces"
 _EXPECT_FAILURE = "if that is expected, end the command with `|| true`, or pass ignore= to check()"
+_USE_DATE = "measure time with `date +%s`, which follows the clock"
+_USE_STATUS = "save `$?` at the start of the trap, and pass it to `exit`"
 _USE_FILE = "to check its commands, put them in a script file"
 _USE_ERREXIT = "add `set -e` to the script, and then pass ignore='not fully watched' to check()"
 
@@ -179,6 +183,13 @@ class _Search:
         """Whether the instance keeps records, but no longer has those of the job. This takes requests."""
         return self._source.spools is not None and not self._source.has_records_of(self._outermost)
 
+    @cached_property
+    def _jumps(self) -> Jumps | None:
+        """None if scripts have left no records, or the instance is gone."""
+        with suppress(OSError):
+            return None if self._source.spools is None else Jumps(self._source.rundirs()[-1])
+        return None
+
     @property
     def _has_record(self) -> bool:
         """Whether the job's rejections have been recorded."""
@@ -209,7 +220,8 @@ class _Search:
                 remedy = USE_PARENT if is_resubmission(job, rejection) else ""
                 yield job, Finding("rejected-submission", str(rejection), remedy, job.id, started)
         if times.t_run is not None:
-            for finding in (*self._printed_errors(job, has_finished=has_finished), *self._failed_commands(job)):
+            printed = self._printed_errors(job, has_finished=has_finished)
+            for finding in (*printed, *self._failed_commands(job), *self._real_timers(job)):
                 if not self.ignores(finding.fact):
                     yield job, finding._replace(job=job.id, when=started)
         for step in self._steps_of(job):
@@ -329,6 +341,9 @@ class _Search:
             for script in dict.fromkeys(scripts.with_own_traps()):
                 fact = f"in job {job}, {script} was not fully watched, because it may set its own ERR trap"
                 self.doubts.append(Finding("shell-unwatched", fact, _USE_ERREXIT, job.id))
+            for script in dict.fromkeys(scripts.with_unwatched_exit_traps()):
+                fact = f"in job {job}, the EXIT trap of {script} was not watched, because it may use a bare `exit`"
+                self.doubts.append(Finding("shell-unwatched", fact, _USE_STATUS, job.id))
             yield from self._describe_commands(job, scripts.unhandled(), "")
         elif self._finds_programs:
             yield from self._describe_commands(job, self._scripts_of(job).failed_programs(), _EXPECT_FAILURE)
@@ -339,6 +354,20 @@ class _Search:
         for failure, place in failures:
             if (failure.path, failure.line) not in self._reported:
                 yield Finding("shell-error", f"job {job} got exit code {failure.status} from {place}", remedy)
+
+    def _real_timers(self, job: JobDetails) -> Iterator[Finding]:
+        """A script that has missed a jump of the clock may have taken the wrong branch, or printed a wrong time."""
+        if self._jumps is None or not self._jumps.has_skipped_part_of(job):
+            return
+        timers = self._scripts_of(job).real_timers()
+        if not timers or self.lacks_records:
+            return
+        for each in timers:
+            fact = f"in job {job}, ${each.variable} did not follow the virtual clock in {each.script} ({each.reason})"
+            if each.comparison:
+                yield Finding("shell-error", f"{fact}, which compares it: `{each.comparison}`", _USE_DATE)
+            else:
+                self.doubts.append(Finding("real-time-shown", fact, _USE_DATE, job.id))
 
     def _failure(self, job: JobDetails, result: JobResult) -> Finding:
         enclosing = job._enclosing

@@ -1,19 +1,20 @@
 """Select the recorded failures that plain ``check()`` reports: those of programs that the script needed.
 
-Most commands at which ``set -e`` would stop are ordinary idioms, such as ``read`` at the end of a file. So a failure
-counts only if we can tell which program has failed, and nothing in the script suggests that its author expects it.
+A failure counts unless we know that it is ordinary: it is that of a builtin or function, the status is an answer of
+the program, or the script shows that its author expects it.
 """
 
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import cache, cached_property
+from functools import cache
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
+from pytest_flux.instance.history.scripts.culprits import BUILTINS, Culprit, Culprits, words_of
+from pytest_flux.instance.history.scripts.endings import ends_script, ends_with_condition, possible_ends
 from pytest_flux.instance.history.scripts.ordinary_statuses import (
     is_broken_pipe,
     is_ordinary,
@@ -28,142 +29,78 @@ if TYPE_CHECKING:
     from pytest_flux.instance.history.details import JobDetails
     from pytest_flux.instance.history.scripts.records import Failure, Run
 
-_BUILTINS = frozenset(
-    """
-    . : [ [[ alias bg bind break builtin caller cd compgen complete compopt continue declare dirs disown echo enable
-    eval exec exit export false fc fg getopts hash help history jobs kill let local logout mapfile popd printf pushd
-    pwd read readarray readonly return set shift shopt source suspend test times trap true type typeset ulimit umask
-    unalias unset wait
-    """.split()
-)
-"""All but ``command``, which runs a program."""
-
 SHELL = r"(?:ba|da|z|k|t?c)?sh"
 
 _MAX_DEPTH = 4
 """The number of nested helper scripts through which we follow a status."""
 
 _SOURCE = ("source", ".")
-_VARIABLE = re.compile(r"\$(\w+)|\$\{(\w+)(?::?-(.*))?\}")
-_PROGRAM = re.compile(r"(?:.*/)?[\w.+-]+")
 _SETS_ERREXIT = re.compile(r" ([-+])(?:[a-zA-Z]*e|[a-zA-Z]*o errexit)")
 _REDIRECTION = re.compile(r"(?:(?<!\S)(\d+)|(&))?>(?:[>|]|(&))? ?(\S+)")
 
 
 class FailedPrograms:
-    """The failed programs in the ``runs`` of a job's scripts. The functions take the path of a script."""
+    """The failed programs in the ``runs`` of a job's scripts. ``main_runs`` are those of the job's own script.
+
+    ``text_of`` and ``outline_of`` take the path of a script, and ``parse`` takes a text.
+    """
 
     def __init__(
-        self, job: JobDetails, runs: list[Run], text_of: Callable[[str], str], outline_of: Callable[[str], Outline]
+        self,
+        job: JobDetails,
+        runs: list[Run],
+        main_runs: list[Run],
+        text_of: Callable[[str], str],
+        outline_of: Callable[[str], Outline],
+        parse: Callable[[str], Outline],
     ) -> None:
         self._job = job
         self._runs = runs
+        self._main_runs = main_runs
         self._text_of = text_of
         self._outline_of = outline_of
+        self._parse = parse
+        self._culprits = {run: Culprits(run, outline_of, parse) for run in runs}
         self._is_expected = cache(self._find_expectation)
         self._runners = cache(self._find_runners)
 
     def __iter__(self) -> Iterator[Failure]:
         for run in self._runs:
             for failure in dict.fromkeys(run.failures):
-                command = self._culprit(failure)
-                # A failure that ends a script is reported as the job, or as the line that has run the script.
-                if command is None or ends_script(run, failure, command):
-                    continue
-                if command.keyword and _has_own_record(run, failure, command):
-                    continue
-                suspects = self._suspects(command, failure.path)
-                if suspects and all(self._counts(failure, each) for each in suspects):
-                    yield failure
+                for culprit in self._culprits[run].of(failure):
+                    if self._is_reported(run, failure, culprit):
+                        line = failure.line if culprit.host is None else culprit.host.first
+                        yield failure._replace(path=culprit.path, line=line)
+                        break
 
-    def _counts(self, failure: Failure, command: Command) -> bool:
-        outline = self._outline_of(failure.path)
-        words = self._words(command, outline)
+    def _is_reported(self, run: Run, failure: Failure, culprit: Culprit) -> bool:
+        # A failure that ends a script is reported as the job, or as the line that has run the script.
+        if ends_script(run, failure, culprit.host or culprit.command) and not self._has_trap_hidden_status(run):
+            return False
+        if culprit.command.keyword and _has_own_record(run, failure, culprit.command):
+            return False
+        suspects = [culprit._replace(command=each) for each in _suspects(culprit)]
+        return bool(suspects) and all(self._counts(run, failure, each) for each in suspects)
+
+    def _has_trap_hidden_status(self, run: Run) -> bool:
+        """Whether the job has succeeded anyway, as after ``trap 'exit 0' EXIT``."""
+        return run in self._main_runs and self._culprits[run].has_traps and self._job._partial_result().succeeded
+
+    def _counts(self, run: Run, failure: Failure, culprit: Culprit) -> bool:
+        command, context = culprit.command, failure.context
+        words = self._words(run, failure, command)
         if not words or self._is_spared(words, failure.status):
             return False
         pipeline = command.pipeline()
         readers = pipeline[pipeline.index(command) + 1 :]
-        if any(is_broken_pipe(failure.status, self._words(each, outline)) for each in readers):
+        if any(is_broken_pipe(failure.status, self._words(run, failure, each)) for each in readers):
             return False
-        return not self._is_expected(command, failure.path)
+        if culprit.host is not None and _expects(culprit.outline, command):
+            return False
+        return not self._is_expected(culprit.host or command, culprit.path, context.caller, context.lines)
 
-    # -- which program has failed
-
-    def _culprit(self, failure: Failure) -> Command | None:
-        """The command whose status bash has recorded; None if that of a function or block may have been passed on."""
-        outline = self._outline_of(failure.path)
-        if re.match(r"\((?!\()", failure.command):
-            subshells = [each for each in outline.at(failure.line) if each.keyword == "(" and not each.function]
-            if len(subshells) == len(failure.statuses) == 1:
-                return subshells[0]
-            return None
-        pipelines = list(dict.fromkeys(each.pipeline() for each in outline.at(failure.line) if not each.keyword))
-        # ERR traps skip the others.
-        pipelines = [
-            each
-            for each in pipelines
-            if len(each) == len(failure.statuses)
-            and each[-1].operator not in ("&&", "&")
-            and not outline.is_in_test(each[-1])
-        ]
-        # After a function, bash names the last command inside it.
-        recorded = Outline(failure.command).commands[:1]
-        named = [each for each in pipelines if recorded and recorded[0].name in (part.name for part in each)]
-        if len(named) > 1:
-            named = [each for each in named if _squeeze(recorded[0].text) in (_squeeze(part.text) for part in each)]
-        elif not named and len(pipelines) == 1 and _may_run_in_trap(outline, pipelines[0][0]):
-            # Inside a trap, bash keeps naming the command that has preceded it.
-            named = pipelines
-        if not named:
-            return None
-        failed = [each for each, status in zip(named[0], failure.statuses, strict=True) if status]
-        return failed[-1] if failed else None
-
-    def _suspects(self, culprit: Command, path: str) -> list[Command]:
-        """The culprit itself, or the commands whose status a subshell may have passed on; empty if we cannot tell."""
-        if not culprit.keyword:
-            return [culprit]
-        inside = self._outline_of(path).inside(culprit)
-        if any(each.name in ("exit", "exec", "return", "set", *_SOURCE) for each in inside):
-            return []
-        # The shell reports a failure of these builtins itself.
-        return [
-            each
-            for each in inside
-            if each.parent is culprit and each.end_of_chain().following is None and each.name not in ("cd", "echo")
-        ]
-
-    def _words(self, command: Command, outline: Outline) -> list[str]:
-        """The program and its arguments; empty for another kind of command, or if we cannot know the program."""
-        if command.keyword or not command.name:
-            return []
-        words = command.words[command.words.index(command.name) :]
-        if command.name == "exec" and len(words) > 1 and not re.search("[<>]", words[1]):
-            del words[0]
-        first, *arguments = map(_value_of, words)
-        words = [*self._expand(first, outline), *arguments]
-        if not words or words[0] in _BUILTINS or not _PROGRAM.fullmatch(words[0]):
-            return []
-        return [] if words[0] in outline.functions or f"BASH_FUNC_{words[0]}%%" in self._env else words
-
-    @cached_property
-    def _env(self) -> dict[str, str]:
-        return self._job.env
-
-    def _expand(self, word: str, outline: Outline) -> list[str]:
-        """Replace a variable such as ``$SOLVER`` by the words of its only value. Leave any other word as it is."""
-        if (match := _VARIABLE.fullmatch(word)) is None:
-            return [word]
-        name = match[1] or match[2]
-        assignments = outline.assignments.get(name, set())
-        if len(assignments) > 1:
-            return [word]
-        if assignments:
-            value = _unquote(next(iter(assignments)))
-            # As in `SOLVER=${SOLVER:-./solver}`.
-            if (match := _VARIABLE.fullmatch(value)) is None or match[2] != name:
-                return value.split()
-        return (self._env.get(name) or match[3] or word).split()
+    def _words(self, run: Run, failure: Failure, command: Command) -> list[str]:
+        return words_of(command, failure.context.values, self._culprits[run].functions)
 
     # -- whether the status is ordinary, or that of a step
 
@@ -175,36 +112,42 @@ class FailedPrograms:
             return self._job._current().is_instance and (is_certain or self._may_have_failed_step())
         if depth == _MAX_DEPTH:
             return False
-        for command, outline, is_recorded in self._last_commands(words, status):
-            inner = self._words(command, outline)
-            if inner and self._is_spared(inner, status, depth + 1, is_certain=is_certain and is_recorded):
-                return True
-        return False
+        return any(
+            inner is None or self._is_spared(inner, status, depth + 1, is_certain=is_certain and is_recorded)
+            for inner, is_recorded in self._last_commands(words, status)
+            if inner != []
+        )
 
     def _may_have_failed_step(self) -> bool:
         with suppress(FluxError):
             return any(not step._partial_result().succeeded for step in self._job.jobs)
         return True
 
-    def _last_commands(self, words: list[str], status: int) -> Iterator[tuple[Command, Outline, bool]]:
-        """Yield the commands with which a helper script may have ended, and whether bash has recorded that."""
+    def _last_commands(self, words: list[str], status: int) -> Iterator[tuple[list[str] | None, bool]]:
+        """Yield the words of each command that may have ended a helper script, and whether bash has recorded that.
+
+        None stands for the condition of ``condition && command``.
+        """
         runs = [run for run in self._runs if not run.gap and _names(words, run.path)]
         if not runs:
-            outline = Outline(self._unwatched_script(words))
-            for each in _possible_ends(outline):
-                yield each, outline, False
+            outline = self._parse(self._unwatched_script(words))
+            if status == 1 and ends_with_condition(outline, None):
+                yield None, False
+            for each in possible_ends(outline):
+                yield words_of(each, {}, outline.functions), False
         for run in runs:
             if run.failures and (last := run.failures[-1]).status == status:
-                culprit = self._culprit(last)
-                if culprit is not None and ends_script(run, last, culprit):
-                    for each in self._suspects(culprit, last.path):
-                        yield each, self._outline_of(last.path), True
+                culprits = self._culprits[run].of(last)
+                if ends := [each for each in culprits if ends_script(run, last, each.host or each.command)]:
+                    yield from ((self._words(run, last, each), True) for each in _suspects(ends[0]))
                     continue
             outline = self._outline_of(run.path)
-            for each in _possible_ends(outline):
+            if status == 1 and ends_with_condition(outline, run):
+                yield None, False
+            for each in possible_ends(outline):
                 # ERR traps skip only these.
                 if each.name == "exec" or each.pipeline()[-1].operator == "&&":
-                    yield each, outline, False
+                    yield words_of(each, {}, self._culprits[run].functions), False
 
     def _unwatched_script(self, words: list[str]) -> str:
         """The text of the shell script that a command runs, from a file or from ``-c``; empty if there is none."""
@@ -224,34 +167,39 @@ class FailedPrograms:
 
     # -- whether the script expects it
 
-    def _find_expectation(self, command: Command, path: str) -> bool:
-        """Whether the command, or a call that leads to it, is tested, is silenced, or follows ``set +e``."""
+    def _find_expectation(self, command: Command, path: str, caller: str, lines: tuple[int, ...]) -> bool:
+        """Whether the script expects the failure of a command, or of a call that leads to it. See ``Context``."""
         reached = [(command, path)]
         seen = set(reached)
         for each, each_path in reached:
-            outline = self._outline_of(each_path)
-            if outline.is_in_test(each) or _is_silenced(each, outline) or _follows_set_plus_e(each, outline):
+            if _expects(self._outline_of(each_path), each):
                 return True
-            callers = [caller for caller in self._callers(each, each_path) if caller not in seen]
+            callers = [found for found in self._callers(each, each_path, caller, lines) if found not in seen]
             seen.update(callers)
             reached += callers
         return False
 
-    def _callers(self, command: Command, path: str) -> Iterator[tuple[Command, str]]:
-        """Yield the commands that call the function around a command, or else those that run or source its file."""
-        function = next((each.function for each in command.lineage() if each.function), "")
-        for other in dict.fromkeys([path, *(run.path for run in self._runs)]):
-            if function:
-                yield from ((each, other) for each in self._outline_of(other).named(function))
-            elif other != path:
-                yield from ((each, other) for each in self._runners(other, path))
+    def _callers(self, command: Command, path: str, caller: str, lines: tuple[int, ...]) -> list[tuple[Command, str]]:
+        """The commands that call the function around a command, or else those that run or source its file."""
+        paths = dict.fromkeys(filter(None, [path, caller, *(run.path for run in self._runs)]))
+        if not (function := command.enclosing_function):
+            return [(each, other) for other in paths if other != path for each in self._runners(other, path)]
+        # A function such as `run` may have a call whose failure is expected, and one whose failure is not.
+        on_stack = [
+            (each, other)
+            for other in paths
+            for line in lines
+            for each in self._outline_of(other).at(line)
+            if each.name == function
+        ]
+        return on_stack or [(each, other) for other in paths for each in self._outline_of(other).named(function)]
 
     def _find_runners(self, script: str, path: str) -> list[Command]:
         """The commands of ``script`` that run or source the file ``path``."""
         return [
             each
             for each in self._outline_of(script).commands
-            if (each.name in _SOURCE or each.name not in _BUILTINS) and _names(list(map(_unquote, each.words)), path)
+            if (each.name in _SOURCE or each.name not in BUILTINS) and _names(list(map(_unquote, each.words)), path)
         ]
 
 
@@ -259,27 +207,24 @@ def _unquote(word: str) -> str:
     return re.sub(r"""["'\\]""", "", word)
 
 
-def _value_of(word: str) -> str:
-    """Remove only the outer quotes, because the word may be a script."""
-    with suppress(ValueError):
-        return " ".join(shlex.split(word))
-    return _unquote(word)
-
-
-def _squeeze(text: str) -> str:
-    """Bash prints a command with other blanks than the script has."""
-    return "".join(text.split())
-
-
 def _names(words: list[str], path: str) -> bool:
     return os.path.basename(path) in map(os.path.basename, words)
 
 
-def _may_run_in_trap(outline: Outline, command: Command) -> bool:
-    """Whether a command is in a function of a script that sets a trap, and that defines all its functions itself."""
-    if not outline.named("trap") or any(map(outline.named, _SOURCE)):
-        return False
-    return any(each.function for each in command.lineage())
+def _suspects(culprit: Culprit) -> list[Command]:
+    """The command itself, or those whose status a subshell may have passed on; empty if we cannot tell."""
+    command = culprit.command
+    if not command.keyword:
+        return [command]
+    inside = culprit.outline.inside(command)
+    if any(each.name in ("exit", "exec", "return", "set", *_SOURCE) for each in inside):
+        return []
+    # The shell reports a failure of these builtins itself.
+    return [
+        each
+        for each in inside
+        if each.parent is command and each.end_of_chain().following is None and each.name not in ("cd", "echo")
+    ]
 
 
 def _has_own_record(run: Run, failure: Failure, subshell: Command) -> bool:
@@ -291,31 +236,9 @@ def _has_own_record(run: Run, failure: Failure, subshell: Command) -> bool:
     )
 
 
-def _possible_ends(outline: Outline) -> list[Command]:
-    """The commands whose status a script may exit with."""
-    return [
-        each
-        for each in outline.commands
-        if each.name == "exec"
-        or (each.operator not in ("|", "|&", "&") and not each.is_condition and _is_last(each.end_of_chain()))
-    ]
-
-
-def ends_script(run: Run, failure: Failure, command: Command) -> bool:
-    """Whether a script has exited with the status of a failure."""
-    if failure.is_in_subshell:
-        return False
-    return failure.has_errexit or _is_last(command.pipeline()[-1], is_sourced=failure.path != run.path)
-
-
-def _is_last(command: Command, *, is_sourced: bool = False) -> bool:
-    """Whether a script exits after a command, with its status."""
-    for each in command.lineage():
-        if each.following is not None:
-            return each.following.text == "exit"
-        if each.function or each.keyword in ("for", "while", "until"):
-            return False
-    return not is_sourced
+def _expects(outline: Outline, command: Command) -> bool:
+    """Whether a command is tested, is silenced, or follows ``set +e``."""
+    return outline.is_in_test(command) or _is_silenced(command, outline) or _follows_set_plus_e(command, outline)
 
 
 def _follows_set_plus_e(command: Command, outline: Outline) -> bool:

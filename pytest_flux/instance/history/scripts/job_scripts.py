@@ -6,14 +6,16 @@ import re
 import shlex
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
 from pytest_flux.environment.login_shell import keep_directories
-from pytest_flux.instance.history.scripts.failed_programs import SHELL, FailedPrograms, ends_script
+from pytest_flux.instance.history.scripts.endings import ERREXIT, ends_script
+from pytest_flux.instance.history.scripts.failed_programs import SHELL, FailedPrograms
 from pytest_flux.instance.history.scripts.outline import Command, Outline
-from pytest_flux.instance.history.scripts.records import InlineShell, Run
+from pytest_flux.instance.history.scripts.records import Context, InlineShell, Run, Timers
+from pytest_flux.instance.history.scripts.timers import RealTimer, find_real_timers
 from pytest_flux.instance.history.stderr import lineage
 from pytest_flux.system.unpatched import open, os
 
@@ -28,7 +30,7 @@ _MAX_EXITS = 3
 
 _BATCH_SCRIPT = re.compile(r".*/jobtmp-[^/]+/script")
 _SUBSTITUTION = re.compile(r"[$<>]\((?!\()|`")
-_ERREXIT = re.compile(r"(?:\bset|^#!).* -[a-zA-Z]*e|errexit")
+_ARGUMENTS = re.compile(r"\$\{?[1@*]")
 _ARITHMETIC = re.compile(r"\(\(|let ")
 """These commands have status 1 if their result is 0, as in ``((count++))``."""
 
@@ -45,11 +47,11 @@ class JobScripts:
     def __init__(self, job: JobDetails, records: Records) -> None:
         self._job = job
         self._records = records
-        self._parse = cache(Outline)
+        self._parse = cache(partial(Outline, reads_status_elsewhere=self._reads_status))
         self._outline_of = cache(self._read_outline)
 
     @cached_property
-    def _shells(self) -> list[Run | InlineShell]:
+    def _shells(self) -> list[Run | InlineShell | Timers]:
         return self._records.of(self._job)
 
     @cached_property
@@ -81,6 +83,17 @@ class JobScripts:
     @cached_property
     def _main_runs(self) -> list[Run]:
         return [run for run in self._runs if self._main is not None and run.text == self._main[1]]
+
+    @cached_property
+    def _status_readers(self) -> set[str]:
+        """The functions of the scripts and their sourced files that start by reading ``$?``."""
+        outlines = map(
+            self._parse, {text for run in self._runs if run.libraries for text in (run.text, run.libraries)}
+        )
+        return {name for outline in outlines for name in outline.functions if outline.reads_status(name)}
+
+    def _reads_status(self, function: str) -> bool:
+        return function in self._status_readers
 
     def _read_outline(self, path: str) -> Outline:
         """The outline of a script as a shell names it."""
@@ -137,7 +150,9 @@ class JobScripts:
     def unhandled(self) -> Iterator[tuple[Failure, str]]:
         """Yield each failure that nothing has handled, with a description of its place."""
         is_unhandled = cache(self._is_unhandled)
-        pairs = (pair for run in self._runs for pair in zip([None, *run.failures], run.failures, strict=False))
+        # Without its context, each round of a loop has the same failure.
+        series = ([each._replace(context=Context()) for each in run.failures] for run in self._runs)
+        pairs = (pair for each in series for pair in zip([None, *each], each, strict=False))
         failures = [
             failure
             for previous, failure in dict.fromkeys(pairs)
@@ -147,14 +162,26 @@ class JobScripts:
         return self._with_places(failures)
 
     def failed_programs(self) -> Iterator[tuple[Failure, str]]:
-        """Like :meth:`unhandled`, but only for programs whose failure is certainly a problem."""
-        failures = FailedPrograms(self._job, self._runs, self._text_of, self._outline_of)
+        """Like :meth:`unhandled`, but only for programs whose failure is not known to be ordinary."""
+        readers = self._text_of, self._outline_of, self._parse
+        failures = FailedPrograms(self._job, self._runs, self._main_runs, *readers)
         return self._with_places([each for each in failures if not self._is_inherited(each)])
 
     def _with_places(self, failures: list[Failure]) -> Iterator[tuple[Failure, str]]:
         # Several commands of one line may have failed.
-        for failure in dict.fromkeys(each._replace(command="", statuses=()) for each in failures):
-            yield failure, _place(failure.path, self._outline_of(failure.path), failure.line)
+        yield from dict.fromkeys(
+            (each._replace(command="", statuses=(), context=Context()), self._place_of(each)) for each in failures
+        )
+
+    def _place_of(self, failure: Failure) -> str:
+        """Name the line of a failure. If a function runs its arguments, only its call shows the program."""
+        outline, context = self._outline_of(failure.path), failure.context
+        place = _place(failure.path, outline, failure.line)
+        if context.function and any(_ARGUMENTS.search(each.text) for each in outline.at(failure.line)):
+            callers, line = self._outline_of(context.caller), context.lines[0]
+            if line != failure.line and any(each.name == context.function for each in callers.at(line)):
+                return f"{place}, called from {_place(context.caller, callers, line)}"
+        return place
 
     def _is_unhandled(self, failure: Failure) -> bool:
         if self._is_inherited(failure):
@@ -216,6 +243,20 @@ class JobScripts:
         """Name each script that may have replaced our trap. Correct scripts set traps too, so these are no gaps."""
         return [_short(run.path) for run in self._runs if run.has_own_trap]
 
+    def with_unwatched_exit_traps(self) -> list[str]:
+        """Name each script that was watched, except for the commands of its EXIT trap."""
+        return [_short(run.path) for run in self._runs if run.skips_exit_trap and not run.gap]
+
+    def real_timers(self) -> list[RealTimer]:
+        """The timers of the scripts, such as ``$SECONDS``, that would show real time on a virtual clock."""
+        records = [each._replace(path=_short(each.path)) for each in self._shells if isinstance(each, Timers)]
+        if self._main is not None:
+            name, text = self._main
+            if _has_timers(name, text) and not any(text.startswith(each.text) for each in records):
+                obstacle = "it is not run by bash 4.4 or later with the test's environment, or is run as sh"
+                records.append(Timers(name, "", obstacle, text, ""))
+        return list(dict.fromkeys(timer for each in dict.fromkeys(records) for timer in find_real_timers(each)))
+
     def inline_shells(self) -> Iterator[str]:
         """Name each bash without a script file in which a command may have failed without a record."""
         for shell in (each for each in self._shells if isinstance(each, InlineShell)):
@@ -247,7 +288,7 @@ class JobScripts:
         # No trap sees `exit`. But under `set -e`, any line that was not watched may have ended the script too.
         has_functions = any(each.function for each in outline.commands)
         is_watched = any(not run.gap and (run.is_deep or not has_functions) for run in self._main_runs)
-        if may_guess and (is_watched or (self._main_runs and not _ERREXIT.search(self._main[1]))):
+        if may_guess and (is_watched or (self._main_runs and not ERREXIT.search(self._main[1]))):
             exits += [each for each in ends if each.previous is not None and each.previous.operator == "&&"]
             places = list(dict.fromkeys(_place(name, outline, each.first) for each in exits))
             if 0 < len(places) <= _MAX_EXITS:
@@ -299,6 +340,13 @@ def _hidden_commands(outline: Outline) -> Iterator[Command]:
             and not outline.has_option("E", "errtrace", command.first)
         ):
             yield command
+
+
+def _has_timers(name: str, text: str) -> bool:
+    """Whether a job's script is for a Bourne shell. At most sites, even ``sh`` is bash."""
+    if name.endswith(" -c"):
+        return "csh" not in os.path.basename(name)
+    return not text.startswith("#!") or bool(re.match(r"#!.*\b(?:ba|da|z|k)?sh\b", text))
 
 
 def _short(path: str) -> str:

@@ -56,8 +56,22 @@ _SUBCOMMANDS = frozenset(
 _TIMED_OUT = (124, _SIGNALED + signal.SIGKILL)
 _XARGS_FAILED = 123
 
-_WRAPPERS = frozenset("command env flock nice nohup ssh stdbuf sudo taskset time timeout xargs".split())
-"""Programs that run their arguments, and pass on the status."""
+_WRAPPERS = {
+    "command": "",
+    "env": "-C -u --chdir --unset",
+    "flock": "-E -w --conflict-exit-code --timeout --wait",
+    "nice": "-n --adjustment",
+    "nohup": "",
+    "ssh": "-B -b -c -D -E -e -F -I -i -J -L -l -m -O -o -p -R -S -W -w",
+    "stdbuf": "-e -i -o --error --input --output",
+    "sudo": "-C -D -g -h -p -R -r -T -t -U -u --chdir --group --user",
+    "taskset": "",
+    "time": "-f -o --format --output",
+    "timeout": "-k -s --kill-after --signal",
+    "xargs": "-a -d -E -I -L -n -P -s --arg-file --delimiter --max-args --max-chars --max-procs",
+    "flux exec": "-d -j -r -x --dir --exclude --jobid --rank",
+}
+"""Programs that run their arguments and pass on the status, with their options whose value may be the next word."""
 
 _WRAPPERS_WITH_OPERAND = frozenset({"flock", "ssh", "taskset", "timeout"})
 """A file, host, mask or duration precedes the program."""
@@ -109,31 +123,48 @@ def reports_a_step(words: Sequence[str]) -> bool:
 
 
 def programs_of(words: Sequence[str]) -> list[str]:
-    """The names of a command's program, and of the words that may be programs whose status it passes on."""
-    names = []
-    # The number of words up to the program. We do not know which options of a wrapper take a value, or what a
-    # variable expands to, so such words are not counted.
-    remaining = 1
-    for index, word in enumerate(words):
-        name = os.path.basename(word)
-        previous = words[index - 1] if index else ""
-        names.append(name)
+    """The names of a command's program, and of the programs whose status it passes on."""
+    return [os.path.basename(each[0]) for each in _commands_of(words)]
+
+
+def _commands_of(words: Sequence[str]) -> list[Sequence[str]]:
+    """A command, followed by those that it runs as a wrapper."""
+    commands = []
+    while words:
+        commands.append(words)
+        name = os.path.basename(words[0])
         if name == "find":
-            actions = [at for at in range(index, len(words)) if words[at] in ("-exec", "-execdir")]
-            names += [each for at in actions for each in programs_of(words[at + 1 :])]
-        if name in _WRAPPERS_WITH_OPERAND:
-            remaining = 2
-        elif name in _WRAPPERS or (name == "flux" and "exec" in words[index + 1 : index + 2]):
-            remaining = 1
-        elif not (name == "exec" or word.startswith(("-", "$")) or "=" in word or previous.startswith("-")):
-            remaining -= 1
-        if not remaining or (index == 0 and word.startswith("$")):
+            actions = [at for at, word in enumerate(words) if word in ("-exec", "-execdir")]
+            return [words, *(each for at in actions for each in _commands_of(words[at + 1 :]))]
+        if name == "flux" and "exec" in words[1:2]:
+            name, words = "flux exec", words[1:]
+        words = _wrapped_command(name, words[1:]) if name in _WRAPPERS else ()
+    return commands
+
+
+def _wrapped_command(wrapper: str, arguments: Sequence[str]) -> Sequence[str]:
+    with_value = _WRAPPERS[wrapper].split()
+    operands = int(wrapper in _WRAPPERS_WITH_OPERAND)
+    position = 0
+    while position < len(arguments):
+        word = arguments[position]
+        if word.startswith("-"):
+            # In a group of short options, such as -0n, the first one with a value takes the rest of the word.
+            letters = [at for at, letter in enumerate(word) if f"-{letter}" in with_value]
+            is_last_letter = not word.startswith("--") and letters[:1] == [len(word) - 1]
+            position += word in with_value or is_last_letter
+        elif operands:
+            operands -= 1
+        elif not re.match(r"\w+=", word):
             break
-    return names
+        position += 1
+    # These two give their command to a shell, so it is often a single word.
+    if wrapper in ("ssh", "flock") and re.fullmatch(r"[^;&|\n]*", text := " ".join(arguments[position:])):
+        return text.split()
+    return arguments[position:]
 
 
 def _pairs(words: Sequence[str]) -> set[tuple[str, str]]:
-    """The neighboring words of a command that may have a subcommand."""
-    if {"command", "flux", "git"}.isdisjoint(programs_of(words)):
-        return set()
-    return set(pairwise(map(os.path.basename, words)))
+    """The neighboring words of the commands that may have a subcommand."""
+    commands = [each for each in _commands_of(words) if os.path.basename(each[0]) in ("command", "flux", "git")]
+    return {pair for each in commands for pair in pairwise(map(os.path.basename, each))}

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import chain
 
-from pytest_flux.instance.history.scripts.tokens import Token, tokenize
+from pytest_flux.instance.history.scripts.tokens import Token, tokenize, without_redirections
 
 _BLOCKS = {"(": ")", "{": "}", "if": "fi", "case": "esac"} | dict.fromkeys(
     ("for", "select", "while", "until"), "done"
@@ -43,8 +43,9 @@ class Command:
 
     @cached_property
     def name(self) -> str:
-        """The first word that is not an assignment."""
-        return next((word for word in self.words if not re.match(r"\w+(?:\[.*\])?\+?=", word)), "")
+        """The first word that is not an assignment or redirection."""
+        words = without_redirections(self.words)
+        return next((word for word in words if not re.match(r"\w+(?:\[.*\])?\+?=", word)), "")
 
     @cached_property
     def text(self) -> str:
@@ -61,6 +62,11 @@ class Command:
     def is_scope(self) -> bool:
         """Whether this is a function or a block in a subshell, which inherit an ERR trap only under ``set -E``."""
         return bool(self.function or (self.keyword and self.is_forked))
+
+    @property
+    def enclosing_function(self) -> str:
+        """The name of the function around the command; empty if there is none."""
+        return next((each.function for each in self.lineage() if each.function), "")
 
     def lineage(self) -> Iterator[Command]:
         """Yield the command and the blocks around it, from the inside."""
@@ -88,12 +94,16 @@ class Command:
 
 
 class Outline:
-    """The ``commands`` of a script, in the order of its text."""
+    """The ``commands`` of a script, in the order of its text.
 
-    def __init__(self, text: str) -> None:
+    ``reads_status_elsewhere`` does the job of :meth:`reads_status` for the functions of other files.
+    """
+
+    def __init__(self, text: str, reads_status_elsewhere: Callable[[str], bool] = lambda _: False) -> None:
+        self._reads_status_elsewhere = reads_status_elsewhere
         self.lines = text.split("\n")
         self.commands = _Parser(text).parse()
-        self.functions = {each.function for each in self.commands if each.function}
+        self.functions = {each.function: each for each in self.commands if each.function}
         # A generated script can have a failure on each of thousands of lines, so no question may search all commands.
         self._position = {each: index for index, each in enumerate(self.commands)}
         self._by_line: dict[int, list[Command]] = {}
@@ -120,17 +130,6 @@ class Outline:
         """A block and the commands in it, at any depth."""
         lines = range(block.first, block.last + 1)
         return [each for each in dict.fromkeys(chain.from_iterable(map(self.at, lines))) if block in each.lineage()]
-
-    @cached_property
-    def assignments(self) -> dict[str, set[str]]:
-        """The words that are assigned to each variable."""
-        found: dict[str, set[str]] = {}
-        for command in self.commands:
-            for word in command.words:
-                name, equals, value = word.partition("=")
-                if equals:
-                    found.setdefault(name, set()).add(value)
-        return found
 
     def is_handled(self, command: Command) -> bool:
         """Whether the script tests the status of a command, or of the block or function that it ends."""
@@ -166,11 +165,28 @@ class Outline:
                 return bool(calls) and all(map(self._next_reads_status, calls))
             if each.end_of_chain().following is not None:
                 return self._next_reads_status(each)
+            if each.parent and each.parent.keyword in ("while", "until") and self._starts_with_status(each.parent):
+                return True
         return False
 
     def _next_reads_status(self, command: Command) -> bool:
         if (reader := command.end_of_chain().following) is None:
             return False
+        if self._has_status(reader):
+            return True
+        if reader.name in self.functions:
+            return self.reads_status(reader.name)
+        return self._reads_status_elsewhere(reader.name)
+
+    def reads_status(self, function: str) -> bool:
+        """Whether the script defines a function whose first command uses ``$?`` for more than a message."""
+        return function in self.functions and self._starts_with_status(self.functions[function])
+
+    def _starts_with_status(self, block: Command) -> bool:
+        start = self._position[block] + 1
+        return any(each.parent is block and self._has_status(each) for each in self.commands[start : start + 1])
+
+    def _has_status(self, reader: Command) -> bool:
         text = self.lines[reader.first - 1] if reader.keyword else reader.text
         return reader.name not in ("echo", "printf") and bool(_STATUS.search(text))
 

@@ -25,7 +25,27 @@ if TYPE_CHECKING:
     from pytest_flux.instance.history.details import JobDetails
 
 _PREFIX = "bash-"
-_FIELDS = {"script": 5, "failure": 7, "unwatched": 4}
+_FIELDS = {"script": 8, "failure": 12, "unwatched": 4, "timers": 5}
+
+
+class Context(NamedTuple):
+    """The state of a script at a failure.
+
+    ``function`` is empty outside of functions. ``lines`` has the line of each call that has led there, from the
+    inside, and ``caller`` is the file of the first. ``variables`` is the encoded form of :attr:`values`.
+    """
+
+    function: str = ""
+    caller: str = ""
+    lines: tuple[int, ...] = ()
+    variables: str = ""
+    last_argument: str = ""
+
+    @property
+    def values(self) -> dict[str, str | None]:
+        """The variables that may name a program. None stands for one that is not set."""
+        pairs = (each.split(":", 1) for each in self.variables.split("\x1f") if ":" in each)
+        return {name: None if value == "''" else _unquote(value)[1:] for name, value in pairs}
 
 
 class Failure(NamedTuple):
@@ -42,14 +62,16 @@ class Failure(NamedTuple):
     is_in_subshell: bool
     command: str
     statuses: tuple[int, ...]
+    context: Context = Context()
 
 
-@dataclass
+@dataclass(eq=False)
 class Run:
     """One run of a script. If it ``is_deep``, its functions and subshells were watched too.
 
     ``gap`` says why the script was not watched, and is empty if it was. If it ``has_own_trap``, a helper function
-    may have replaced our trap.
+    may have replaced our trap. If it ``skips_exit_trap``, the commands of its EXIT trap were not watched.
+    ``libraries`` is the text of the files that it sources, and ``functions`` are the names of the inherited ones.
     """
 
     path: str
@@ -58,6 +80,9 @@ class Run:
     has_own_trap: bool
     gap: str
     text: str
+    libraries: str
+    functions: list[str]
+    skips_exit_trap: bool
     failures: list[Failure]
 
     def failures_at(self, path: str, line: int) -> list[Failure]:
@@ -83,6 +108,19 @@ class InlineShell(NamedTuple):
     functions: list[str]
 
 
+class Timers(NamedTuple):
+    """A script on a virtual clock that names ``SECONDS`` or a similar variable.
+
+    ``obstacle`` says why these show real time, and is empty if they do not.
+    """
+
+    path: str
+    job_path: str
+    obstacle: str
+    text: str
+    libraries: str
+
+
 class Records:
     """The records that are in ``directory`` now."""
 
@@ -95,7 +133,7 @@ class Records:
                 if owner := owner_of_file(name):
                     self._files.setdefault(owner, []).append(f"{directory}/{name}")
 
-    def of(self, job: JobDetails) -> list[Run | InlineShell]:
+    def of(self, job: JobDetails) -> list[Run | InlineShell | Timers]:
         """The shells of a job, without those in its steps."""
         if not self._files:
             return []
@@ -117,23 +155,44 @@ def owners_of(job: JobDetails) -> set[str]:
     return {f58(job.id), f58plain(job.id)}
 
 
-def _read(path: str) -> Iterator[Run | InlineShell]:
+def _read(path: str) -> Iterator[Run | InlineShell | Timers]:
     failures: list[Failure] = []
     for kind, *values in _records(path):
         if kind == "script":
-            script, job_path, depth, gap, text = values
+            script, job_path, depth, gap, text, libraries, functions, skips = values
             failures = []
-            yield Run(script, job_path, depth == "deep", depth == "own-trap", gap, text, failures)
+            flags = depth == "deep", depth == "own-trap"
+            yield Run(script, job_path, *flags, gap, text, libraries, functions.split(), bool(skips), failures)
+        elif kind == "timers":
+            yield Timers(*values)
         elif kind == "unwatched":
             job_path, origin, text, functions = values
             yield InlineShell(job_path, text if origin == "-c" else None, functions.split())
-        else:
-            script, line, status, options, pipeline, level, command = values
-            statuses = tuple(map(int, re.findall(r"\d+", pipeline)))
-            if line.isdecimal():
-                failures.append(
-                    Failure(script, int(line), int(status), "e" in options, level != "0", command, statuses)
-                )
+        elif values[1].isdecimal():
+            failures.append(_parse_failure(values))
+
+
+def _parse_failure(values: list[str]) -> Failure:
+    script, line, status, options, pipeline, function, caller, lines, variables, level, command, last = values
+    # Bash has this name for the top level of a sourced file.
+    function = "" if function == "source" else function
+    context = Context(function, caller, _numbers(lines), variables, _unquote(last))
+    return Failure(script, int(line), int(status), "e" in options, level != "0", command, _numbers(pipeline), context)
+
+
+def _numbers(text: str) -> tuple[int, ...]:
+    return tuple(map(int, re.findall(r"\d+", text)))
+
+
+def _unquote(text: str) -> str:
+    """Undo the format ``%q`` of bash's ``printf``."""
+    if not text.startswith("$'"):
+        return "" if text == "''" else re.sub(r"\\(.)", r"\1", text)
+
+    def replace(match: re.Match[bytes]) -> bytes:
+        return bytes([int(match[1], 8)]) if len(match[1]) > 1 else {b"n": b"\n", b"t": b"\t"}.get(match[1], match[1])
+
+    return re.sub(rb"\\([0-3][0-7]{2}|.)", replace, text[2:-1].encode()).decode(errors="replace")
 
 
 def _records(path: str) -> Iterator[list[str]]:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 _BLANKS = re.compile(r"(?:[ \t]|\\\n)*(?:#.*)?")
 _OPERATOR = re.compile(r"&&|\|[|&]?|;;&?|;&?|&(?!>)|\([ \t]*\)|\((?!\()|[)\n]")
 _HERE_DOCUMENT = re.compile(r"""<<-?[ \t]*(['"\\]?)([^\s'"<>;&|()]+)""")
 _PIECE = re.compile(r"\\.|\$[({']|[<>]&|&>|>\||<<<|[=<>@?*+]\(|\w+|.", re.DOTALL)
+_REDIRECTION = re.compile(r"(?:\d*|&)(?:[<>][<>&|-]*)(?!\()(.*)", re.DOTALL)
 _CLOSERS = {"(": ")", "{": "}", "'": "'", '"': '"', "`": "`"}
 
 
@@ -34,6 +35,16 @@ def tokenize(text: str) -> Iterator[Token]:
         if text[start] == "\n":
             end = _skip_documents(text, end, delimiters)
         position, line = end, first + text.count("\n", start, end)
+
+
+def without_redirections(words: Iterable[str]) -> Iterator[str]:
+    """Yield the words of a command that are neither a redirection nor its target."""
+    remaining = iter(words)
+    for word in remaining:
+        if (match := _REDIRECTION.fullmatch(word)) is None:
+            yield word
+        elif not match[1] and not word.endswith("&-"):
+            next(remaining, None)
 
 
 def _skip_documents(text: str, position: int, delimiters: list[str]) -> int:

@@ -33,6 +33,7 @@ def run(tmp_path):
             lambda: SimpleNamespace(is_instance=False),
             SimpleNamespace(find_sandbox=lambda: None),
         )
+        job._partial_result = lambda: SimpleNamespace(succeeded=done.returncode == 0)
         results = done.returncode, done.stdout.decode(), done.stderr.decode(errors="replace")
         return results, JobScripts(job, Records(str(spools)))
 

@@ -58,6 +58,39 @@ REPORTED = [
     "printf 'exit 1\\ngrep absent /dev/null' >helper; bash helper",
     "bash lib",
     ". ./lib",
+    f"$ABSENT {CP}",
+    f"set -u; ${{ABSENT:-}} {CP}",
+    f'set -- {CP}; "$@"',
+    f'run() {{ "$@"; }}; run {CP}',
+    f'run() {{\necho "+ $*"\n"$@"\n}}\nrun grep -q x /dev/null\nrun {CP} || true\nrun {CP} 2>/dev/null\nrun {CP}',
+    "dir=/bin name=cp; $dir/$name absent b",
+    "PY=$(command -v cp); $PY absent b",
+    'tool=grep; tool=cp; "$tool" absent b',
+    'IFS=; command=(timeout 60 cp absent b); "${command[@]}"',
+    'command=(true cp); "${command[1]}" absent b',
+    ">log cp absent b",
+    f"command='{CP}'; eval $command",
+    f"trap '{CP}' EXIT",
+    f"trap '{CP}; rm absent' EXIT",
+    f"#!/bin/bash\ntrap 'rm absent\n{CP}' USR1; kill -USR1 $$",
+    """from=absent to=b; trap 'kill $(jobs -p); cp "$from" "$to"; rmdir "$from"' EXIT""",
+    'to=b; trap "cp absent $to" EXIT',
+    f"end() {{ rm absent; {CP}; }}; trap end EXIT",
+    f"trap 'rm absent; exit' EXIT\n{CP}",
+    f"trap '{CP}' EXIT\ncd . || exit",
+    "stdbuf -oL cp absent test",
+    "stdbuf -o L cp absent data/diff",
+    "EXE=cp; nohup $EXE absent diff",
+    "env -i /bin/cp absent ls",
+    "timeout --foreground 60 cp absent test",
+    f"warn() {{ echo status $?; }}\n{CP}\nwarn",
+    f"warn() {{ echo; [ $? = 0 ]; }}\n{CP}\nwarn",
+    "echo '[ -s absent ]' >helper; bash helper",
+    "echo '[ -s absent ] && [ -s job ]' >helper; bash helper",
+    f"echo '[ -s job ] && {CP}' >helper; bash helper",
+    f"echo '{CP} && echo copied' >helper; bash helper",
+    f"echo '{CP} || exit 1; [ -s absent ] && echo more' >helper; bash helper",
+    f"echo 'set -e; {CP}; [ -s absent ] && echo more' >helper; sh helper",
     # The job is no instance, so this would not be its step.
     "./flux run solver",
 ]
@@ -125,6 +158,36 @@ SPARED = [
     "cp job copy; grep absent /dev/null",
     "GREP=grep; $GREP absent /dev/null",
     'for tool in grep; do "$tool" absent /dev/null; done',
+    'run() { "$@"; }; run grep -q x /dev/null',
+    'set -- cp; run() { "$@"; }; run grep -q x /dev/null',
+    'run() {\nlocal name=$1; shift\n$name "$@"\n}\nrun mkdir .',
+    'run() { timeout 60 "${@:2}"; }; run label grep -q x /dev/null',
+    'run() { "$@"; }; f() { return 1; }\nrun f\nrun false\nrun test -e absent',
+    "$ABSENT grep absent /dev/null",
+    "${ABSENT:-grep} absent /dev/null",
+    'command=(env A=1 grep -q "a b" /dev/null); "${command[@]}"',
+    "GREP=$(command -v grep); $GREP absent /dev/null",
+    "$(which grep) absent /dev/null",
+    "options='-s KILL 60'; timeout $options grep absent /dev/null",
+    "stdbuf -oL -e 0 grep absent /dev/null; echo absent | xargs -rn 1 -I{} rm {}",
+    "eval 'grep absent /dev/null'",
+    f"eval '{CP} 2>/dev/null'",
+    f"eval '{CP}'; status=$?",
+    "trap 'rm absent; cp job copy' EXIT",
+    "trap 'kill $(jobs -p); cp job copy' EXIT",
+    """pid=1073741824 to=copy; trap 'kill $pid; cp job "$to"' EXIT""",
+    f"trap '{CP} || true; {CP} 2>/dev/null' EXIT",
+    "f() { return 1; }; trap f EXIT",
+    'trap : EXIT; f() { cp job "$PWD/copy"; [[ $ABSENT ]]; grep zzz "$PWD/lib" >&2; true; }\nf',
+    f"false\nwhile [ $? != 0 ] && ((++tries < 3)); do\n{CP}\ndone",
+    """trap ':\ncp job "$(pwd)/copy"' EXIT; f() { return 1; }; f""",
+    'f() { return 1; }; end() { cp job "$PWD/copy"; f "$PWD"; }; trap end EXIT',
+    f"warn() {{ [ $? = 0 ] || echo failed; }}\n{CP}\nwarn",
+    f"warn() {{\nlocal status=$?\n}}\n{CP}; warn",
+    f"warn() {{\nif (($?)); then echo failed; fi\n}}\n{CP}; warn",
+    "echo '[ -s absent ] && echo more' >helper; bash helper; sh helper",
+    "echo 'for each in a; do ((0)) && echo more; done' >helper; name=helper; bash $name",
+    "printf 'main() {\\n[[ $V ]] && echo more\\n}\\nmain' >helper; bash helper",
 ]
 
 
@@ -147,3 +210,32 @@ def test_an_idiom_is_spared(run, text):
 @pytest.mark.parametrize("text", [CP, f"set -e\n{CP}\ntrue", f"if true; then\n{CP}\nfi", f"{CP}\nexit"])
 def test_a_failure_that_ends_the_script_counts_only_as_its_exit_code(run, text):
     assert failed_lines(run, text) == []
+
+
+@pytest.mark.parametrize(
+    ("text", "lib", "places"),
+    [
+        ("stage", f"stage() {{\n{CP}\ntrue\n}}", [f"line 2 of ./lib (`{CP}`)"]),
+        (f"f() {{\n{CP}\ntrue\n}}\nf", "A=1", [f"line 3 of ./job (`{CP}`)"]),
+        (f"{CP}\nwarn", "warn() { [ $? = 0 ] || echo failed; }", []),
+        ("end() {\nstop\n}\ntrap end EXIT", "stop() { return 1; }", []),
+        (
+            f"run {CP}",
+            'run() { "$@"; }',
+            [f"""line 1 of ./lib (`run() {{ "$@"; }}`), called from line 2 of ./job (`run {CP}`)"""],
+        ),
+        (f"\ntrap '{CP}' EXIT", "", [f"line 3 of ./job (`trap '{CP}' EXIT`)"]),
+    ],
+)
+def test_the_place_of_a_failure_in_a_script_that_sources_a_file(run, text, lib, places):
+    assert [place for _, place in run(f". ./lib\n{text}\ntrue", lib)[1].failed_programs()] == places
+
+
+@pytest.mark.parametrize("first", ["", "set -e"])
+def test_a_trap_cannot_hide_the_failure_that_ends_the_script(run, first):
+    assert len(failed_lines(run, f"{first}\ntrap 'exit 0' EXIT\n{CP}")) == 1
+    assert failed_lines(run, f"{first}\ntrap 'echo bye' EXIT\n{CP}") == []
+
+
+def test_a_trap_is_not_the_end_of_a_script(run):
+    assert len(failed_lines(run, f"#!/bin/bash\ntrap '{CP}' EXIT")) == 1

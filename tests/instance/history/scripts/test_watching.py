@@ -37,6 +37,7 @@ OBSERVERS = [
     "x=$( (true; sh -c 'kill $$') 2>&1 ); echo ${x//[0-9]}",
     """trap 'echo own' "sigusr1"; x=$(sh -c 'kill -USR1 $PP''ID'); echo $?""",
     "set -ux",
+    'set -u; RANDOM=1; a=(true); "${a[@]}" $RANDOM; ${none-} false; "$@"; echo $RANDOM',
     "set -xv",
     "exec 7>&1; BASH_XTRACEFD=7; set -x",
     "set -aCf; IFS=1; false; env; declare -F; compgen -v; ls /dev/fd",
@@ -138,6 +139,49 @@ def test_a_status_that_is_certainly_set_does_not_prevent_watching(run, text):
     results, scripts = run(text)
     assert results == expected
     assert scripts.has_failed_at("./job", 1)
+
+
+@pytest.mark.parametrize(
+    ("text", "is_trap_watched"),
+    [
+        ("trap 'rmdir absent' EXIT; cd / || exit", True),
+        ("trap 'rmdir absent' EXIT INT TERM; false || exit", True),
+        ("end() {\nrmdir absent\n}\nusage() { exit; }\ntrap end EXIT; usage", True),
+        ("end() { awk 'BEGIN {\n}'; rmdir absent; }; trap end EXIT; false || exit", True),
+        ("trap 'rmdir absent; exit' EXIT", False),
+        ("trap -- 'echo $?; rmdir absent; exit' 0; exit 7", False),
+        ("set -ex; trap 'echo $?; ! :; exit' EXIT; sh -c 'exit 7'", False),
+        ("trap 'rmdir absent; exit' EXIT; trap - EXIT; trap '' EXIT", False),
+        ("stop() { exit; }\nfunction end {\nrmdir absent\nstop\n}\ntrap end EXIT", False),
+        ("end() {\nawk 'BEGIN {\n}'\nrmdir absent\nexit\n}\ntrap end EXIT", False),
+        ("end() {\ncat <<END\n}\nEND\nrmdir absent\nexit\n}\ntrap end EXIT", False),
+        ("end() { rmdir absent; exit; }; action=end; trap '$action' EXIT", False),
+        ("f() { rmdir absent; return; }; trap 'f; echo $?' EXIT", False),
+        ("(trap 'rmdir absent; exit' EXIT; exit 3); echo $?", False),
+    ],
+)
+def test_a_bare_exit_does_not_prevent_watching(run, text, is_trap_watched):
+    text = f"false\n{text}"
+    expected = run(text, is_watched=False)[0]
+    results, scripts = run(text)
+    assert results == expected
+    assert scripts.has_failed_at("./job", 1)
+    assert scripts.with_unwatched_exit_traps() == ([] if is_trap_watched else ["./job"])
+
+
+@pytest.mark.parametrize("command", ["builtin trap", "set -o posix; trap", "declare -F; trap"])
+def test_a_bare_exit_in_a_trap_that_we_cannot_change(run, command):
+    text = f"{command} 'rmdir absent; exit' EXIT"
+    expected = run(text, is_watched=False)[0]
+    results, scripts = run(text)
+    assert results == expected
+    assert ["without a status" in gap for gap in scripts.gaps()] == [True]
+
+
+def test_a_record_has_only_the_variables_that_name_programs(run, tmp_path):
+    run('tool=cp secret=$(echo hunter | rev)\n$tool absent "$secret" b\necho "$secret"')
+    [record] = (each.read_text() for each in tmp_path.glob("the spool*/bash-*"))
+    assert ("tool:=cp" in record, "retnuh" in record) == (True, False)
 
 
 @pytest.mark.parametrize(
@@ -275,11 +319,11 @@ def test_trap_that_a_helper_sets_is_no_reason_to_refuse(run, helper):
         ("trap - ERR; false", "", "bash", "its own ERR"),
         (". $(echo lib); false", "trap : ERR", "bash", "a file that it sources"),
         ("x=job; x=lib; . ./$x; f; false", "f() { trap : ERR; }", "bash", "a file that it sources"),
-        (". ./lib\nf() {\nfalse\ntrue; }; f", "", "bash", "line 3 of ./job (`false`) is in a function"),
+        (". ./lib\nf() {\nfalse\ntrue; }; f", "eval :", "bash", "line 3 of ./job (`false`) is in a function"),
         ("cd /; . ./lib", "", "bash", "a file that it sources"),
         ("cp lib new; . ./new", "", "bash", "a file that it sources"),
         ("(false; true)", "", "bash", "function or subshell"),
-        ("trap 'exit' EXIT; false", "", "bash", "without a status"),
+        ("trap 'exit' EXIT TERM; false", "", "bash", "without a status"),
         ("(false; true) & wait", "", "bash", "function or subshell"),
     ],
 )
@@ -311,7 +355,8 @@ def test_inline_shells_are_listed(run, text, count):
     [
         ("set -e\nx=$(command -v absent)\ntrue", "at line 2 of ./job (`x=$(command -v absent)`)"),
         ("set -e\nf() {\nfalse \\\n  a\n}\nf", "at line 3 of ./job (`false a`)"),
-        ("set -e; . ./lib\nf() { false; }; f\nexit 1", ""),
+        ("set -e; eval :\nf() { false; }; f\nexit 1", ""),
+        ("set -e; . ./lib\nf() { false; }; f\nexit 1", "at line 2 of ./job (`f() { false; }; f`)"),
         ("if true; then\nfalse\nelse\nexit 1\nfi", "at line 2 of ./job (`false`)"),
         ("if true; then\nfalse\nexit 1\nfi", "probably at line 3 of ./job (`exit 1`)"),
         ("false\nfalse b", "at line 2 of ./job (`false b`)"),

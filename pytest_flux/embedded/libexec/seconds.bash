@@ -1,0 +1,57 @@
+# Let $SECONDS and $EPOCHSECONDS follow a virtual clock. This is a part of watch.bash.
+#
+# Each becomes a reference to an element of an array, whose subscript reads the time file (see readings.py in
+# broker/clock/). So nothing runs unless the script uses the variable. A CHLD trap could update ordinary variables, but
+# with one, bash 5.2 ends a script at a word with two command substitutions.
+
+names_timer="[^[:alnum:]_](SECONDS|EPOCHSECONDS|EPOCHREALTIME)[^[:alnum:]_]"
+timer="(EPOCH)?SECONDS"
+# Reading the file is a command substitution, which sets $? and the status of an assignment.
+reads_status_later="[^[:alnum:]_]$timer([^[:alnum:]_$newline;&|]$rest)?[\$][{]?[?]"
+follows_substitution="$command_start[[:alnum:]_]+[+]?=\"[^\"$newline]*[\$][(][^(][^()$newline]*[)][^\")$newline]*[\$][{(]*$timer"
+# These would apply to the array.
+changes_attribute="$command_start(export|readonly|unset|(declare|typeset)$blank-[[:alpha:]]*[prx][[:alpha:]]*)"
+changes_attribute+="($blank[^[:space:];&|]+)*$blank$timer[^[:alnum:]_]|[^[:alnum:]_]$timer[+]="
+in_arithmetic="[^[:alnum:]_\${]$timer([^[:alnum:]_=]|==)|[(][(][[:blank:]]*$timer"
+outside_arithmetic="[\$][{]?#?$timer|[^[:alnum:]_]$timer[[:blank:]]*[-+]?=[^=]"
+
+# Whether arithmetic can read a reference to an element. Before bash 5.1, it gets 0.
+computes_with_references() {
+    local elements=(1)
+    local -n reference='elements[0]'
+    ((reference))
+}
+
+# Print the commands that make the variable $1 show the time plus the offset $2. `kind` is an option of `declare`.
+replace_timer() {
+    local array=_flux_$1 now='$(<"$_flux_time_file")'
+    # The elements are the value, the value that we have last set, and the offset, which an assignment changes.
+    local element="$array[$array[2]+=$array-$array[1],$array=$array[1]=$now+$array[2],0]"
+    echo "builtin declare -ai $array; $array=(0 0 $2); builtin unset $1"
+    printf 'builtin declare %s %s=%q\n' "$kind" "$1" "$element"
+}
+
+# Print the commands that replace the variables, if the script at $1 with the text $2 names them. Record the result.
+follow_clock() {
+    local obstacle= kind=-n
+    [[ $time_file && $code$functions$newline =~ $names_timer ]] || return 0
+    if [[ $code =~ $reads_status_later ]]; then
+        obstacle='it uses `$?` later in the same command'
+    elif [[ $code =~ $follows_substitution ]]; then
+        obstacle='it uses the variable after a `$(...)` in the same assignment'
+    elif [[ $code =~ $changes_attribute ]]; then
+        obstacle='it exports, unsets or appends to the variable, or changes its attributes'
+    elif [[ $code =~ $in_arithmetic ]] && ! computes_with_references; then
+        # Arithmetic evaluates the text in an ordinary variable, but any other use would show or replace that text.
+        kind=--
+        [[ $code$functions =~ $outside_arithmetic ]] &&
+            obstacle="bash ${BASH_VERSION%%(*} needs the \`\$\` of this variable in arithmetic too"
+    fi
+    if [[ ! $obstacle ]]; then
+        printf '_flux_time_file=%q\n' "$time_file"
+        replace_timer SECONDS '$((SECONDS - $(<"$_flux_time_file")))'
+        # Bash 4.4 does not have this one.
+        [[ $EPOCHSECONDS ]] && replace_timer EPOCHSECONDS 0
+    fi
+    [[ -d $PYTEST_FLUX_SPOOL ]] && printf '%s\0' timers "$1" "$FLUX_JOB_ID_PATH" "$obstacle" "$2" "$libraries" >> "$file"
+}
