@@ -2,14 +2,12 @@
 #flux: --nodes=4
 #flux: --time-limit=4h
 
-restart=()
-[ -f state ] && restart=(--restart state)
-
-flux run -N4 -n8 --signal=USR1@5m solver "${restart[@]}"
+flux run -N4 --time-limit=230m solver
 status=$?
 
-if [ "$status" -eq 75 ]; then
-    flux --parent batch --dependency="afterok:$(flux getattr jobid)" chain.sh
+# 142 means that the time limit has killed the solver.
+if [ "$status" -eq 142 ]; then
+    flux --parent batch chain.sh
 else
     exit "$status"
 fi

@@ -1,42 +1,23 @@
-import shutil
-from datetime import timedelta
+import time
 from pathlib import Path
 
 import pytest
 
-from pytest_flux import ReactionKeywords
 
-pytestmark = pytest.mark.flux(conf={"fake-resources": {"nnodes": 4, "cores-per-node": 2}}, clock="manual")
+@pytest.mark.flux(conf={"fake-resources": {"nnodes": 4, "cores-per-node": 2}}, clock="manual")
+def test_eight_hours_in_three_jobs(flux_instance, tmp_path):
+    (tmp_path / "chain.sh").write_text(Path(__file__).with_name("chain.sh").read_text())
 
-SAVE: ReactionKeywords = {"takes": "3m", "writes": {"state": "saved"}, "status": 75}
+    def solver(call):
+        for hour in range(len(list(tmp_path.glob("state.*"))), 8):
+            time.sleep(3600)
+            (tmp_path / f"state.{hour + 1}").touch()
 
-
-@pytest.fixture
-def run_chain(flux_instance, tmp_path):
-    """Submit the script, and wait until it has stopped resubmitting itself."""
-    shutil.copy(Path(__file__).with_name("chain.sh"), tmp_path)
-
-    def run():
+    flux_instance.program("solver", solver)
+    with flux_instance.clock.follow():
         flux_instance.run("flux batch chain.sh", cwd=tmp_path, check=True)
-        return flux_instance.wait_all()
-
-    return run
-
-
-def test_ten_hours_in_three_jobs(flux_instance, run_chain, tmp_path):
-    solver = flux_instance.program(
-        "solver", takes=["10h", "6h", "2h"], writes={"result": "42"}, on_signal={"USR1": SAVE}
-    )
-    jobs = run_chain()
+        jobs = flux_instance.wait_all()
     for job in jobs:
-        job.check(ignore="exit code 75")
-    assert [job.runtime for job in jobs] == [timedelta(minutes=each) for each in (238, 238, 120)]
-    assert ["--restart" in call.argv for call in solver.calls] == [False, True, True]
-    assert (tmp_path / "result").read_text() == "42"
-
-
-def test_a_slow_checkpoint_is_lost(flux_instance, run_chain, tmp_path):
-    flux_instance.program("solver", takes="10h", on_signal={"USR1": {**SAVE, "takes": "6m"}})
-    [job] = run_chain()
-    assert job.status == "TIMEOUT"
-    assert not (tmp_path / "state").exists()
+        job.check(ignore=r"\(solver\) exceeded its time limit")
+    assert (tmp_path / "state.8").exists()
+    assert len(jobs) == 3
