@@ -37,6 +37,9 @@ if TYPE_CHECKING:
 _REAL_WAITS = {"Event.wait": "threading", "run": "subprocess", "Popen.wait": "subprocess"}
 """The modules of these functions. We go by names, because the test may have mocked the objects."""
 
+_MAX_EVENTS = 2_000_000
+"""We stop observing after this many calls and returns without a wait. By then, that has cost about a second."""
+
 
 class TaskEnded(BaseException):
     """Ends a function whose process has exited. Like SystemExit, it passes through ``except Exception``."""
@@ -195,9 +198,11 @@ def sharing_real_waits(task: Task) -> Iterator[None]:
     affecting the other threads.
     """
     waits: dict[FrameType, ExitStack] = {}
-    sleep = time.sleep
+    earlier, sleep, events = sys.getprofile(), time.sleep, 0
 
     def observe(frame: FrameType, event: str, argument: Any) -> None:  # noqa: ANN401
+        nonlocal events
+        events += 1
         if argument is sleep:
             caller, is_start = frame, event == "c_call"
         elif frame.f_code.co_qualname in _REAL_WAITS and event in ("call", "return"):
@@ -205,14 +210,16 @@ def sharing_real_waits(task: Task) -> Iterator[None]:
                 return
             caller, is_start = frame.f_back or frame, event == "call"
         else:
+            if events > _MAX_EVENTS and not waits:
+                sys.setprofile(earlier)
             return
+        events = 0
         if not is_start and frame in waits:
             waits.pop(frame).close()
         elif is_start and not waits and _is_users(caller):
             waits[frame] = ExitStack()
             waits[frame].enter_context(_sharing_wait(task, is_virtual=False))
 
-    earlier = sys.getprofile()
     sys.setprofile(observe)
     try:
         yield

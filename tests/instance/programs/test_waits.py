@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+import sys
 import threading
 import time
 
@@ -135,3 +136,11 @@ def test_nothing_follows_the_wait_during_which_the_process_has_died(site):
     release.set()
     assert solver.has_ended.wait(TIMEOUT)
     assert solver.checkpoints == 0
+
+
+def test_a_function_that_computes_is_not_slowed_down_for_long(site, monkeypatch):
+    monkeypatch.setattr("pytest_flux.instance.programs.waits._MAX_EVENTS", 1000)
+    is_profiled = []
+    site.program("solver", lambda call: is_profiled.extend(sys.getprofile() is not None for _ in range(1000)))
+    site.submit(["solver"]).check()
+    assert (is_profiled[0], is_profiled[-1]) == (True, False)
