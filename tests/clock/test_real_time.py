@@ -7,6 +7,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -92,7 +93,10 @@ def test_file_times(flux, tmp_path):
 
 def test_the_clocks_of_other_processes(flux):
     assert int(subprocess.check_output(["date", "+%s"])) > YEAR_2020
-    assert int(flux.submit(["date", "+%s"]).output().stdout) > YEAR_2020
+    assert int(flux.submit(["date", "+%s"]).output().stdout) < YEAR_2020
+    assert (
+        int(flux.submit([sys.executable, "-c", "import time; print(int(time.time()))"]).output().stdout) > YEAR_2020
+    )
 
 
 @pytest.mark.slow

@@ -39,7 +39,11 @@ class TimeFile:
     def _update(self) -> None:
         self._cancel_tick()
         seconds, fraction = divmod(self._clock.start + self._clock.upcoming(), MICROSECONDS)
-        os.pwrite(self._descriptor, str(seconds).ljust(_WIDTH, "\n").encode(), 0)
+        try:
+            os.pwrite(self._descriptor, str(seconds).ljust(_WIDTH, "\n").encode(), 0)
+        except OSError:
+            # The disk is full. No time is better than a wrong one.
+            self._remove()
         if self._clock.is_running:
             self._tick = self._reactor.call_later(1 - fraction / MICROSECONDS, self._update)
 
@@ -53,6 +57,9 @@ class TimeFile:
         self._clock.on_change = None
         self._cancel_tick()
         os.close(self._descriptor)
+        self._remove()
+
+    def _remove(self) -> None:
         with contextlib.suppress(OSError):
             os.unlink(self._path)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.clock import thresholds
@@ -51,10 +52,12 @@ class SocketService:
 
     def listen(self, reactor: Reactor, path: str) -> None:
         """Open the clock socket, and publish its path to the programs that brokers start. Raises OSError."""
-        self._time_file = TimeFile(reactor, self._keeper.clock, following.time_file(following.directory_of(path)))
         self._listener = ClockListener(reactor, path, self._serve)
         self._listener.on_starved = self._end_running_jobs
         os.environ[clock_socket.VARIABLE] = path
+        # Without the file, `date` asks the socket, and check() reports the scripts that use $SECONDS.
+        with suppress(OSError):
+            self._time_file = TimeFile(reactor, self._keeper.clock, following.time_file(following.directory_of(path)))
 
     def _end_running_jobs(self) -> None:
         """Break a deadlock: time waits for a sleeper that cannot connect, and only time would free a descriptor."""

@@ -15,9 +15,10 @@ instance = flux_instance(broker="embedded", clock="manual", attrs={"clock.start"
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
-        ("+%s.%N", "946728000.250000000"),
-        ("-d now +%s.%N", "946728000.250000000"),
-        ("-d '1 hour ago' +%s.%N", "946724400.250000000"),
+        # Each reading of a fraction is a millisecond later than the one before.
+        ("+%s.%2N", "946728000.25"),
+        ("-d now +%s.%2N", "946728000.25"),
+        ("-d '1 hour ago' +%s.%2N", "946724400.25"),
         ("-d 10:30 +%N", "000000000"),
         ("'+%F %T'", "2000-01-01 14:00:00"),
         ("-uIseconds", "2000-01-01T12:00:00+00:00"),

@@ -443,7 +443,7 @@ def test_alarms(broker, monkeypatch):
 
 
 def test_other_requests_on_the_clock_socket(broker):
-    broker.connect(now=True).send.assert_called_once_with(START * S)
+    broker.connect(now=clock_socket.PLAIN).send.assert_called_once_with(START * S * 1000)
     channel = broker.connect(reach=5 * S)
     [((_, payload, answered), _)] = broker.sent("clock.look")
     answered(None)
@@ -634,7 +634,8 @@ def test_auto_ends_the_job_of_a_process_off_the_clock_after_a_while(broker, bloc
     assert (broker.run(thresholds.OUTLIVING_LAPSE - 1), broker.sent("raise")) == (0, [])
     if mode == "canceled":
         broker.change(live_jobs=[])
-        assert broker.real.due() is None
+        # The clock is running, so the time file needs a timer.
+        assert broker.real.pending_timers() == [broker.keeper.socket._time_file._tick]
     else:
         broker.keeper.set_mode(mode)
     broker.run(1)
