@@ -72,9 +72,20 @@ class Culprits:
         return self._parse(self._run.libraries)
 
     @cached_property
-    def has_traps(self) -> bool:
-        """Whether the script or a file that it sources sets a trap."""
+    def _has_traps(self) -> bool:
         return bool(self._parse(self._run.text).named("trap") or self._libraries.named("trap"))
+
+    @cached_property
+    def may_hide_status(self) -> bool:
+        """Whether the script has traps, and none of them starts by reading ``$?``."""
+        outlines = self._parse(self._run.text), self._libraries
+        starts = [each for _, action in self._traps_in(self._run.path) for each in _first_simple(action)]
+        readers = [
+            each
+            for each in starts
+            if "$?" in each.text or any(outline.reads_status(each.name) for outline in outlines)
+        ]
+        return bool(starts) and not readers
 
     def of(self, failure: Failure) -> list[Culprit]:
         """The commands that may have failed. There is none if a function or block has only passed on a status."""
@@ -91,7 +102,7 @@ class Culprits:
         culprits = _failed_part((exact or named)[0], failure, outline, failure.path) if named else []
         # Bash rewrites some commands, so the text need not be exact. `[[` does not set the last argument.
         is_plausible = exact or _with_last_argument(culprits, failure) or failure.command.startswith("[[")
-        if self.has_traps and not (named and is_plausible):
+        if self._has_traps and not (named and is_plausible):
             culprits = self._in_trap(failure, outline, pipelines) or culprits
         return culprits or self._in_eval(failure, pipelines)
 
@@ -140,6 +151,10 @@ def _arguments_of(command: Command, values: Values) -> list[str]:
     if command.keyword or not command.name:
         return []
     return expand(command.words[command.words.index(command.name) :], values)
+
+
+def _first_simple(outline: Outline) -> list[Command]:
+    return [each for each in outline.commands if not each.keyword][:1]
 
 
 def _pipelines(outline: Outline, failure: Failure) -> list[_Pipeline]:

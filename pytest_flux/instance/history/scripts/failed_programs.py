@@ -84,7 +84,8 @@ class FailedPrograms:
 
     def _has_trap_hidden_status(self, run: Run) -> bool:
         """Whether the job has succeeded anyway, as after ``trap 'exit 0' EXIT``."""
-        return run in self._main_runs and self._culprits[run].has_traps and self._job._partial_result().succeeded
+        is_possible = run in self._main_runs and self._culprits[run].may_hide_status
+        return is_possible and self._job._partial_result().succeeded
 
     def _counts(self, run: Run, failure: Failure, culprit: Culprit) -> bool:
         command, context = culprit.command, failure.context

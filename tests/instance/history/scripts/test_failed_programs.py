@@ -237,5 +237,10 @@ def test_a_trap_cannot_hide_the_failure_that_ends_the_script(run, first):
     assert failed_lines(run, f"{first}\ntrap 'echo bye' EXIT\n{CP}") == []
 
 
+@pytest.mark.parametrize("action", ["'status=$?; exit 0'", "'if (($?)); then exit 0; fi'", "end"])
+def test_a_trap_may_handle_the_failure_that_ends_the_script(run, action):
+    assert failed_lines(run, f"end() {{ local status=$?; exit 0; }}\ntrap {action} EXIT\n{CP}") == []
+
+
 def test_a_trap_is_not_the_end_of_a_script(run):
     assert len(failed_lines(run, f"#!/bin/bash\ntrap '{CP}' EXIT")) == 1
