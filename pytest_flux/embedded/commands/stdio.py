@@ -105,6 +105,15 @@ class Stdin:
         except OSError:
             return 0
 
+    def ends_soon(self, limit: int) -> bool:
+        """Whether a pipe is closed before its writer pauses, within about ``limit`` bytes. This consumes them."""
+        try:
+            if not self._ended:
+                self._discard(limit)
+        except OSError:
+            return True
+        return self._ended
+
     def _discard(self, limit: int) -> int:
         """Read until the limit, the end of the input, or a pause of the writer. Return the number of bytes."""
         readable = select.poll()
@@ -113,6 +122,7 @@ class Stdin:
         while count <= limit and time.monotonic() < deadline and readable.poll(_REFILL_TIME * 1000):
             data = os.read(self._fd, MAX_READ)
             if not data:
+                self._ended = True
                 break
             count += len(data)
         return count

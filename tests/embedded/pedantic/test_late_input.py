@@ -43,13 +43,14 @@ def test_the_run_command_of_the_bindings_has_submitted_its_job():
         flux.run([f"{LIBEXEC}/flux-job", "attach", str(job)], input="late", check=True)
 
 
-def test_a_writer_that_pauses_does_not_keep_the_command_waiting():
+@pytest.mark.parametrize("size", [2, 4096])
+@pytest.mark.parametrize(("options", "exit_code"), [([], 0), (["--unbuffered"], 1)])
+def test_input_in_an_open_pipe_fails_the_command_only_if_it_is_sent(size, options, exit_code):
     with pytest_flux.start(broker="embedded") as flux:
         job = flux.submit(["true"])
         job.wait()
         reader, writer = os.pipe()
         with open(reader, "rb") as stdin, open(writer, "wb", buffering=0) as pipe, flux.environ():
-            pipe.write(bytes(4096))
-            assert (
-                subprocess.run(["flux", "job", "attach", str(int(job.id))], stdin=stdin, timeout=60).returncode == 1
-            )
+            pipe.write(bytes(size))
+            command = ["flux", "job", "attach", *options, str(int(job.id))]
+            assert subprocess.run(command, stdin=stdin, timeout=60).returncode == exit_code

@@ -476,10 +476,16 @@ class AttachSession:
         if self._stdin is not None:
             late += self._stdin.count_unread(_MOST_LATE_INPUT)
         # It nearly always fails if the job was over before the command began.
-        if late > _MOST_LATE_INPUT or (late and self._was_over):
+        if late > _MOST_LATE_INPUT or (late and self._was_over and not self._stays_buffered(late)):
             self._failure = CommandError("stdin not accepted by job")
-        elif late >= BUFFER_SIZE:
+        elif late >= BUFFER_SIZE or (late and self._was_over):
             pedantic.mention("input for a job that has ended")
+
+    def _stays_buffered(self, size: int) -> bool:
+        """Whether flux-core would never send this much input, because it waits for the pipe to be closed."""
+        if self._piped is None or self._stdin is None or size >= BUFFER_SIZE:
+            return False
+        return not self._stdin.ends_soon(BUFFER_SIZE)
 
     def _end_stdin(self) -> None:
         if self._stdin is not None:
