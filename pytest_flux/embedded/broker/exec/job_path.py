@@ -25,6 +25,9 @@ def with_our_flux(environ: dict[str, str], rundir: str) -> dict[str, str]:
         return environ
     found = first_on_path("flux", environ["PATH"])
     if found is None and not _could_have_flux(environ["PATH"]):
+        # An installed Flux's bindings do not depend on PATH, so the job still gets ours.
+        environ = defaults.environ(rundir, environ)
+        child_environment.withdraw(environ, "flux", defaults.command_directory(rundir))
         return environ
     if found is not None and found != f"{scratch.bin_parent(rundir)}/bin/flux" and _is_temporary(found, rundir):
         # The job comes from another instance, as with `flux --parent`, and may outlive that instance's `flux`.

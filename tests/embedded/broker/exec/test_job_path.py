@@ -50,6 +50,12 @@ def test_a_job_gets_our_flux_only_if_a_cluster_could_have_one(root, monkeypatch,
     assert (environ["PATH"] != path) == gets_ours
 
 
+def test_a_job_without_flux_on_its_path_still_gets_the_bindings(root):
+    without = job_path.with_our_flux({"PATH": "/app/bin"}, f"{root}/own")
+    usual = job_path.with_our_flux({"PATH": f"{root}/installed/bin"}, f"{root}/own")
+    assert without["PYTHONPATH"] == usual["PYTHONPATH"]
+
+
 def test_a_job_without_path_gets_none(root):
     assert job_path.with_our_flux({}, f"{root}/own") == {}
 
