@@ -59,30 +59,36 @@ def with_preference(settings: Settings, config: pytest.Config, item: pytest.Item
     """Apply the reasons to prefer the embedded broker to a fixture of ``item``, or of the current test."""
     if _is_preferred(settings, config) or _is_marked(settings, config, item):
         return _embedded_if_auto(settings)
-    return settings
+    # An instance with restore=False must stay, so only the filters of the run count for it.
+    state = state_of(config)
+    item = (item or state.item) if settings.restore or state.is_called else None
+    return _embedded_if_auto(settings) if _is_filtered(settings, config, item) else settings
 
 
 def for_start(settings: Settings, config: pytest.Config) -> Settings:
     """Apply :func:`preferring_embedded`, ``flux_embed_sites`` and filters to the settings of ``start()``."""
-    return _embedded_if_auto(settings) if _is_preferred(settings, config) else settings
+    # Unlike the marker's settings, its filters also apply to the instances that the test function starts.
+    state = state_of(config)
+    if _is_preferred(settings, config) or _is_filtered(settings, config, state.item if state.is_called else None):
+        return _embedded_if_auto(settings)
+    return settings
 
 
 def _is_preferred(settings: Settings, config: pytest.Config) -> bool:
     """Whether the options of the run ask for the embedded broker."""
     if config.stash.get(_IS_PREFERRED, False):
         return True
-    # Unlike the marker's settings, its filters also apply to the instances that the test function starts.
-    state = state_of(config)
-    if settings.broker == "auto" and _needs_failed_calls(config, state.item if state.is_called else None):
-        return True
     # Real brokers run no programs on fake nodes. A conftest may call start() before pytest has parsed all options.
     return settings.has_fake_nodes and bool(options.early_value(config, "embed_sites"))
 
 
-def _needs_failed_calls(config: pytest.Config, item: pytest.Item | None) -> bool:
-    """Whether filters would fail a test on real brokers, which record no failed commands and requests."""
+def _is_filtered(settings: Settings, config: pytest.Config, item: pytest.Item | None) -> bool:
+    """Whether filters rule out the real brokers that the settings would get, as these record no failed calls."""
+    if settings.broker != "auto":
+        return False
     kinds = filters.kinds_of(config, item)
-    return any(kinds[code] == ERROR for code in OF_CALLS) and kinds["not-examined"] in (ERROR, MISTAKE)
+    needs_record = any(kinds[code] == ERROR for code in OF_CALLS) and kinds["not-examined"] in (ERROR, MISTAKE)
+    return needs_record and _gets_installed_flux(settings)
 
 
 def _is_marked(settings: Settings, config: pytest.Config, item: pytest.Item | None) -> bool:
@@ -93,9 +99,7 @@ def _is_marked(settings: Settings, config: pytest.Config, item: pytest.Item | No
     # because another would lack what earlier tests have done.
     if item is None or state.is_called or not settings.restore:
         return False
-    if not (
-        config.hook.pytest_flux_needs_embedded(item=item, settings=settings) or _needs_failed_calls(config, item)
-    ):
+    if not config.hook.pytest_flux_needs_embedded(item=item, settings=settings):
         return False
     # Other settings would make a wide fixture start again, so change them only if that changes the broker.
     return _gets_installed_flux(settings)

@@ -297,6 +297,22 @@ def test_filters_for_failed_calls_choose_the_broker_that_records_them(run, filte
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("exemption", ["default:command-failed", "ignore:not-examined"])
+def test_a_test_that_is_exempt_from_the_filter_keeps_the_installed_flux(run, exemption):
+    source = f"""
+        import pytest
+
+        def test_filtered(flux_instance):
+            assert flux_instance.lifecycle.engine() == "embedded"
+
+        @pytest.mark.flux(findings="{exemption}")
+        def test_exempt(flux_instance):
+            assert flux_instance.lifecycle.engine() == "system"
+        """
+    run(source, "--flux-broker=auto", "--flux-findings=error:command-failed").assert_outcomes(passed=2)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("keywords", "is_named"), [("", True), (", broker='embedded'", False), (", clock='manual'", False)]
 )
