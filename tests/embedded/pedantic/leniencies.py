@@ -24,7 +24,8 @@ CASES = {
     ),
     "input after the end": Case(
         "input for a job that has ended",
-        "head -c 4000000 /dev/zero >input; flux run true <input",
+        # flux-core fails in about three runs of four.
+        "head -c 4000000 /dev/zero >input; for i in $(seq 10); do flux run true <input; done",
         "stdin not accepted",
         is_rejected=False,
     ),
