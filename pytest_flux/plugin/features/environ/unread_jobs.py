@@ -87,6 +87,11 @@ def pytest_flux_before_orderly_stop(config: pytest.Config, instance: FluxInstanc
         moves[:] = [move for move in moves if move.has_jobs or move.instance is not instance]
 
 
+def pytest_flux_before_kill(item: pytest.Item, instance: FluxInstance) -> None:
+    """Or after a crash."""
+    pytest_flux_before_orderly_stop(item.config, instance)
+
+
 def pytest_flux_add_facts(phase: Phase) -> None:
     """Judge the test after its call, and again after its teardown, in which a fixture may check the jobs."""
     moves = phase.item.stash.get(_MOVES, [])

@@ -1,0 +1,27 @@
+"""What a test does to its newer instance must not hide that it reads the jobs of the wrong one."""
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+SOURCE = """
+import subprocess
+
+def test_it(flux_instance):
+    other = flux_instance(size=2)
+    subprocess.run(["flux", "submit", "--wait", "false"])
+    {use}
+    assert all(job.status == "COMPLETED" for job in flux_instance.jobs)
+"""
+
+
+@pytest.mark.parametrize("use", ["other.kill()"])
+def test_the_jobs_are_still_unread(run, use):
+    result = run(SOURCE.format(use=use))
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["*[[]unread-jobs] is an error*"])
+
+
+@pytest.mark.parametrize("use", ["assert other.jobs; other.kill()"])
+def test_the_jobs_may_have_been_read(run, use):
+    run(SOURCE.format(use=use)).assert_outcomes(passed=1)
