@@ -13,6 +13,9 @@ if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
 
 _LISTS_JOBS = re.compile(r"\bflux +(jobs|job +(last|list|stats)|pgrep|pstree)\b")
+_IGNORES_JOBS = re.compile(
+    r"flux +(getattr|lsattr|setattr|config|module|overlay|queue|resource|uptime)( [^;&|`$\n]*)?"
+)
 
 
 def used_member() -> str:
@@ -40,13 +43,22 @@ class _Recorder:
     def __call__(self, command: object = None) -> None:
         if member := used_member():
             self.counts[member] += 1
-            words = command if isinstance(command, (list, tuple)) else [command]
-            if command is not None and _LISTS_JOBS.search(" ".join(map(str, words))):
-                self.counts["jobs"] += 1
+            if command is not None:
+                self._count_command(command)
+
+    def _count_command(self, command: object) -> None:
+        text = " ".join(map(str, command if isinstance(command, (list, tuple)) else [command]))
+        if _LISTS_JOBS.search(text):
+            self.counts["jobs"] += 1
+        elif not _IGNORES_JOBS.fullmatch(text):
+            self.counts["env"] += 1
 
 
 class MemberUses:
-    """The uses of an instance from now on. ``run("flux jobs")`` also counts as a use of ``jobs``."""
+    """The uses of an instance from now on.
+
+    ``run("flux jobs")`` also counts as a use of ``jobs``. A command that may touch jobs counts as one of ``env``.
+    """
 
     def __init__(self, instance: FluxInstance) -> None:
         if not isinstance(instance._on_use, _Recorder):

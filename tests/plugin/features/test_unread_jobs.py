@@ -15,13 +15,17 @@ def test_it(flux_instance):
 """
 
 
-@pytest.mark.parametrize("use", ["other.kill()"])
+@pytest.mark.parametrize(
+    "use", ["other.kill()", "other.run('flux getattr size')", "other.run(['flux', 'resource', 'list'])"]
+)
 def test_the_jobs_are_still_unread(run, use):
     result = run(SOURCE.format(use=use))
     result.assert_outcomes(failed=1)
     result.stdout.fnmatch_lines(["*[[]unread-jobs] is an error*"])
 
 
-@pytest.mark.parametrize("use", ["assert other.jobs; other.kill()"])
+@pytest.mark.parametrize(
+    "use", ["assert other.jobs; other.kill()", "other.run('flux uptime; flux dmesg', shell=True)"]
+)
 def test_the_jobs_may_have_been_read(run, use):
     run(SOURCE.format(use=use)).assert_outcomes(passed=1)
