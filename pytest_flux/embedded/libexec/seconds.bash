@@ -6,9 +6,6 @@
 
 names_timer="[^[:alnum:]_](SECONDS|EPOCHSECONDS|EPOCHREALTIME)[^[:alnum:]_]"
 timer="(EPOCH)?SECONDS"
-# Reading the file is a command substitution, which sets $? and the status of an assignment.
-reads_status_later="[^[:alnum:]_]$timer([^[:alnum:]_$newline;&|]$rest)?[\$][{]?[?]"
-follows_substitution="$command_start[[:alnum:]_]+[+]?=\"[^\"$newline]*[\$][(][^(][^()$newline]*[)][^\")$newline]*[\$][{(]*$timer"
 # These would apply to the array.
 changes_attribute="$command_start(export|readonly|unset|(declare|typeset)$blank-[[:alpha:]]*[prx][[:alpha:]]*)"
 changes_attribute+="($blank[^[:space:];&|]+)*$blank$timer[^[:alnum:]_]|[^[:alnum:]_]$timer[+]="
@@ -24,7 +21,7 @@ computes_with_references() {
 
 # Print the commands that make the variable $1 show the time plus the offset $2. `kind` is an option of `declare`.
 replace_timer() {
-    local array=_flux_$1 now='$(<"$_flux_time_file")'
+    local array=_flux_$1 now='${_flux_now@P}'
     # The elements are the value, the value that we have last set, and the offset, which an assignment changes.
     local element="$array[$array[2]+=$array-$array[1],$array=$array[1]=$now+$array[2],0]"
     echo "builtin declare -ai $array; $array=(0 0 $2); builtin unset $1"
@@ -35,11 +32,7 @@ replace_timer() {
 follow_clock() {
     local obstacle= kind=-n
     [[ $time_file && $code$functions$newline =~ $names_timer ]] || return 0
-    if [[ $code =~ $reads_status_later ]]; then
-        obstacle='it uses `$?` later in the same command'
-    elif [[ $code =~ $follows_substitution ]]; then
-        obstacle='it uses the variable after a `$(...)` in the same assignment'
-    elif [[ $code =~ $changes_attribute ]]; then
+    if [[ $code =~ $changes_attribute ]]; then
         obstacle='it exports, unsets or appends to the variable, or changes its attributes'
     elif [[ $code =~ $in_arithmetic ]] && ! computes_with_references; then
         # Arithmetic evaluates the text in an ordinary variable, but any other use would show or replace that text.
@@ -48,7 +41,8 @@ follow_clock() {
             obstacle="bash ${BASH_VERSION%%(*} needs the \`\$\` of this variable in arithmetic too"
     fi
     if [[ ! $obstacle ]]; then
-        printf '_flux_time_file=%q\n' "$time_file"
+        # Only in a prompt does a command substitution leave $? and the status of an assignment alone.
+        printf '_flux_time_file=%q _flux_now=%q\n' "$time_file" '$(<"$_flux_time_file")'
         replace_timer SECONDS '$((SECONDS - $(<"$_flux_time_file")))'
         # Bash 4.4 does not have this one.
         [[ $EPOCHSECONDS ]] && replace_timer EPOCHSECONDS 0

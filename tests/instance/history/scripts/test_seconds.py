@@ -78,8 +78,6 @@ def test_other_scripts_keep_their_variables(run_on_clock, run, shell):
 @pytest.mark.parametrize(
     ("text", "output"),
     [
-        ('false; echo "${SECONDS:0:0}status $?"', "status 1\n"),
-        ('took="$(exit 3) $SECONDS"; echo $?', "3\n"),
         ("export SECONDS; echo ${SECONDS:0:0}ok", "ok\n"),
         ("echo ${EPOCHREALTIME:0:0}ok", "ok\n"),
     ],
