@@ -9,6 +9,8 @@ timer="(EPOCH)?SECONDS"
 # These would apply to the array.
 changes_attribute="$command_start(export|readonly|unset|(declare|typeset)$blank-[[:alpha:]]*[prx][[:alpha:]]*)"
 changes_attribute+="($blank[^[:space:];&|]+)*$blank$timer[^[:alnum:]_]|[^[:alnum:]_]$timer[+]="
+# A loop would redirect the reference, and these options change how bash expands its subscript.
+breaks_reference="$start(for|select)$blank$timer[^[:alnum:]_]|promptvars|(assoc|array)_expand_once"
 in_arithmetic="[^[:alnum:]_\${]$timer([^[:alnum:]_=]|==)|[(][(][[:blank:]]*$timer"
 outside_arithmetic="[\$][{]?#?$timer|[^[:alnum:]_]$timer[[:blank:]]*[-+]?=[^=]"
 
@@ -22,9 +24,11 @@ computes_with_references() {
 # Print the commands that make the variable $1 show the time plus the offset $2. `kind` is an option of `declare`.
 replace_timer() {
     local array=_flux_$1 now='${_flux_now@P}'
+    # Scripts also use the name for a part of a time, such as 08. Arithmetic would end them at such a text.
+    local value="\${$array%%[!-]*}10#0\${$array//[!0-9]/}"
     # The elements are the value, the value that we have last set, and the offset, which an assignment changes.
-    local element="$array[$array[2]+=$array-$array[1],$array=$array[1]=$now+$array[2],0]"
-    echo "builtin declare -ai $array; $array=(0 0 $2); builtin unset $1"
+    local element="$array[$array[2]+=$value-$array[1],$array=$array[1]=$now+$array[2],0]"
+    echo "builtin declare -a $array; $array=(0 0 $2); builtin unset $1"
     printf 'builtin declare %s %s=%q\n' "$kind" "$1" "$element"
 }
 
@@ -34,6 +38,8 @@ follow_clock() {
     [[ $time_file && $code$functions$newline =~ $names_timer ]] || return 0
     if [[ $code =~ $changes_attribute ]]; then
         obstacle='it exports, unsets or appends to the variable, or changes its attributes'
+    elif [[ $code =~ $breaks_reference ]]; then
+        obstacle='it makes it the variable of a loop, or sets an option that affects subscripts or prompts'
     elif [[ $code =~ $in_arithmetic ]] && ! computes_with_references; then
         # Arithmetic evaluates the text in an ordinary variable, but any other use would show or replace that text.
         kind=--

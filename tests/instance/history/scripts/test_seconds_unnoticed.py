@@ -29,3 +29,18 @@ def run_on_clock(request, run, tmp_path):
 def test_reading_a_timer_keeps_the_status(run_on_clock, text):
     results, scripts = run_on_clock(text)
     assert (results, scripts.real_timers()) == ((3, "", ""), [])
+
+
+@pytest.mark.parametrize(
+    ("text", "output"),
+    [
+        ("IFS=: read -r HOURS MINUTES SECONDS <<< 01:30:08; echo $SECONDS", "8\n"),
+        ("set -u; SECONDS=$(echo 09); echo $(($SECONDS + 1))", "10\n"),
+        ("SECONDS=-5; echo $SECONDS $SECONDS", "-5 -5\n"),
+        ("SECONDS=1.5s; echo ${SECONDS:0:0}ok", "ok\n"),
+        ("for SECONDS in 1 2; do echo ok; done", "ok\nok\n"),
+        ("shopt -u promptvars; echo ${SECONDS:0:0}ok", "ok\n"),
+    ],
+)
+def test_other_uses_of_the_name_do_not_end_a_script(run_on_clock, text, output):
+    assert run_on_clock(text)[0] == (0, output, "")
