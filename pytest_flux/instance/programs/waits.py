@@ -156,6 +156,14 @@ def _set_hold(connection: socket, pid: int, is_firm: bool) -> None:
         connection.sendall(message)
 
 
+def _is_cleaning_up() -> bool:
+    """Whether TaskEnded has led this thread into a ``finally`` clause or ``__exit__``, whose waits must finish."""
+    error = sys.exception()
+    while error is not None and not isinstance(error, TaskEnded):
+        error = error.__context__
+    return error is not None
+
+
 @contextmanager
 def _sharing_wait(task: Task, descriptors: Collection[int] = (), *, is_virtual: bool) -> Iterator[None]:
     task.require_alive()
@@ -175,7 +183,7 @@ def _sharing_wait(task: Task, descriptors: Collection[int] = (), *, is_virtual: 
 def _wait_for_broker(
     task: Task, poll: select.poll, timeout: float | None, descriptors: Collection[int], **_: bool
 ) -> list[tuple[int, int]]:
-    if waiting.real_time.depth:
+    if waiting.real_time.depth or _is_cleaning_up():
         return poll.poll(timeout)
     with _sharing_wait(task, descriptors, is_virtual=True):
         poll.register(task.request.connection.fileno(), select.POLLHUP)
@@ -216,7 +224,7 @@ def sharing_real_waits(task: Task) -> Iterator[None]:
         events = 0
         if not is_start and frame in waits:
             waits.pop(frame).close()
-        elif is_start and not waits and _is_users(caller):
+        elif is_start and not waits and _is_users(caller) and not _is_cleaning_up():
             waits[frame] = ExitStack()
             waits[frame].enter_context(_sharing_wait(task, is_virtual=False))
 

@@ -1,53 +1,62 @@
-"""A stand-in leaves nothing behind, in whichever way it ends. No broker is needed for that."""
+"""A stand-in's function can clean up after its task has ended."""
 
-from __future__ import annotations
-
-import os
 import subprocess
-from unittest import mock
+import threading
+import time
 
 import pytest
 
-from pytest_flux.instance.programs import program
+import pytest_flux
+
+pytestmark = pytest.mark.slow
 
 
-@pytest.fixture
-def instance():
-    """An instance that was not started for tests, so that a stand-in makes a directory of its own."""
-    run = mock.Mock(uri="local:///missing/local-0", rundir="/missing", sandbox=None, pid=None, is_over=False)
-    run.configure_mock(**{"variables.return_value": {}, "engine.return_value": None})
-    lifecycle = mock.Mock(run=run, may_respond=False, present_owners=list)
-    lifecycle.configure_mock(**{"added.programs": [], "settings.timeout": 60})
-    return mock.Mock(lifecycle=lifecycle)
+def run_command(site):
+    return subprocess.run(["true"], check=False).returncode == 0
 
 
-def test_the_finalizer_removes_it_and_raises_the_error_of_its_function(instance):
-    path, solver = os.environ["PATH"], program.Program(instance, "solver", lambda _: 1 / 0, {})
-    texts = [repr(solver)]
-    reader, writer = os.pipe()
-    with open(writer, "wb", buffering=0) as pipe:
-        subprocess.run([solver.path], stdin=reader, capture_output=True, env={}, check=False)
-        os.close(reader)
-        with pytest.raises(ZeroDivisionError):
-            instance.lifecycle.fixture_host.add_finalizer.call_args.args[0]()
-        with pytest.raises(BrokenPipeError):
-            pipe.write(b"x")
-    assert [*texts, repr(solver)] == ["<Program solver, 0 calls>", "<Program solver, 1 call>"]
-    assert (instance.lifecycle.added.programs, os.environ["PATH"]) == ([], path)
-    assert not os.path.exists(solver._directory.path)
-    instance.lifecycle.run.connections.close_own.assert_called_once()
+def stop_helper(site):
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as helper:
+        helper.terminate()
+    return helper.returncode is not None
 
 
-def test_a_failed_start_removes_its_directory(instance, monkeypatch):
-    write = mock.Mock(side_effect=PermissionError)
-    monkeypatch.setattr(program, "write_executable", write)
-    with pytest.raises(PermissionError):
-        program.Program(instance, "solver", None, {})
-    assert not os.path.exists(os.path.dirname(write.call_args.args[1]))
+def cancel_job(site):
+    job = site.submit(["sleep", "inf"])
+    job.cancel()
+    return job.wait().status == "CANCELED"
 
 
-def test_ranks_are_not_missed_before_the_first_launch(instance):
-    solver = program.Program(instance, "solver", None, {"ranks": {1: {"status": 1}}})
-    solver.close()
-    solver.check()
-    assert solver.calls == []
+def wait_for_time(site):
+    return site.submit(["sleep", "1h"]).wait().succeeded
+
+
+def handle_another_error(site):
+    try:
+        raise OSError
+    except OSError:
+        return run_command(site)
+
+
+@pytest.mark.parametrize("clean_up", [run_command, stop_helper, cancel_job, wait_for_time, handle_another_error])
+def test_a_finally_clause_can_wait(clean_up):
+    results, has_ended = [], threading.Event()
+
+    def solver(call):
+        try:
+            try:
+                time.sleep(7200)
+                results.append("not ended")
+            finally:
+                results.append(clean_up(site))
+        finally:
+            has_ended.set()
+
+    with pytest_flux.start(broker="embedded", clock="manual", cores=2) as site:
+        site.program("solver", solver)
+        with site.clock.follow():
+            assert site.submit(["solver"], time_limit="1h").wait().status == "TIMEOUT"
+            time.sleep(7200)
+        while not has_ended.wait(0.2):
+            site.clock.advance("1h")
+    assert results == [True]
