@@ -27,12 +27,17 @@ class FileAges:
         self._times = FileTimes(directory)
         self._credit, self._refilled = thresholds.FILE_CLOCK_BUDGET, time.monotonic()
         self._logged = 0
+        self._began = read_file_clock() - 1
 
     def note_reader(self, now: int) -> None:
         """Called before a command converts the times of files. It needs an entry, even if time has never moved."""
         self.is_needed = True
+        self._mark_start(now)
+
+    def _mark_start(self, now: int) -> None:
+        """Begin the log with the instance. Otherwise, the first files of a job would be older than the job."""
         if not os.path.exists(following.file_log(self._directory)):
-            self._times.end_moment(time.time_ns(), now * 1000, is_exact=True)
+            self._times.end_moment(self._began, now * 1000, is_exact=False)
 
     def note_jump(self, now: int, goal: int, *, is_look: bool) -> None:
         """Called before time moves from ``now`` to ``goal``. Inside a block, the test logs its own looks."""
@@ -44,6 +49,8 @@ class FileAges:
         is_exact = goal - now >= _SECOND and (self.is_needed or self._credit > thresholds.FILE_CLOCK_BUDGET / 4)
         real = time.time_ns() if is_exact else read_file_clock() - 1
         if real > self._logged and not (is_look and os.path.isdir(self._directory)):
+            if not self._logged:
+                self._mark_start(now)
             self._logged = real
             self._times.end_moment(real, now * 1000, is_exact=is_exact)
             if is_exact:

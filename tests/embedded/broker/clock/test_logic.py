@@ -665,6 +665,7 @@ def test_only_a_few_jumps_wait_for_the_file_clock_before_the_first_block(monkeyp
     monkeypatch.setattr(file_ages, "FileTimes", lambda _: SimpleNamespace(end_moment=end_moment))
     monkeypatch.setattr(file_ages, "read_file_clock", lambda: int(real.now * 1e9))
     monkeypatch.setattr(file_ages, "time", mock.Mock(monotonic=lambda: real.now, time_ns=lambda: int(real.now * 1e9)))
+    monkeypatch.setattr(file_ages.FileAges, "_mark_start", mock.Mock())
     ages = file_ages.FileAges(str(tmp_path))
     for _ in range(2):
         assert jumps(9) == [True] * 4 + [False]
