@@ -77,10 +77,10 @@ class BadDay(Day):
         """
         find_time_machine()
         conditions = tuple(always) if isinstance(always, Iterable) and not callable(always) else (always,)
-        flux = make_standalone(self.instance_settings())
+        instance = make_standalone(self.instance_settings())
         # The day must be the same in whichever test it is repeated.
-        flux.lifecycle.keeps_job_ids = True
-        with flux, flux.environ(), self.happen(flux, *conditions, stretch=stretch):
+        instance.lifecycle.keeps_job_ids = True
+        with instance as flux, flux.environ(), self.happen(flux, *conditions, stretch=stretch):
             yield flux
 
 

@@ -375,7 +375,7 @@ class Call:
         # A start for each call would take minutes. Except for its waits, the settings determine an instance.
         # test_settings.py starts real ones with the forms of values that must reach another process.
         if self._signature.name == "BadDay.instance":
-            self._w.of_call.enter_context(mock.patch("pytest_flux.faults.start", self._share_instance))
+            self._w.of_call.enter_context(mock.patch("pytest_flux.faults.make_standalone", self._share_instance))
         if self._signature.name == "start" and not {"timeout", "exit_timeout"} & keywords.keys():
             self._w.of_call.enter_context(mock.patch.object(pytest_flux.FluxInstance, "start"))
         result = self._function(*values, **keywords)
@@ -383,7 +383,7 @@ class Call:
             result = _collect(result)
         return self._w.wait(result) if inspect.iscoroutine(result) else result
 
-    def _share_instance(self, **_):
+    def _share_instance(self, _):
         return mock.MagicMock(__enter__=lambda _: self._w.simulated, __exit__=lambda *_: None)
 
     def describe(self, result):

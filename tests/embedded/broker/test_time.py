@@ -54,6 +54,7 @@ IN_REAL_TIME = {
     "embedded.broker.lifecycle.slurm": "polls of Slurm, which has its own time",
     "embedded.broker.clock.inspection": "ranks that may never become idle",
     "embedded.broker.clock.leader": "processes that may never become idle, and a clock that is not moved",
+    "embedded.broker.clock.readings": "the next second of a clock that runs in real time",
     "embedded.broker.clock.request_queue": "ranks that may never become idle",
     "embedded.broker.clock.table": "holds that lapse",
     "embedded.broker.clock.listener": "a lack of descriptors",

@@ -242,7 +242,7 @@ def test_a_bad_day_keeps_its_job_ids():
 def test_successive_instances_of_start_repeat_their_job_ids():
     ids = []
     for _ in range(2):
-        with pytest_flux.start(broker="embedded") as flux:
+        with pytest_flux.start(broker="embedded", clock="manual") as flux:
             ids.append(flux.submit(["true"]).id)
     assert ids[0] == ids[1]
 

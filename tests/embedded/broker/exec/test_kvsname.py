@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from pytest_flux.instance.flux_instance import Starter
+import pytest_flux
 
 ASK = """
 import os, socket
@@ -19,16 +19,15 @@ print(answer)
 """
 
 
-@pytest.mark.flux(broker="embedded")
 @pytest.mark.slow
-def test_first_jobs_of_instances_have_names_of_their_own(flux_instance_factory: Starter) -> None:
+def test_first_jobs_of_instances_have_names_of_their_own() -> None:
     names: dict[int, str] = {}
     # The id is the time of the submission since the start: it takes some instances until two have the same.
     for _ in range(100):
-        flux = flux_instance_factory(size=2)
-        job = flux.submit([sys.executable, "-c", ASK], tasks=2, nodes=2)
-        (name,) = set(re.findall(r"kvsname=(\S+)", job.output().stdout.decode()))
-        flux.stop()
+        # The instances of a test's fixtures never share ids.
+        with pytest_flux.start(size=2, broker="embedded") as flux:
+            job = flux.submit([sys.executable, "-c", ASK], tasks=2, nodes=2)
+            (name,) = set(re.findall(r"kvsname=(\S+)", job.output().stdout.decode()))
         if job.id in names:
             assert names[job.id] != name
             return

@@ -111,7 +111,7 @@ def listen():
         server.bind("/run/flux/local")
 
 listen()
-with subprocess.Popen([sys.executable, "-m", "pytest", "test_it.py", sys.argv[1]]) as suite:
+with subprocess.Popen([sys.executable, "-m", "pytest", "-pno:randomly", "test_it.py", sys.argv[1]]) as suite:
     pathlib.Path("ready").read_text()
     shutil.rmtree("/run/flux")
     listen()
