@@ -52,9 +52,10 @@ class UseWatch:
         self._highest = highest_jobid(instance) if self._is_entered else math.inf
         self._plain_starts = direct_children.count_plain_starts()
         self._is_over = False
+        self._is_discarded = _is_result_discarded()
         # The instances that the test may take for the new one. Its programs show their use only by submitting jobs.
         self._others: dict[FluxInstance, tuple[MemberUses, float]] = {}
-        if (item := current_item(config)) is not None and _is_result_discarded():
+        if (item := current_item(config)) is not None:
             for other in users.instances_of(item).keys() - {instance}:
                 self._others[other] = MemberUses(other), highest_jobid(other)
         config.pluginmanager.register(self)
@@ -69,7 +70,9 @@ class UseWatch:
         if phase.outcome == "skipped":
             self._is_over = True
         elif (phase.failed or phase.is_test_call) and self._has_used_another():
-            self._report(is_guess=self._may_be_reached())
+            may_be_reached = self._may_be_reached()
+            if self._is_discarded or not may_be_reached:
+                self._report(is_guess=may_be_reached or not self._is_discarded)
         elif phase.failed and not self._is_entered:
             self._report(is_guess=True)
 
