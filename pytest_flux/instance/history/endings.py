@@ -35,7 +35,7 @@ _VIRTUAL_SHUTDOWN = 0.9
 
 _LOST_NODE = re.compile("node failure|lost contact with job shell")
 _NEEDS_PARENT = re.compile("job not found|exceeds remaining instance lifetime")
-_BATCH_OF_COPY = re.compile(r"flux batch .*/jobtmp-[^/]+/script'?")
+_BATCH_OF_COPY = re.compile(r"flux batch .*/jobtmp-[^/]+/script\)")
 """Flux runs a copy of a batch script, so this is `flux batch $0`."""
 
 _BATCH_ELSEWHERE = re.compile(r"^[^#\n]*\bflux +(?:--parent|--root|-p|-r) +batch", re.MULTILINE)
