@@ -88,11 +88,11 @@ def test_formats_that_only_flux_reads(system_flux, tmp_path, compressor):
 @pytest.mark.slow
 def test_a_dump_that_is_compressed_with_zstd(engine, tmp_path):
     with pytest_flux.start(broker="embedded") as flux:
-        flux.kvs.put("answer", 42)
+        flux.kvs.put_json("answer", 42)
         flux.dump(tmp_path / "dump.tar")
     (packed := tmp_path / "dump.tar.zst").write_bytes(zstd.compress((tmp_path / "dump.tar").read_bytes()))
     with pytest_flux.start(broker=engine, recovery=packed) as flux:
-        assert flux.kvs.get("answer") == 42
+        assert flux.kvs.get_json("answer") == 42
 
 
 def test_a_restart_from_an_empty_archive(tmp_path):

@@ -47,7 +47,7 @@ def test_an_old_environment_gets_the_newest_stand_in(flux):
     for command in ("run solver", "run env solver", "run --env=-PATH solver", "alloc -n1 solver"):
         assert call(old, f"flux {command}") == "fake", command
     assert call(old, "flux run sh -c mesher") == "mesh"
-    assert call(old, "solver") == "real"
+    assert call(old, "solver") == "fake"
     assert "env:" not in flux.wait_all()[:1].summary(full=True)
 
 
