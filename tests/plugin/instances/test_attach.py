@@ -18,6 +18,7 @@ import pytest_flux
 from pytest_flux.launcher.attach import find_instance
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from tests.plugin.conftest import Run
+from tests.shell import PYTHON
 
 TEST = """
 import pytest
@@ -181,7 +182,7 @@ def test_keep_alive_and_sweep(run: Run, pytester: pytest.Pytester, monkeypatch: 
 @pytest.mark.usefixtures("own_tmpdir")
 def test_what_is_kept_alive_is_not_for_the_next_version(run: Run, pytester: pytest.Pytester) -> None:
     broker = pytester.path / "flux-broker"
-    broker.write_text(f'#!/bin/sh\nexec "{EMBEDDED_BROKER}" "$@"\n')
+    broker.write_text(f'#!/bin/sh\nPYTEST_FLUX_PYTHON={PYTHON} exec "{EMBEDDED_BROKER}" "$@"\n')
     broker.chmod(0o755)
     try:
         for version in (1, 1, 2):
