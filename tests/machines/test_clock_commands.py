@@ -29,7 +29,7 @@ def test_date_counts_as_gnu_does_when_clocks_change(berlin, tmp_path, text):
         # touch has the parser of date, but can count from the time of a file.
         os.utime(file, (now, now))
         subprocess.run(["touch", "-r", file, "-d", text, file], check=True)
-        arguments = date.at_time(["-d", text, "+%s"], now * 1_000_000)
+        arguments = date.at_time(["-d", text, "+%s"], now * 1_000_000_000)
         assert int(subprocess.check_output(["date", *arguments])) == file.stat().st_mtime, time.ctime(now)
 
 
