@@ -35,6 +35,9 @@ _PR_SET_PDEATHSIG = 1
 _PR_SET_NAME = 15
 _PR_SET_CHILD_SUBREAPER = 36
 
+_SYS_PIDFD_OPEN = 434
+"""The architectures share the numbers of the newer system calls."""
+
 _MAX_NAME = 15
 """Linux cuts the names of processes to this length."""
 
@@ -63,21 +66,37 @@ def wake_with_parent() -> None:
     _prctl(_PR_SET_PDEATHSIG, _signal.SIGCONT)
 
 
+def open_pidfd(pid: int) -> int | None:
+    """Return a descriptor that becomes readable when a process exits; None if the system has no such descriptors."""
+    try:
+        descriptor = os.pidfd_open(pid)
+    except AttributeError:
+        descriptor = _call_linux("syscall", _SYS_PIDFD_OPEN, pid, 0)
+    except OSError:
+        return None
+    return descriptor if descriptor >= 0 else None
+
+
 def _prctl(option: int, value: int | bytes) -> bool:
+    return _call_linux("prctl", option, value, 0, 0, 0) == 0
+
+
+def _call_linux(name: str, *arguments: int | bytes) -> int:
+    """Call a function of Linux's C library. Like these functions, return -1 for a failure."""
     if os.uname().sysname != "Linux":
-        return False
+        return -1
     try:
         # Import only the C part of ctypes: importing ctypes itself takes 3 ms of CPU.
         from _ctypes import FUNCFLAG_CDECL, CFuncPtr, dlopen, dlsym
     except ImportError:
         # Some builds of Python have no ctypes.
-        return False
+        return -1
 
     class Function(CFuncPtr):
         _flags_ = FUNCFLAG_CDECL
 
     program = dlopen(None, 0)  # type: ignore[arg-type]  # None is this program, as in dlopen(3)
-    return bool(Function(dlsym(program, "prctl"))(option, value, 0, 0, 0) == 0)
+    return int(Function(dlsym(program, name))(*arguments))
 
 
 def wait_for_signal(signals: Iterable[int]) -> tuple[int, bool]:

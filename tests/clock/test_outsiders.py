@@ -16,6 +16,7 @@ import pytest
 from pytest_flux import ClockError, start
 from pytest_flux.clock.inspection import real_sleep
 from pytest_flux.system import process_table
+from pytest_flux.system.optional_features import open_pidfd
 from tests.leaks import wait_for_end
 from tests.shell import PYTHON
 
@@ -184,14 +185,49 @@ def test_sleep_without_the_environment_of_the_instance_says_so(impatient):
         )
 
 
-def test_a_daemon_is_killed_when_the_instance_stops():
-    with start(broker="embedded", clock="manual") as flux, flux.clock.follow(processes=True):
-        pid = int(flux.run("(sleep 1h; sleep 1h) >/dev/null 2>&1 & echo $!").stdout)
+STARTS_DAEMON = """
+import psutil, pytest_flux
+with pytest_flux.start(broker="embedded", clock="manual") as flux, flux.clock.follow(processes=True):
+    pid = int(flux.run("(sleep 1h; sleep 1h) >/dev/null 2>&1 & echo $!").stdout)
+    print(pid, psutil.Process(pid).ppid(), flush=True)
+    input()
+"""
+
+
+def test_outside_pytest_a_daemon_is_killed_when_the_instance_stops():
+    """In a test, it ends at the teardown instead."""
+    command = [sys.executable, "-c", STARTS_DAEMON]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as script:
+        pid, parent = map(int, script.stdout.readline().split())
         daemon = psutil.Process(pid)
-        if daemon.ppid() != 1:
+        if parent != 1:
             daemon.kill()
-            pytest.skip("a subreaper adopts our orphans")
+        script.communicate(b"\n")
+    if parent != 1:
+        pytest.skip("a subreaper adopts our orphans")
     assert wait_for_end([daemon], 30) == []
+
+
+WAITS_FOR_CHILD = """
+import os, subprocess, time
+vars(os).pop("pidfd_open", None)
+for _ in range(5):
+    time.sleep(3600)
+    started = time.time()
+    subprocess.run(["/bin/sleep", "0.01"])
+    print(time.time() - started < 60)
+"""
+
+
+def test_time_does_not_jump_past_the_exit_of_a_child_in_a_python_without_pidfd_open(flux):
+    """conda-forge's Python lacks that function."""
+    if (descriptor := open_pidfd(os.getpid())) is None:
+        pytest.skip("the system has no pidfd")
+    os.close(descriptor)
+    with flux.clock.follow(processes=True):
+        job = flux.submit([sys.executable, "-c", WAITS_FOR_CHILD])
+        time.sleep(10 * 3600)
+    assert job.output(text=True).stdout == "True\n" * 5
 
 
 def test_timeout_without_the_environment_of_the_instance_is_reported(impatient):

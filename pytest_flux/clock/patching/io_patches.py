@@ -20,6 +20,7 @@ from pytest_flux.clock.following.current import (
 )
 from pytest_flux.clock.patching.saved_environ import on_clock
 from pytest_flux.system import pipes, process_table, unpatched
+from pytest_flux.system.optional_features import open_pidfd
 from pytest_flux.system.unpatched import os, select
 
 if TYPE_CHECKING:
@@ -247,9 +248,7 @@ def _has_exited(process: Any) -> bool:  # noqa: ANN401
 
 def _wait_for_exit(pid: int, timeout: float | None) -> bool:
     """Wait for a child by its descriptor, which needs no polling. Return False if the OS has no such descriptors."""
-    try:
-        descriptor = os.pidfd_open(pid)
-    except (AttributeError, OSError):
+    if (descriptor := open_pidfd(pid)) is None:
         return False
     try:
         wait_for_descriptors({descriptor: select.POLLIN}, timeout)

@@ -77,7 +77,9 @@ class TestMarkerOfClass:
 class TestFaultOfClass:
     def test_no_instance(self): pass
 
-def test_only_starts(flux_instance): flux_instance(size=2)
+def test_keeps_the_result(flux_instance):
+    other = flux_instance(size=2)
+    flux_instance.getattr("size")
 """
 
 
@@ -104,7 +106,7 @@ def test_a_guess_is_a_notice(run):
 
 
 def test_filters_without_a_code_apply_to_guesses(run):
-    run(HEADER + GUESSES, "--flux-findings=error").assert_outcomes(failed=4, passed=1, errors=1)
+    run(HEADER + GUESSES, "--flux-findings=error").assert_outcomes(failed=5)
     assert "a guess" not in run(HEADER + GUESSES, "--flux-findings=ignore").stdout.str()
 
 
