@@ -28,6 +28,8 @@ jobs:
         if: matrix.environment == 'tools'
         run: |
           sudo apt-get -qq install -y --no-install-recommends fish graphviz groff libopenmpi-dev man-db strace
+          # Maestro needs an older Python than ours.
+          pipx install --python /usr/bin/python3 maestrowf
           git clone --bare https://github.com/flux-framework/flux-core "$RUNNER_TEMP/flux-core"
           echo "UPSTREAM_CLONE=$RUNNER_TEMP/flux-core" >>"$GITHUB_ENV"
       - name: Tests

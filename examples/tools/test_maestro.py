@@ -1,10 +1,16 @@
-"""Maestro with its detached conductor, unmodified: ``pip install maestrowf '.[bindings,clock]'``."""
+"""Maestro with its detached conductor, unmodified: ``pip install '.[bindings,clock]'``.
 
+maestrowf 1.2 needs Python 3.13 or older, so install it apart: ``pipx install --python python3.13 maestrowf``.
+"""
+
+import shutil
 import time
 
 import pytest
 
-pytest.importorskip("maestrowf")
+if not shutil.which("maestro"):
+    pytest.skip("maestro is not on PATH", allow_module_level=True)
+
 STUDY = """
 description: {name: sweep, description: One temperature}
 batch: {type: flux, host: site, bank: lab, queue: batch}

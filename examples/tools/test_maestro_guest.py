@@ -1,11 +1,15 @@
-"""Maestro, unmodified, as an ordinary user: ``pip install maestrowf '.[bindings]'``.
+"""Maestro, unmodified, as an ordinary user. Install it as for ``test_maestro.py``.
 
 The two mistakes would go unnoticed if the test ran as the owner of an instance without banks.
 """
 
+import shutil
+
 import pytest
 
-pytest.importorskip("maestrowf")
+if not shutil.which("maestro"):
+    pytest.skip("maestro is not on PATH", allow_module_level=True)
+
 pytestmark = pytest.mark.flux(cluster="shared_site.toml", role="guest")
 
 STUDY = """

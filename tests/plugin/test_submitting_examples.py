@@ -12,6 +12,12 @@ import pytest
 from tests.plugin.examples import ROOT
 
 
+def skip_without(module):
+    # Maestro needs an older Python, so it has its own environment.
+    if not (shutil.which("maestro") if module == "maestrowf" else importlib.util.find_spec(module)):
+        pytest.skip(f"{module} is not installed")
+
+
 @pytest.mark.slow
 def test_workflow(pytester, run_pytest):
     shutil.copytree(ROOT / "examples" / "workflow", pytester.path, dirs_exist_ok=True)
@@ -31,8 +37,7 @@ def test_workflow(pytester, run_pytest):
     ],
 )
 def test_public_tools(pytester, tool, module):
-    if importlib.util.find_spec(module) is None:
-        pytest.skip(f"{module} is not installed")
+    skip_without(module)
     shutil.copytree(ROOT / "examples" / "tools", pytester.path, dirs_exist_ok=True)
     pytester.runpytest_subprocess(f"test_{tool}.py").assert_outcomes(passed=1)
 
@@ -43,8 +48,7 @@ def test_public_tools(pytester, tool, module):
     ("tool", "module", "count"), [("maestro_guest", "maestrowf", 3), ("hpc_launcher", "hpc_launcher", 2)]
 )
 def test_public_tools_as_a_guest(pytester, monkeypatch, tool, module, count):
-    if importlib.util.find_spec(module) is None:
-        pytest.skip(f"{module} is not installed")
+    skip_without(module)
     monkeypatch.setenv("PATH", sysconfig.get_path("scripts"), prepend=os.pathsep)
     shutil.copytree(ROOT / "examples" / "tools", pytester.path, dirs_exist_ok=True)
     pytester.runpytest_subprocess(f"test_{tool}.py").assert_outcomes(passed=count)
