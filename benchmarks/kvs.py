@@ -25,7 +25,7 @@ from pytest_flux.client import Flux
 from pytest_flux.client.kvs import Kvs
 from pytest_flux.embedded.broker import kvs as broker
 from pytest_flux.embedded.broker.kvs.content_store import ContentStore
-from pytest_flux.embedded.reactor.reactor import Reactor
+from pytest_flux.reactor.reactor import Reactor
 
 _PIECE = b"x" * 4096
 _PUTS = 20

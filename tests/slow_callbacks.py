@@ -1,7 +1,7 @@
 """A pytest plugin that fails a test in which a callback of a broker used too much processor time.
 
 Brokers do everything in one thread: what one callback does, all clients wait for. See ``on_slow`` of
-``pytest_flux.embedded.reactor.reactor``. Time on the clock would say more about the machine.
+``pytest_flux.reactor.reactor``. Time on the clock would say more about the machine.
 """
 
 from __future__ import annotations

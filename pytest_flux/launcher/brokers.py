@@ -6,8 +6,6 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING
 
-from pytest_flux.embedded.reactor.listener import listen
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, copy_notice, with_conf_file
 from pytest_flux.launcher.descendants import signal_descendants
 from pytest_flux.launcher.directories.rundir import Rundir
@@ -20,6 +18,8 @@ from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.launcher.stopping import ExitReaper, Stopping
 from pytest_flux.launcher.witness import Witness
 from pytest_flux.protocol.idset import encode_idset
+from pytest_flux.reactor.listener import listen
+from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.sockets import socket, socketpair
 from pytest_flux.system.stderr import report, write_error
 from pytest_flux.system.unpatched import os, signal

@@ -9,11 +9,11 @@ import errno
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
-from pytest_flux.embedded.reactor.reactor import Reactor
-from pytest_flux.embedded.reactor.usock import Connection, UsockServer
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import REQUEST, ROLE_OWNER, Message, encode_json
+from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.reactor.usock import Connection, UsockServer
 from pytest_flux.system.stderr import report
 from pytest_flux.system.unpatched import os
 

@@ -9,11 +9,11 @@ from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.system.stderr import report
 
 if TYPE_CHECKING:
-    from pytest_flux.embedded.reactor.clock import Timer
-    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.launcher.engine import Engine
     from pytest_flux.launcher.query import BrokerQuery
     from pytest_flux.launcher.spec import LaunchSpec
+    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
 
 # The seconds between the start of rank 0 and the first check, and between checks while it is still starting.
 _INTERVAL = 5.0

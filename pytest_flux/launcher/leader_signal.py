@@ -11,8 +11,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.embedded.reactor.clock import Timer
-from pytest_flux.embedded.reactor.reactor import Reactor
+from pytest_flux.reactor.clock import Timer
+from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:

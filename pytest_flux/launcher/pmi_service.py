@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from pytest_flux.embedded.reactor.reactor import Reactor
-from pytest_flux.embedded.reactor.stream import Stream
 from pytest_flux.protocol.pmi import encode_line
 from pytest_flux.protocol.pmi_server import Abort, ClientError, Event, Finalized, PmiServer, Reply
 from pytest_flux.protocol.taskmap import Taskmap, decode_taskmap
+from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.reactor.stream import Stream
 from pytest_flux.system.sockets import socket
 from pytest_flux.system.stderr import write_error
 

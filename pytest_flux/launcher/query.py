@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from pytest_flux.embedded.reactor.clock import Timer
-from pytest_flux.embedded.reactor.reactor import Reactor
-from pytest_flux.embedded.reactor.stream import Stream
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.message import NODEID_ANY, REQUEST, FrameDecoder, Message, encode_frame, encode_json
+from pytest_flux.reactor.clock import Timer
+from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.reactor.stream import Stream
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
 from pytest_flux.system.unpatched import time
 

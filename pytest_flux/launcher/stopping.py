@@ -7,14 +7,14 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
-from pytest_flux.embedded.reactor.clock import Timer
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.environment.login_node import owner_uri
 from pytest_flux.launcher.descendants import kill_job_shells, kill_jobs
 from pytest_flux.launcher.leader_signal import LeaderSignal
 from pytest_flux.launcher.signal_pipe import COPY_INTERVAL
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.message import FLAG_NORESPONSE, NODEID_ANY, REQUEST, RESPONSE, Message, encode_json
+from pytest_flux.reactor.clock import Timer
+from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.stderr import report
 from pytest_flux.system.unpatched import os, signal
 

@@ -33,7 +33,6 @@ from __future__ import annotations
 import gc
 import marshal
 
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.environment.command_link import link_commands
 from pytest_flux.launcher.brokers import Brokers
 from pytest_flux.launcher.descendants import end_descendants, end_orphans, kill_descendants, kill_marked, reap
@@ -48,6 +47,7 @@ from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
 from pytest_flux.launcher.signal_pipe import OWNER_HAS_DEADLINE, STOP_SIGNALS, Debounce, Links
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.current_process import is_readable
 from pytest_flux.system.optional_features import become_subreaper, name_process, wake_with_parent
 from pytest_flux.system.stderr import report

@@ -43,8 +43,8 @@ _CLOCK_MODULES = (
 )
 # The folders from which `flux` commands import, apart from the top of `embedded`.
 _OF_COMMANDS = (
-    *("embedded/commands", "embedded/pedantic", "embedded/reactor"),
-    *("client", "findings", "environment", "system", "protocol"),
+    *("embedded/commands", "embedded/pedantic"),
+    *("reactor", "client", "findings", "environment", "system", "protocol"),
 )
 
 

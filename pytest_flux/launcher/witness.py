@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.launcher.signal_pipe import COPY_INTERVAL, STOP_SIGNALS
+from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.posix_spawn import posix_spawn
 from pytest_flux.system.unpatched import os, signal, time
 

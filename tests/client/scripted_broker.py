@@ -12,8 +12,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from pytest_flux.embedded.reactor.reactor import Reactor
-from pytest_flux.embedded.reactor.usock import Connection, UsockServer, owner_only
 from pytest_flux.protocol.message import (
     EVENT,
     FLAG_PRIVATE,
@@ -23,6 +21,8 @@ from pytest_flux.protocol.message import (
     Message,
     encode_json,
 )
+from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.reactor.usock import Connection, UsockServer, owner_only
 
 Handler = Callable[["ScriptedBroker", Connection, Message], None]
 

@@ -16,9 +16,9 @@ from pytest_flux.client import Flux
 from pytest_flux.client.aio import AsyncFlux
 from pytest_flux.client.connection import relay
 from pytest_flux.client.core import NODEID_UPSTREAM
-from pytest_flux.embedded.reactor.usock import Connection
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import FLAG_UPSTREAM, ROLE_NONE, Message
+from pytest_flux.reactor.usock import Connection
 from tests.client.scripted_broker import ScriptedBroker, open_broker
 
 WAIT = 10.0

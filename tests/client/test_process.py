@@ -18,8 +18,8 @@ from pytest_flux.client.process import (
     RemoteProcess,
     describe_command,
 )
-from pytest_flux.embedded.reactor.usock import Connection
 from pytest_flux.protocol.message import FLAG_STREAMING, Message
+from pytest_flux.reactor.usock import Connection
 from tests.client.scripted_broker import ScriptedBroker
 
 WAIT = 10.0

@@ -11,8 +11,8 @@ import pytest
 from pytest_flux.embedded.broker.kvs import APPEND, Kvs, Op, put_op
 from pytest_flux.embedded.broker.kvs.content_store import ContentStore
 from pytest_flux.embedded.broker.kvs.tree import TREEOBJ
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol import treeobj
+from pytest_flux.reactor.reactor import Reactor
 
 DATA = Path(__file__).parent / "data"
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from pytest_flux.embedded.reactor.reactor import Reactor
-from pytest_flux.embedded.reactor.usock import Connection, UsockServer
 from pytest_flux.launcher.directories.statedir import QUESTIONS
 from pytest_flux.launcher.query import BrokerQuery
 from pytest_flux.protocol.message import Message, encode_json
+from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.reactor.usock import Connection, UsockServer
 from tests.launcher.sessions import DEADLINE
 
 

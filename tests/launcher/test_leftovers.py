@@ -11,7 +11,6 @@ import psutil
 import pytest
 
 import pytest_flux
-from pytest_flux.embedded.reactor.listener import listen
 from pytest_flux.environment import scratch
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
 from pytest_flux.launcher import sweeper
@@ -19,6 +18,7 @@ from pytest_flux.launcher.command import with_conf_file
 from pytest_flux.launcher.directories.rundir import prepare_rundir, remove_leftovers, with_short_path
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.reactor.listener import listen
 from pytest_flux.system.unpatched import fcntl
 from tests.launcher.rundirs import claimed, content, fill
 

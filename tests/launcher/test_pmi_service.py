@@ -8,8 +8,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.launcher.pmi_service import PmiService, process_mapping
+from pytest_flux.reactor.reactor import Reactor
 from tests.launcher.sessions import DEADLINE
 
 CROWD = 4096

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux.embedded.reactor.listener import listen
 from pytest_flux.launcher.directories.statedir import remove_untold_statedir, temporary_statedir
+from pytest_flux.reactor.listener import listen
 from pytest_flux.system.sockets import accept
 from tests.launcher.attribute_broker import Broker
 from tests.launcher.sessions import DEADLINE, PROMPT, Session, Start, start

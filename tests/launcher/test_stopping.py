@@ -10,12 +10,12 @@ from collections.abc import Iterator
 import psutil
 import pytest
 
-from pytest_flux.embedded.reactor.reactor import Reactor
-from pytest_flux.embedded.reactor.usock import Connection, UsockServer
 from pytest_flux.launcher import leader_signal, witness
 from pytest_flux.launcher.leader_signal import LeaderSignal
 from pytest_flux.launcher.stopping import ExitReaper
 from pytest_flux.protocol.message import Message, encode_json
+from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.reactor.usock import Connection, UsockServer
 from tests.launcher.sessions import DEADLINE, wait_for_witness
 
 

@@ -12,10 +12,10 @@ import psutil
 import pytest
 
 import pytest_flux
-from pytest_flux.embedded.reactor.listener import listen
 from pytest_flux.environment.site_environ import HOSTS_FILE, RUNDIR_PREFIX
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR, make_temporary_directory, temporary_parent
 from pytest_flux.plugin.features import sweep
+from pytest_flux.reactor.listener import listen
 
 FLUX_START = (sys.executable, "-m", "pytest_flux.launcher.flux_start")
 KILL_NESTED = "id=$(flux alloc --bg -N1) && flux job kill -s KILL $id && flux job wait-event -q $id clean"

@@ -46,7 +46,6 @@ from pytest_flux.embedded.broker.services.module import ModuleService
 from pytest_flux.embedded.broker.services.overlay import OverlayService
 from pytest_flux.embedded.broker.services.rexec import RexecService
 from pytest_flux.embedded.broker.subsystems import Subsystems
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.environment import fake_node
 from pytest_flux.environment.clock_socket import with_clock
 from pytest_flux.protocol.duration import format_duration
@@ -55,6 +54,7 @@ from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.message import USERID_UNKNOWN, Message, random_uuid
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR, LOG_INFO
+from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.sockets import gethostname, socket
 
 if TYPE_CHECKING:

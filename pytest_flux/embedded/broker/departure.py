@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.services.groups import GroupsService
     from pytest_flux.embedded.broker.subsystems import Subsystems
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 _PAUSE = 0.025
 _QUIET_LOOKS = 2

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.service import Service
     from pytest_flux.embedded.broker.module_loader import ModuleLoader
     from pytest_flux.embedded.broker.subsystems import Subsystems
-    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.message import Message
+    from pytest_flux.reactor.reactor import Reactor
 
 
 class LazyServices:

@@ -37,14 +37,14 @@ from pytest_flux.embedded.broker.modules.table import Modules
 from pytest_flux.embedded.broker.pedantic_setup import attach, checked_initial_program
 from pytest_flux.embedded.broker.site_setup import apply_model, publish_hosts, publish_id_style
 from pytest_flux.embedded.initial_program import is_interactive
-from pytest_flux.embedded.reactor.clock import Clock
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.environment import clock_socket, following
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_ERR, LOG_INFO, LOG_NOTICE
 from pytest_flux.protocol.taskmap import Taskmap, decode_taskmap
+from pytest_flux.reactor.clock import Clock
+from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.current_process import open_standard_descriptors
 from pytest_flux.system.limits import raise_open_files
 from pytest_flux.system.optional_features import name_process

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.kvs import Kvs
     from pytest_flux.embedded.broker.subsystems import Subsystems
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 
 class SavedState:
@@ -110,7 +110,7 @@ class SavedState:
     def _continue_time(self) -> None:
         """Set a virtual clock to the time at which the earlier instance ended."""
         from pytest_flux.embedded.broker.clock.start import continue_time
-        from pytest_flux.embedded.reactor.virtual_clock import VirtualClock
+        from pytest_flux.reactor.virtual_clock import VirtualClock
 
         clock = self._reactor.clock
         assert isinstance(clock, VirtualClock)

@@ -48,8 +48,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.services.cron import CronService
     from pytest_flux.embedded.broker.services.groups import GroupsService
     from pytest_flux.embedded.broker.services.heartbeat import Heart
-    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.banks import Accounts
+    from pytest_flux.reactor.reactor import Reactor
 
 FIRST_BEAT = 2.0
 """Seconds until the heartbeat starts without a request. Most instances have ended by then."""

@@ -26,8 +26,6 @@ from heapq import heapify, heappop, heappush
 from pytest_flux.embedded.broker.jobs.job import Job
 from pytest_flux.embedded.broker.jobs.request import Request, make_request
 from pytest_flux.embedded.broker.jobs.scheduler import UNLIMITED, Grant, Scheduler
-from pytest_flux.embedded.reactor.clock import Clock
-from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS
 from pytest_flux.embedded.traces.cluster import Cluster
 from pytest_flux.embedded.traces.job import ReplayedJob, TraceJob
 from pytest_flux.embedded.traces.options import ReplayOptions
@@ -35,6 +33,8 @@ from pytest_flux.embedded.traces.site_queue import ReplayQueue, SimulatedJob, Si
 from pytest_flux.embedded.traces.site_rules import SiteRules
 from pytest_flux.protocol.resource_pool import CountingPool, ResourcePool
 from pytest_flux.protocol.resource_set import Node, ResourceSet
+from pytest_flux.reactor.clock import Clock
+from pytest_flux.reactor.virtual_clock import MICROSECONDS
 
 _START = 946684800 * MICROSECONDS
 """The start of an instance with a virtual clock. It must be the same here: it affects the last digits of floats."""

@@ -17,11 +17,11 @@ from heapq import heapify, heappop, heapreplace
 from pytest_flux.embedded.broker.jobs.job import Job
 from pytest_flux.embedded.broker.jobs.request import Request
 from pytest_flux.embedded.broker.jobs.waiting_jobs import WaitingJobs
-from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS
 from pytest_flux.embedded.traces.job import TraceJob
 from pytest_flux.embedded.traces.site_rules import SiteRules
 from pytest_flux.protocol.job_state import URGENCY_DEFAULT
 from pytest_flux.protocol.resource_set import ResourceSet
+from pytest_flux.reactor.virtual_clock import MICROSECONDS
 
 _CHECK_INTERVAL = 64
 """The number of jobs that a pass may consider between two checks of the timeout."""

@@ -12,11 +12,11 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.environment.ownership.rule import variable_of
 from pytest_flux.launcher.directories.rundir import Rundir
 from pytest_flux.launcher.directories.statedir import GENERATED_NAME, temporary_statedir
 from pytest_flux.launcher.query import BrokerQuery
+from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
 

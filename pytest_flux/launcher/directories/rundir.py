@@ -125,7 +125,7 @@ class Rundir(NamedTuple):
 
     def _has_server(self, descriptor: int, sockets: Iterable[str]) -> bool:
         """Look for an instance that holds no lock: one in a temporary directory, a single broker or `flux start`."""
-        from pytest_flux.embedded.reactor.listener import BROKER_EXIT, stays_served
+        from pytest_flux.reactor.listener import BROKER_EXIT, stays_served
 
         directory = self.path if len(os.fsencode(self.path)) <= MAX_RUNDIR else f"/proc/self/fd/{descriptor}"
         if stays_served(f"{directory}/start", _LAUNCHER_EXIT):

@@ -15,8 +15,8 @@ import stat
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.launcher.directories.rundir import Rundir
+from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.directories import is_local
 from pytest_flux.system.unpatched import os, time
 

@@ -13,7 +13,7 @@ from pytest_flux.system.shadowing import without_users
 
 # All folders but `embedded`, most of which runs only in brokers and commands.
 _FOLDERS = "plugin instance launcher clock client sandbox storage findings environment system protocol".split()
-_OF_EMBEDDED = ("embedded.pedantic", "embedded.reactor", "embedded.traces")
+_OF_EMBEDDED = ("embedded.pedantic", "reactor", "embedded.traces")
 
 
 def import_ours(shadowed: set[str]) -> None:

@@ -30,7 +30,7 @@ def install(library: Path) -> Path:
     embedded = library / "pytest_flux" / "embedded"
     (embedded / "broker").mkdir(parents=True)
     (embedded / "libexec").mkdir()
-    for name in ("environment", "protocol", "embedded/reactor", "system"):
+    for name in ("environment", "protocol", "reactor", "system"):
         shutil.copytree(PACKAGE / name, embedded.parent / name, ignore=shutil.ignore_patterns("__pycache__"))
     for package in (embedded.parent, embedded, embedded / "broker"):
         (package / "__init__.py").touch()

@@ -1,4 +1,4 @@
-"""Which time a wait of a broker is in: instance time or real time, see pytest_flux.embedded.reactor.clock."""
+"""Which time a wait of a broker is in: instance time or real time, see pytest_flux.reactor.clock."""
 
 from __future__ import annotations
 

@@ -21,10 +21,10 @@ from pytest_flux.embedded.commands.command import Command
 from pytest_flux.embedded.commands.flux import main
 from pytest_flux.embedded.commands.help import edit_distance
 from pytest_flux.embedded.commands.jobs.job import TABLE as JOB_TABLE
-from pytest_flux.embedded.reactor.usock import Connection
 from pytest_flux.environment.child_environment import prefer_called_flux
 from pytest_flux.protocol.message import Message
 from pytest_flux.protocol.release import FOLLOWED
+from pytest_flux.reactor.usock import Connection
 from tests.client.scripted_broker import ScriptedBroker, open_broker
 
 WAIT = 20.0

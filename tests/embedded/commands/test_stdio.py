@@ -62,7 +62,7 @@ def test_non_blocking_pipes_lose_no_output(unbuffered: str) -> None:
 _TAKEN = """
 import os
 from pytest_flux.embedded.commands.stdio import Stdin
-from pytest_flux.embedded.reactor.reactor import Reactor
+from pytest_flux.reactor.reactor import Reactor
 def take():
     os.read(other, 100)
     reactor.stop()

@@ -10,11 +10,11 @@ import pytest
 
 from pytest_flux.embedded.broker.boot.rundir import check_socket_unused
 from pytest_flux.embedded.broker.core.attributes import Attributes
-from pytest_flux.embedded.reactor.listener import listen, stays_served
 from pytest_flux.launcher.directories.leftovers import make_scratch
 from pytest_flux.launcher.directories.rundir import required_sockets
 from pytest_flux.launcher.spec import LaunchSpec
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.reactor.listener import listen, stays_served
 from pytest_flux.storage import content_sqlite
 from pytest_flux.system.unpatched import time
 

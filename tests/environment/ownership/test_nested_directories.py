@@ -20,8 +20,8 @@ pytestmark = [
 BROKER = """
 import os, sys
 from pytest_flux.protocol.message import encode_json
-from pytest_flux.embedded.reactor.reactor import Reactor
-from pytest_flux.embedded.reactor.usock import UsockServer
+from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.reactor.usock import UsockServer
 
 def answer(connection, request):
     value = "1" if request.json()["name"].endswith("-cleanup") else directory

@@ -16,10 +16,10 @@ from typing import NamedTuple
 
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.flux_script import START_FILE, is_flux_script, is_python_command
-from pytest_flux.embedded.reactor.listener import BROKER_EXIT, stays_served
 from pytest_flux.environment import scratch
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR, make_temporary_directory
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.reactor.listener import BROKER_EXIT, stays_served
 from pytest_flux.system.directories import remove_tree
 
 DATABASE = "content.sqlite"

@@ -17,7 +17,7 @@ from pytest_flux.embedded.broker.clock.table import HoldTable, Look
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.service import Request
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 
 class Leadership(NamedTuple):

@@ -14,9 +14,9 @@ from pytest_flux.clock.following import board
 from pytest_flux.embedded.broker.clock.outliving import job_path_of
 from pytest_flux.embedded.broker.clock.root import RootTimekeeper
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
-from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS
 from pytest_flux.protocol.message import USERID_UNKNOWN
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
+from pytest_flux.reactor.virtual_clock import MICROSECONDS
 
 
 class JobTimes:

@@ -34,9 +34,9 @@ from pytest_flux.embedded.broker.clock.start import MODES
 from pytest_flux.embedded.broker.clock.stops import Stops
 from pytest_flux.embedded.broker.clock.table import HoldTable, Look
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Workload, earliest
-from pytest_flux.embedded.reactor.virtual_clock import VirtualClock
 from pytest_flux.findings import Finding
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.reactor.virtual_clock import VirtualClock
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.clock.turns import Turn
@@ -44,9 +44,9 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.overlay.overlay import Overlay
-    from pytest_flux.embedded.reactor.clock import Timer
-    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.message import Message
+    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
 
 _ORDERED = ("job-ingest", "job-manager")
 """The services whose requests are processed one by one while time stands still (``request_queue.py``)."""

@@ -30,13 +30,13 @@ import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.embedded.reactor.listener import listen
-from pytest_flux.embedded.reactor.pipe import LineBuffer
-from pytest_flux.embedded.reactor.stream import Stream
+from pytest_flux.reactor.listener import listen
+from pytest_flux.reactor.pipe import LineBuffer
+from pytest_flux.reactor.stream import Stream
 from pytest_flux.system.sockets import accept, socket
 
 if TYPE_CHECKING:
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 _LONGEST_LINE = 1 << 22
 _RETRY = 0.1

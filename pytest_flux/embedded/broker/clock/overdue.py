@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.clock.table import HoldTable
     from pytest_flux.embedded.broker.clock.timekeeper import Workload
     from pytest_flux.embedded.broker.clock.turns import Turn
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 _LEAST_TICKS = 3
 """Rounding alone can add one clock tick each to the user time and the system time of a process."""

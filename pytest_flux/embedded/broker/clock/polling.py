@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from pytest_flux.clock.loops import Loop
-from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS, VirtualClock
+from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
 from pytest_flux.system.process_table import parent_of
 
 _CHANGING = frozenset(

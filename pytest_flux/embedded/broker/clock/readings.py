@@ -10,12 +10,12 @@ import contextlib
 import os
 from typing import TYPE_CHECKING
 
-from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS
+from pytest_flux.reactor.virtual_clock import MICROSECONDS
 
 if TYPE_CHECKING:
-    from pytest_flux.embedded.reactor.clock import Timer
-    from pytest_flux.embedded.reactor.reactor import Reactor
-    from pytest_flux.embedded.reactor.virtual_clock import VirtualClock
+    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.reactor.virtual_clock import VirtualClock
 
 _WIDTH = 24
 """The file keeps its size, so a reader never finds it empty. Shells drop the newlines that fill it."""

@@ -14,9 +14,9 @@ from pytest_flux.clock import thresholds
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.embedded.reactor.clock import Timer
-    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.message import Message
+    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
 
 
 class RequestQueue:

@@ -13,8 +13,8 @@ from pytest_flux.clock.holds import FIRM, Hold
 from pytest_flux.embedded.broker.clock.listener import Channel
 from pytest_flux.embedded.broker.clock.nested import NestedInstance
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper, Workload, earliest, merge
-from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS, VirtualClock
 from pytest_flux.protocol.fluid import f58plain
+from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
 from pytest_flux.system.process_table import has_exited
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.overlay.overlay import Overlay
     from pytest_flux.embedded.broker.overlay.peers import Child
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 
 class RootTimekeeper(Timekeeper):

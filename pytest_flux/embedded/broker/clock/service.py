@@ -14,18 +14,18 @@ from pytest_flux.embedded.broker.clock.start import LAST_DATE, SHARED
 from pytest_flux.embedded.broker.clock.table import Look
 from pytest_flux.embedded.broker.clock.timekeeper import FOLLOW, Timekeeper, Workload
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
-from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS, VirtualClock
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import USERID_UNKNOWN, Message, encode_json
 from pytest_flux.protocol.stdlog import LOG_ERR, format_timestamp
+from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.overlay.overlay import Overlay
-    from pytest_flux.embedded.reactor.clock import Timer
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
 
 _LAST_TIMER = 1e16
 """Seconds since the epoch. No timer is due later."""

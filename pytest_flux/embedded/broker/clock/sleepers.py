@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.clock import thresholds
 from pytest_flux.embedded.broker.clock.turns import Turn, Turns
-from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS
+from pytest_flux.reactor.virtual_clock import MICROSECONDS
 from pytest_flux.system.process_table import ancestors_of, start_time
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.clock.listener import Channel
     from pytest_flux.embedded.broker.clock.polling import Pause, Polling
-    from pytest_flux.embedded.reactor.clock import Clock, Timer
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.clock import Clock, Timer
+    from pytest_flux.reactor.reactor import Reactor
 
 
 class _Sleep(NamedTuple):

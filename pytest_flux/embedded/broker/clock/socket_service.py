@@ -15,15 +15,15 @@ from pytest_flux.embedded.broker.clock.root import RootTimekeeper
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.table import HoldTable
 from pytest_flux.embedded.broker.clock.turns import Turn
-from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS
 from pytest_flux.environment import clock_socket, following
 from pytest_flux.protocol.job_state import RUN
 from pytest_flux.protocol.message import USERID_UNKNOWN
+from pytest_flux.reactor.virtual_clock import MICROSECONDS
 
 if TYPE_CHECKING:
     from pytest_flux.clock.following.file_ages import FileAges
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 
 class SocketService:

@@ -6,8 +6,8 @@ import contextlib
 from datetime import UTC
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS, VirtualClock
 from pytest_flux.environment import clock_socket
+from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes

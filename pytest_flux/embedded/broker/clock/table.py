@@ -10,7 +10,7 @@ from pytest_flux.clock.holds import FIRM, NESTED, WAITING, WORKING, Hold
 from pytest_flux.clock.inspection.activity import ProcessWatch
 from pytest_flux.clock.inspection.descriptions import describe, find_real_timer
 from pytest_flux.clock.inspection.thread_states import LOCK, PASSIVE, POLLING, UNKNOWN, read_thread, state_of
-from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS
+from pytest_flux.reactor.virtual_clock import MICROSECONDS
 from pytest_flux.system.process_table import (
     ancestors_of,
     has_exited,
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.clock.listener import Channel
     from pytest_flux.embedded.broker.clock.sleepers import Sleepers
     from pytest_flux.embedded.broker.clock.timekeeper import Report
-    from pytest_flux.embedded.reactor.clock import Timer
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
 
 _SHELLS = {"sh", "ash", "bash", "csh", "dash", "ksh", "tcsh", "zsh"}
 

@@ -39,8 +39,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.overlay.overlay import Overlay
-    from pytest_flux.embedded.reactor.reactor import Reactor
-    from pytest_flux.embedded.reactor.virtual_clock import VirtualClock
+    from pytest_flux.reactor.reactor import Reactor
+    from pytest_flux.reactor.virtual_clock import VirtualClock
 
 FOLLOW = "clock-follow"
 """The service through which brokers exchange the state of their clocks."""

@@ -35,9 +35,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.core.service import Request
-from pytest_flux.embedded.reactor.usock import Connection
 from pytest_flux.protocol.limits import FEW_OPEN_REQUESTS, OPEN_REQUESTS_OF_CLIENT, OPEN_REQUESTS_OF_CLIENTS
 from pytest_flux.protocol.message import FLAG_NORESPONSE, FLAG_UPSTREAM, REQUEST, ROLE_OWNER, Message, encode_json
+from pytest_flux.reactor.usock import Connection
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router

@@ -13,7 +13,6 @@ from pytest_flux.embedded.broker.core.flow import Ledger, Total
 from pytest_flux.embedded.broker.core.leniency_reports import answer_report
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.pedantic import reporter
-from pytest_flux.embedded.reactor.usock import Connection, UsockServer, owner_only
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.limits import (
     MAX_NAME,
@@ -36,14 +35,15 @@ from pytest_flux.protocol.message import (
     USERID_UNKNOWN,
     Message,
 )
+from pytest_flux.reactor.usock import Connection, UsockServer, owner_only
 from pytest_flux.system.process_table import ancestors_of
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.node_socket import NodeSocket
     from pytest_flux.embedded.broker.core.ports import Admission, Congestion
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.embedded.reactor.clock import Clock, Timer
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.clock import Clock, Timer
+    from pytest_flux.reactor.reactor import Reactor
     from pytest_flux.system.sockets import socket
 
 

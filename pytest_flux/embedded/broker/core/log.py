@@ -19,7 +19,6 @@ from collections.abc import Callable
 from typing import Final, TextIO
 
 from pytest_flux.embedded.broker.core.attributes import Attributes, parse_integer
-from pytest_flux.embedded.reactor.clock import Clock
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.stdlog import (
     LOG_CRIT,
@@ -34,6 +33,7 @@ from pytest_flux.protocol.stdlog import (
     severity_name,
     split_text,
 )
+from pytest_flux.reactor.clock import Clock
 from pytest_flux.system.current_process import write_all
 
 _RING_SIZE: Final = 1024

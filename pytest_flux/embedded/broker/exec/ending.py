@@ -8,11 +8,11 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from pytest_flux.embedded.broker.exec.options import DEBUG, ERROR, NOTICE, exit_timeout, signal_options, verbosity
-from pytest_flux.embedded.reactor.clock import Timer
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol.duration import format_duration, parse_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.wait_status import exit_code, signal_text
+from pytest_flux.reactor.clock import Timer
+from pytest_flux.reactor.reactor import Reactor
 
 _SLOW_AFTER = 0.25
 """After this share of the kill timeout, a virtual clock assumes that the job is waiting for another job's sleep."""

@@ -25,9 +25,9 @@ from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.boot.bizcard import Bizcard
 from pytest_flux.embedded.broker.resource import discovery
-from pytest_flux.embedded.reactor.program import PYTHON_IGNORES, Program
 from pytest_flux.environment.stand_ins import stand_in
 from pytest_flux.protocol.fluid import wants_ascii, write_ascii
+from pytest_flux.reactor.program import PYTHON_IGNORES, Program
 from pytest_flux.system.current_process import FIRST_OTHER, keep_to_ourselves, open_descriptors
 from pytest_flux.system.optional_features import name_process
 from pytest_flux.system.program_exit import exit_after

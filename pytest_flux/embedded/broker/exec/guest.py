@@ -26,8 +26,8 @@ from pytest_flux.protocol.json_value import value_at
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.start import Work
     from pytest_flux.embedded.broker.kvs import Kvs
-    from pytest_flux.embedded.reactor.clock import Timer
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
 
 _HEADERS = {
     "output": {"encoding": {"stdout": "UTF-8", "stderr": "UTF-8"}},

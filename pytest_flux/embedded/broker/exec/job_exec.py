@@ -19,7 +19,6 @@ from pytest_flux.embedded.broker.exec.jobspec_types import mistakes_for_exec
 from pytest_flux.embedded.broker.exec.shared_files import SharedFiles
 from pytest_flux.embedded.broker.exec.shells import signal_for
 from pytest_flux.embedded.broker.jobs.start import Work, full_jobspec, signed_environment
-from pytest_flux.embedded.reactor.clock import Timer
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -30,6 +29,7 @@ from pytest_flux.protocol.json_value import unpack, value_at
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR
 from pytest_flux.protocol.wait_status import exit_code
+from pytest_flux.reactor.clock import Timer
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
@@ -40,8 +40,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.broker.jobs.start import Callbacks
     from pytest_flux.embedded.broker.kvs import Kvs
-    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.message import Message
+    from pytest_flux.reactor.reactor import Reactor
 
 _SHELL = "flux-shell"
 _METHOD_OPTIONS = {

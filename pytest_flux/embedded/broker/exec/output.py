@@ -19,12 +19,12 @@ from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask
 from pytest_flux.embedded.broker.exec.options import ERROR, OutputOptions, ShellFailure, plugin_failure
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.embedded.broker.exec.streams import is_stream
-from pytest_flux.embedded.reactor.clock import Clock
 from pytest_flux.embedded.stderr_copy import StderrCopy
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.eventlog import encode_event, make_event
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.json_value import compact
+from pytest_flux.reactor.clock import Clock
 from pytest_flux.sandbox import is_inside
 from pytest_flux.sandbox.output_files import note_sandbox
 from pytest_flux.sandbox.reports import report_protected_output

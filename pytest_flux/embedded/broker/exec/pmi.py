@@ -7,11 +7,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.exec.options import ShellFailure
-from pytest_flux.embedded.reactor.reactor import Reactor
-from pytest_flux.embedded.reactor.stream import Stream
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.pmi import VALLEN_MAX, encode_line
 from pytest_flux.protocol.pmi_server import Abort, ClientError, Event, PmiServer, Reply
+from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.reactor.stream import Stream
 from pytest_flux.system.sockets import socket, socketpair
 
 if TYPE_CHECKING:

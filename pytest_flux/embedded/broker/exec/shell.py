@@ -59,7 +59,7 @@ from pytest_flux.protocol.wait_status import exit_code
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.exec.usage import Usage
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 _PMI_FD = 20
 """The descriptor of a task's PMI connection. Scripts and shells often use lower numbers."""

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 
 from pytest_flux.embedded.broker.exec.shell_process import Answer, ShellProcess
-from pytest_flux.embedded.reactor.reactor import Reactor
+from pytest_flux.reactor.reactor import Reactor
 
 _MAX_SPARE = 8
 

@@ -45,9 +45,9 @@ from functools import partial
 from typing import Any, NoReturn
 
 from pytest_flux.embedded.broker.exec import forked_tasks
-from pytest_flux.embedded.reactor.program import STDIN, Program, close_all, spawn
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.findings.pitfalls import explain
+from pytest_flux.reactor.program import STDIN, Program, close_all, spawn
+from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.current_process import close_all_but
 from pytest_flux.system.optional_features import allowed_cpus, name_process, traits, use_cpus
 from pytest_flux.system.process_table import environment_of, has_exited, with_environment

@@ -46,8 +46,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.exec.placement import Placement
     from pytest_flux.embedded.broker.jobs.start import Work
-    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.resource_set import ResourceSet
+    from pytest_flux.reactor.reactor import Reactor
 
 
 class ShellRexec(Protocol):

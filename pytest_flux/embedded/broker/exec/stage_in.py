@@ -23,12 +23,12 @@ from pytest_flux.embedded.broker.exec.options import (
     plugin_failure,
 )
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess, send_signal
-from pytest_flux.embedded.reactor.pipe import PipeReader
-from pytest_flux.embedded.reactor.program import STDERR, Program
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import unpack
 from pytest_flux.protocol.wait_status import exit_code
+from pytest_flux.reactor.pipe import PipeReader
+from pytest_flux.reactor.program import STDERR, Program
+from pytest_flux.reactor.reactor import Reactor
 
 _PLUGIN = "stage-in"
 _KEYS: dict[str, type] = {"names": str, "tags": str, "pattern": str, "destination": str}

@@ -15,12 +15,12 @@ from pytest_flux.embedded.broker.exec.output import Output
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess, send_signal
 from pytest_flux.embedded.broker.exec.streams import make_stream
 from pytest_flux.embedded.broker.exec.terminal import Terminal
-from pytest_flux.embedded.reactor.pipe import CHUNK, LineBuffer, PipeReader, PipeWriter
-from pytest_flux.embedded.reactor.program import STDERR, STDIN, STDOUT, Program, close_all
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.wait_status import exit_code
+from pytest_flux.reactor.pipe import CHUNK, LineBuffer, PipeReader, PipeWriter
+from pytest_flux.reactor.program import STDERR, STDIN, STDOUT, Program, close_all
+from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.current_process import signal_leaderless_group
 
 _LONGEST_LINE = 1 << 22

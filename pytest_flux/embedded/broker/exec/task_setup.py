@@ -39,8 +39,6 @@ from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.embedded.broker.exec.task_command import with_path_stand_in
 from pytest_flux.embedded.broker.resource import discovery
-from pytest_flux.embedded.reactor.clock import Clock
-from pytest_flux.embedded.reactor.program import Program
 from pytest_flux.embedded.stderr_copy import StderrCopy
 from pytest_flux.environment import clock_socket, following, scratch, topology
 from pytest_flux.environment.clock_socket import with_clock
@@ -55,6 +53,8 @@ from pytest_flux.protocol.fluid import f58_for, f58plain, parse_fluid
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.resource_set import ids_of, text_of
+from pytest_flux.reactor.clock import Clock
+from pytest_flux.reactor.program import Program
 from pytest_flux.sandbox.reports import report_lost_directory
 from pytest_flux.system.limits import KINDS
 

@@ -19,17 +19,17 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded.broker.exec.options import ShellFailure
-from pytest_flux.embedded.reactor.pipe import PipeWriter
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.ioencode import decode_data, encode_data
 from pytest_flux.protocol.limits import MAX_TASKS, limit_note
+from pytest_flux.reactor.pipe import PipeWriter
 from pytest_flux.system import optional_features
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.service import Request
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 SESSION = "terminus.0"
 """The only terminal to which clients can attach: that of the first task."""

@@ -20,7 +20,7 @@ from pytest_flux.protocol.json_value import unpack
 from pytest_flux.protocol.size import format_size
 
 if TYPE_CHECKING:
-    from pytest_flux.embedded.reactor.clock import Clock, Timer
+    from pytest_flux.reactor.clock import Clock, Timer
 
 _PERIOD = 2.0
 """Seconds between two log lines. flux-core logs at each heartbeat, unless ``sysmon.period`` is set."""

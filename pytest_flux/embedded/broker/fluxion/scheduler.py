@@ -16,8 +16,8 @@ from pytest_flux.protocol.resource_set import ResourceSet
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.job import Job
-    from pytest_flux.embedded.reactor.clock import Clock
     from pytest_flux.protocol.resource_pool import ResourcePool
+    from pytest_flux.reactor.clock import Clock
 
 
 class FluxionScheduler:

@@ -24,8 +24,8 @@ from pytest_flux.protocol.message import ROLE_LOCAL, ROLE_OWNER, ROLE_USER, ROLE
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.embedded.reactor.usock import Connection
     from pytest_flux.protocol.message import Message
+    from pytest_flux.reactor.usock import Connection
 
 OWNER_ID = 64999
 """The user id of the fictitious owner. Distributions assign it neither to people nor to services."""

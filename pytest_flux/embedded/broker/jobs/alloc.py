@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.queues import Queues
     from pytest_flux.embedded.broker.jobs.scheduler_types import AnyScheduler, BuiltinScheduler, Granted
     from pytest_flux.embedded.broker.jobs.store import Batch
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 _encode = json.JSONEncoder(ensure_ascii=False).encode
 

@@ -22,10 +22,10 @@ from pytest_flux.protocol.jobspec import system_attributes
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.events import Events
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
-    from pytest_flux.embedded.reactor.clock import Timer
-    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.eventlog import Event
     from pytest_flux.protocol.jobtap import Jobtap
+    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
 
 _START, _FINISH, _SUCCESS, _FAILURE, _EXCEPT = (
     "after-start",

@@ -23,7 +23,7 @@ What must stay true:
   ``free_posted``, ``start_pending``, ``is_queued``) and which events are queued.
 * Prolog and epilog events hold a job in RUN or CLEANUP: ``perilogs`` counts those that are not finished.
 * Listeners are called after an event was applied and before the action. They may change the job only by posting
-  events. If a listener raises an exception, that is reported (see pytest_flux.embedded.reactor.reactor), and the job
+  events. If a listener raises an exception, that is reported (see pytest_flux.reactor.reactor), and the job
   continues.
 * The events of a submission are applied immediately, but the job continues only when they are in the KVS (``admit``).
   So if a client sees a job anywhere, it also finds the job in the KVS.
@@ -61,7 +61,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
     from pytest_flux.embedded.broker.jobs.store import Batch
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 Listener = Callable[["Job", Event, bool], None]
 """Called with each event after it was applied. The last argument says whether the event is written to the KVS."""

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job
-    from pytest_flux.embedded.reactor.clock import Clock, Timer
+    from pytest_flux.reactor.clock import Clock, Timer
 
 _NEVER = -1.0
 

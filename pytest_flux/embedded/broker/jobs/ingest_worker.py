@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core.defaults import environ
 from pytest_flux.embedded.broker.lifecycle.runat import owner_uri, program_environ
-from pytest_flux.embedded.reactor.program import Process
+from pytest_flux.reactor.program import Process
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 
 Answered = Callable[[dict[str, Any]], None]

@@ -35,8 +35,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.perilog import Perilog
-    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.banks import Accounts
+    from pytest_flux.reactor.reactor import Reactor
 
 _CHECKPOINT = "checkpoint.job-manager"
 _CHECKPOINT_VERSION = 1

@@ -24,8 +24,8 @@ from pytest_flux.protocol.site_model import IDLE
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job
-    from pytest_flux.embedded.reactor.clock import Clock
     from pytest_flux.protocol.message import Message
+    from pytest_flux.reactor.clock import Clock
 
 _MAX_FAKE_NODES = 64
 """All fake nodes share this machine, so a command runs on at most this many at a time. The others wait their turn."""

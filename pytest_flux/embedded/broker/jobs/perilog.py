@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.events import Events
     from pytest_flux.embedded.broker.jobs.job import Job
-    from pytest_flux.embedded.reactor.clock import Clock, Timer
     from pytest_flux.protocol.eventlog import Event
+    from pytest_flux.reactor.clock import Clock, Timer
 
 NOTHING = PerilogConfig(None, None, [])
 _TOLERANCE = 0.0005

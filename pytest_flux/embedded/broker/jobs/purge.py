@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
     from pytest_flux.embedded.broker.jobs.store import Batch
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 UNLIMITED = -1
 _BATCH_MAX = 100

@@ -48,7 +48,7 @@ from pytest_flux.protocol.resource_set import ResourceSet
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.job import Job
-    from pytest_flux.embedded.reactor.clock import Clock
+    from pytest_flux.reactor.clock import Clock
 
 
 QUEUE_DEPTH = 128

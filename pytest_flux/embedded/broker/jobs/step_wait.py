@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.job import Job
     from pytest_flux.embedded.broker.jobs.manager import JobManager
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 _LIMIT_OF_RANK_0 = 0.6
 

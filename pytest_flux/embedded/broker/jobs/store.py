@@ -16,7 +16,7 @@ from pytest_flux.protocol.json_value import compact
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.service import Answer, Request
     from pytest_flux.embedded.broker.kvs import Kvs
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 PUT, APPEND, UNLINK = "put", "append", "unlink"
 Operation = tuple[str, str, bytes]

@@ -30,9 +30,9 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
     from pytest_flux.embedded.broker.jobs.queues import Queues
     from pytest_flux.embedded.broker.resource.inventory import Inventory
-    from pytest_flux.embedded.reactor.clock import Clock
     from pytest_flux.protocol.jobtap import Jobtap
     from pytest_flux.protocol.message import Message
+    from pytest_flux.reactor.clock import Clock
 
 _DURATION = "attributes.system.duration"
 _QUEUE = "attributes.system.queue"

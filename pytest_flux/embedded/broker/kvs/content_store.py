@@ -18,8 +18,8 @@ from pytest_flux.system.file_locks import has_locks
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
-    from pytest_flux.embedded.reactor.clock import Timer
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
     from pytest_flux.storage.content_sqlite import SqliteBacking
 
 _FLUSH_DELAY = 1.0

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.kvs import Kvs
-    from pytest_flux.embedded.reactor.clock import Clock
+    from pytest_flux.reactor.clock import Clock
 
 
 def dump(kvs: Callable[[], Kvs], attributes: Attributes, log: BrokerLog, clock: Clock) -> bool:

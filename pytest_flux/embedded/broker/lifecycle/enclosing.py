@@ -11,7 +11,6 @@ from collections.abc import Callable
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.embedded.reactor.stream import Stream
 from pytest_flux.environment.site_environ import RUNDIR_PREFIX
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
@@ -27,12 +26,13 @@ from pytest_flux.protocol.message import (
 )
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.stdlog import LOG_ERR
+from pytest_flux.reactor.stream import Stream
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, gethostname, socket
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 _TIMEOUT = 10.0
 """Seconds to wait for an answer that we cannot do without."""

@@ -11,17 +11,17 @@ from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.initial_program import shell
-from pytest_flux.embedded.reactor.pipe import LineBuffer
-from pytest_flux.embedded.reactor.program import Process
 from pytest_flux.environment import login_node
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
 from pytest_flux.protocol.wait_status import exit_code, signal_text
+from pytest_flux.reactor.pipe import LineBuffer
+from pytest_flux.reactor.program import Process
 from pytest_flux.system.optional_features import restore_terminal
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 # Shells, initial programs, and the environment of all programs (flux-core's broker.c and runat.c).
 

@@ -13,14 +13,14 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
-from pytest_flux.embedded.reactor.program import Process
 from pytest_flux.protocol.stdlog import LOG_ERR
+from pytest_flux.reactor.program import Process
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 _PERIOD = 60.0
 _TIMEOUT = 10.0

@@ -30,13 +30,13 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker import races
-from pytest_flux.embedded.reactor.clock import Timer
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.message import Message
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
+from pytest_flux.reactor.clock import Timer
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.lifecycle.runat import Runat
     from pytest_flux.embedded.broker.overlay.overlay import Overlay
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 # The quorum of an instance: the brokers that must be online before it runs. Only rank 0 checks this.
 

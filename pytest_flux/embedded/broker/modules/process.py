@@ -30,7 +30,6 @@ from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.core.defaults import LIBEXEC
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.broker.overlay.peers import Pending
-from pytest_flux.embedded.reactor.program import Program, find_program, spawn
 from pytest_flux.environment.bindings_remedy import install_command
 from pytest_flux.environment.python_path import NO_FLUX
 from pytest_flux.protocol.errors import FluxError
@@ -38,6 +37,7 @@ from pytest_flux.protocol.message import REQUEST, ROLE_OWNER, Message, encode_js
 from pytest_flux.protocol.release import parse_release
 from pytest_flux.protocol.release_features import PYTHON_MODULES
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR
+from pytest_flux.reactor.program import Program, find_program, spawn
 from pytest_flux.system.sockets import MSG_DONTWAIT, MSG_PEEK, socket, socketpair
 
 if TYPE_CHECKING:
@@ -45,8 +45,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.local import Client
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.embedded.reactor.clock import Timer
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
 
 INIT, RUNNING, FINALIZING, EXITED = range(4)
 """States that a module reports (flux-core, src/common/libflux/module.h)."""

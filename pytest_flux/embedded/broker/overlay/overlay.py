@@ -62,7 +62,6 @@ from pytest_flux.embedded.broker.overlay.peers import (
     check_hello,
     subtree_status,
 )
-from pytest_flux.embedded.reactor.usock import Connection, UsockServer
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.limits import UNREAD_OF_PEER
@@ -78,12 +77,13 @@ from pytest_flux.protocol.message import (
     encode_text,
 )
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR
+from pytest_flux.reactor.usock import Connection, UsockServer
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 
 class Overlay:

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Protocol
 
 from pytest_flux.embedded.broker.core.flow import HIGH, LOW
 from pytest_flux.embedded.broker.overlay.peers import DISCONNECT, HEARTBEAT, STATUS_CHANGE, Peer
-from pytest_flux.embedded.reactor.stream import Stream
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.limits import UNREAD_OF_PEER
 from pytest_flux.protocol.message import (
@@ -26,13 +25,14 @@ from pytest_flux.protocol.message import (
     encode_json,
 )
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR
+from pytest_flux.reactor.stream import Stream
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, peer_credentials, socket
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.overlay.peers import Tracers
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 # A secret that a parent writes for its children into a file next to its socket, if brokers boot without PMI.
 

@@ -6,9 +6,9 @@ import errno
 from collections.abc import Callable
 from typing import Any
 
-from pytest_flux.embedded.reactor.usock import Connection
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import FLAG_NORESPONSE, FLAG_UPSTREAM, MATCHTAG_NONE, REQUEST, Message
+from pytest_flux.reactor.usock import Connection
 
 STATUS = ("unknown", "full", "partial", "degraded", "lost", "offline")
 """The status of a subtree. The order is that of flux-core's numbers, which control messages contain."""

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 from pytest_flux.embedded.broker.races.steps import EVENTLOG, RELEASE, SCHEDULE, START
 
 if TYPE_CHECKING:
-    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.message import Message
+    from pytest_flux.reactor.reactor import Reactor
 
 _JOB_STEPS = (SCHEDULE, START, RELEASE)
 

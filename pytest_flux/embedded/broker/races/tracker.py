@@ -43,8 +43,8 @@ from pytest_flux.embedded.broker.races.steps import EVENTLOG, RELEASE, SCHEDULE
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.races.windows import Window, Windows
-    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.message import Message
+    from pytest_flux.reactor.reactor import Reactor
 
 _SHARE_OF_TIME_LIMIT = 0.1
 """A longer delay would make short jobs time out that finish in time on flux-core."""

@@ -33,7 +33,7 @@ from pytest_flux.system.process_table import is_runnable
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.races.clients import LatestClient
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 LIMIT = 1.0
 """Seconds after which a window closes by itself. This is enough to start a `flux` command."""

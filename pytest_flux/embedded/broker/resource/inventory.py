@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.ports import Groups
     from pytest_flux.embedded.broker.kvs import Kvs
     from pytest_flux.embedded.broker.lifecycle.enclosing import Enclosing
-    from pytest_flux.embedded.reactor.clock import Clock
     from pytest_flux.protocol.eventlog import Event
+    from pytest_flux.reactor.clock import Clock
 
 # Drained ranks, which get no new jobs (RFC 44, "drain"; flux-core's resource/drain.c).
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.lifecycle.runat import Runat
     from pytest_flux.embedded.broker.lifecycle.state_machine import StateMachine
-    from pytest_flux.embedded.reactor.clock import Clock
+    from pytest_flux.reactor.clock import Clock
 
 
 class BrokerService(Service):

@@ -14,9 +14,9 @@ from pytest_flux.protocol.stdlog import LOG_WARNING
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
-    from pytest_flux.embedded.reactor.clock import Timer
-    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.message import Message
+    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
 
 TOPIC = "heartbeat.pulse"
 

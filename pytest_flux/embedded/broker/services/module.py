@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.modules.process import ModuleProcesses
     from pytest_flux.embedded.broker.modules.table import Modules
-    from pytest_flux.embedded.reactor.clock import Clock
+    from pytest_flux.reactor.clock import Clock
 
 _RUNNING = 1
 _WAY_OUT = "this module is built into embedded brokers"

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.embedded.broker.boot import tbon
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.overlay.peers import DISCONNECT, HEARTBEAT, OFFLINE, STATUS, STATUS_CHANGE, Child
-from pytest_flux.embedded.reactor.clock import Clock
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import CONTROL, RESPONSE, Message
 from pytest_flux.protocol.stdlog import LOG_CRIT
+from pytest_flux.reactor.clock import Clock
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes

@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from pytest_flux.embedded.broker.core.flow import Flow
 from pytest_flux.embedded.broker.exec.streams import make_stream
-from pytest_flux.embedded.reactor.pipe import LineBuffer
-from pytest_flux.embedded.reactor.program import Process
 from pytest_flux.environment import scratch
 from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.protocol.errors import FluxError
@@ -27,13 +25,15 @@ from pytest_flux.protocol.rexec import (
     Command,
 )
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
+from pytest_flux.reactor.pipe import LineBuffer
+from pytest_flux.reactor.program import Process
 from pytest_flux.system.directories import discard_tree
 from pytest_flux.system.optional_features import O_PATH
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.reactor import Reactor
 
 
 class ProcessOwner(Protocol):

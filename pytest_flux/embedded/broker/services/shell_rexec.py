@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Handler, Request
-    from pytest_flux.embedded.reactor.reactor import Reactor
     from pytest_flux.protocol.message import Message
+    from pytest_flux.reactor.reactor import Reactor
 
 _KILL_TIMEOUT = 5.0
 """Seconds to wait after SIGKILL, because a process of another group may keep the streams open."""

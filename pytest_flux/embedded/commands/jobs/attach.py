@@ -17,7 +17,6 @@ from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.jobs.common import format_shell_log, parse_id
 from pytest_flux.embedded.commands.jobs.piped_input import BUFFER_SIZE, PipedInput, is_buffered
 from pytest_flux.embedded.commands.stdio import Stdin, write_to
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.ioencode import decode_io, encode_io
@@ -26,6 +25,7 @@ from pytest_flux.protocol.json_value import compact
 from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.wait_status import describe_failure, exit_code
+from pytest_flux.reactor.reactor import Reactor
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,9 +33,9 @@ if TYPE_CHECKING:
 
     from pytest_flux.client import Flux, Rpc
     from pytest_flux.embedded.commands.jobs.terminal import PtyClient
-    from pytest_flux.embedded.reactor.clock import Timer
     from pytest_flux.protocol.eventlog import Event
     from pytest_flux.protocol.options import Options
+    from pytest_flux.reactor.clock import Timer
 
 
 class AttachOptions:

@@ -15,8 +15,8 @@ from pytest_flux.embedded.pedantic import site_version
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from pytest_flux.embedded.reactor.clock import Timer
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
 
 BUFFER_SIZE = 1 << 17
 _PAUSE = 0.5

@@ -18,8 +18,8 @@ from pytest_flux.protocol.ioencode import decode_data, encode_data
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc
-    from pytest_flux.embedded.reactor.clock import Timer
-    from pytest_flux.embedded.reactor.reactor import Reactor
+    from pytest_flux.reactor.clock import Timer
+    from pytest_flux.reactor.reactor import Reactor
 
 _STDIN = 0
 _CHUNK = 4096

@@ -23,7 +23,6 @@ from pytest_flux.embedded.commands.argument_values import integer, positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explain, naming, reason
 from pytest_flux.embedded.commands.stdio import MAX_READ, Stdin, outlive_readers, write_to
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.environment.fake_node import node_environ
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import decode_idset, encode_idset
@@ -35,6 +34,7 @@ from pytest_flux.protocol.release_features import STDIN_CREDITS
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.rexec import FLAG_WAITABLE
 from pytest_flux.protocol.wait_status import exit_code, signal_text
+from pytest_flux.reactor.reactor import Reactor
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux, Rpc

@@ -26,11 +26,11 @@ from pytest_flux.embedded.broker.clock.service import (
 )
 from pytest_flux.embedded.broker.clock.timekeeper import Report, Timekeeper, Workload, merge
 from pytest_flux.embedded.broker.overlay.peers import HEARTBEAT
-from pytest_flux.embedded.reactor.reactor import Reactor
-from pytest_flux.embedded.reactor.virtual_clock import VirtualClock
 from pytest_flux.environment import clock_socket, following
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import CONTROL
+from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.reactor.virtual_clock import VirtualClock
 
 S = 1_000_000
 START = 1000
@@ -132,7 +132,7 @@ class Broker:
 
 @pytest.fixture
 def broker(monkeypatch, tmp_path):
-    monkeypatch.setattr("pytest_flux.embedded.reactor.virtual_clock._real_now", lambda: 0)
+    monkeypatch.setattr("pytest_flux.reactor.virtual_clock._real_now", lambda: 0)
     monkeypatch.setenv(clock_socket.VARIABLE, "/outer/clock")
     return Broker(rundir=tmp_path)
 

@@ -14,8 +14,8 @@ import pytest
 
 from pytest_flux.embedded.broker.exec.shell_pool import ShellProcesses
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
-from pytest_flux.embedded.reactor.program import STDOUT, Program
-from pytest_flux.embedded.reactor.reactor import Reactor
+from pytest_flux.reactor.program import STDOUT, Program
+from pytest_flux.reactor.reactor import Reactor
 
 pytestmark = pytest.mark.forks
 

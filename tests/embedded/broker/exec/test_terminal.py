@@ -13,9 +13,9 @@ from pytest_flux.client import Flux
 from pytest_flux.client.connection import Rpc
 from pytest_flux.client.jobspec import from_command, set_option
 from pytest_flux.embedded.broker.exec import terminal
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import RUN
+from pytest_flux.reactor.reactor import Reactor
 from tests.embedded.broker.exec.conftest import Runner
 from tests.shell import WINDOW_WATCHER
 

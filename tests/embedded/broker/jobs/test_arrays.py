@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from pytest_flux.embedded.broker.jobs import store
-from pytest_flux.embedded.reactor.virtual_clock import VirtualClock
 from pytest_flux.protocol.fluid import kvs_key
 from pytest_flux.protocol.jobspec import system_attributes
+from pytest_flux.reactor.virtual_clock import VirtualClock
 from tests.embedded.broker.jobs.played import PlayedInstance, jobspec, played_instance
 
 _CORES = 8

@@ -16,11 +16,11 @@ from pytest_flux.embedded.broker.jobs.dependencies import Dependencies
 from pytest_flux.embedded.broker.jobs.events import Events
 from pytest_flux.embedded.broker.jobs.job import Job, JobTable
 from pytest_flux.embedded.broker.jobs.store import Batch, Committed, Operation
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import CLEANUP, DEPEND, INACTIVE, RUN, SCHED
 from pytest_flux.protocol.jobtap import Jobtap
+from pytest_flux.reactor.reactor import Reactor
 from tests.embedded.broker.jobs.played import PlayedInstance, StoppedClock, jobspec, played_instance
 
 _OWNER = os.getuid()

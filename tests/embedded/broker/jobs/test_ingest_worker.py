@@ -15,8 +15,8 @@ import pytest_flux
 from pytest_flux.client.jobspec import from_command
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.jobs.ingest_worker import IngestWorker
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.reactor.reactor import Reactor
 
 DEADLINE = 60.0
 

@@ -17,9 +17,9 @@ from hypothesis import strategies as st
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.kvs import content_store
 from pytest_flux.embedded.broker.kvs.content_store import BlobCache, ContentStore
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol.blobref import decode_blobref, hasher
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.storage.content_sqlite import SqliteBacking
 from pytest_flux.storage.lz4 import decompress_block
 

@@ -13,11 +13,11 @@ from hypothesis import strategies as st
 from pytest_flux.embedded.broker.kvs import Kvs, Op, put_op
 from pytest_flux.embedded.broker.kvs.content_store import ContentStore
 from pytest_flux.embedded.broker.kvs.directory import Directory
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import decode_blobref
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.treeobj import TreeObject
+from pytest_flux.reactor.reactor import Reactor
 
 NAMES = st.text(st.characters(codec="utf-8", exclude_characters=".\0"), min_size=1, max_size=5)
 ENTRIES = st.one_of(

@@ -31,11 +31,11 @@ from pytest_flux.embedded.broker.kvs.tree import (
     Credentials,
 )
 from pytest_flux.embedded.broker.kvs.watch import Watch, check_flags
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import ROLE_USER
 from pytest_flux.protocol.treeobj import TreeObject
+from pytest_flux.reactor.reactor import Reactor
 
 
 class Store:

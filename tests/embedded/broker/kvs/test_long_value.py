@@ -10,10 +10,10 @@ from pytest_flux.embedded.broker.kvs import APPEND, Kvs, Op, content_store, put_
 from pytest_flux.embedded.broker.kvs.content_store import ContentStore
 from pytest_flux.embedded.broker.kvs.long_value import LONG
 from pytest_flux.embedded.broker.kvs.tree import TREEOBJ
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.kvs_tree import walk
+from pytest_flux.reactor.reactor import Reactor
 
 
 @pytest.fixture

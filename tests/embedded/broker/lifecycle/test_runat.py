@@ -12,8 +12,8 @@ import pytest
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.lifecycle.runat import Runat
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO, decode_entry
+from pytest_flux.reactor.reactor import Reactor
 
 
 class Phases:

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from pytest_flux.embedded.broker.lifecycle import slurm
-from pytest_flux.embedded.reactor.reactor import Reactor
+from pytest_flux.reactor.reactor import Reactor
 from tests.embedded.postmortem.instances import RECORDED, shell
 from tests.launcher.sessions import DEADLINE
 

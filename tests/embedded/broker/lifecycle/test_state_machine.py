@@ -20,9 +20,9 @@ from pytest_flux.embedded.broker.lifecycle.state_machine import NUMBER, STATES, 
 from pytest_flux.embedded.broker.overlay.overlay import Overlay
 from pytest_flux.embedded.broker.overlay.peers import FULL, LOST
 from pytest_flux.embedded.broker.services.groups import GroupsService
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol.message import Message, encode_json
 from pytest_flux.protocol.stdlog import decode_entry
+from pytest_flux.reactor.reactor import Reactor
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.ports import Life

@@ -20,7 +20,6 @@ from pytest_flux.embedded.broker.core.topology import Topology
 from pytest_flux.embedded.broker.kvs.tree import WAITCREATE, WATCH
 from pytest_flux.embedded.broker.overlay.overlay import Overlay
 from pytest_flux.embedded.broker.overlay.peers import FULL, LOST, OFFLINE, PARTIAL, UNKNOWN, Child
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import (
     CONTROL,
@@ -34,6 +33,7 @@ from pytest_flux.protocol.message import (
     encode_json,
 )
 from pytest_flux.protocol.stdlog import decode_entry
+from pytest_flux.reactor.reactor import Reactor
 
 TIMEOUT = 20.0
 VERSION = "0.88.0"

@@ -1,4 +1,4 @@
-"""A callback that raises ends what it serves, and nothing else (see pytest_flux.embedded.reactor.reactor)."""
+"""A callback that raises ends what it serves, and nothing else (see pytest_flux.reactor.reactor)."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ from pytest_flux.embedded.broker.core.service import Answer, LazyService, Reques
 from pytest_flux.embedded.broker.kvs.namespace import Waiter
 from pytest_flux.embedded.broker.kvs.tree import WAITCREATE, WATCH, WATCH_APPEND
 from pytest_flux.embedded.broker.kvs.watch import Watch
-from pytest_flux.embedded.reactor.pipe import PipeReader, PipeWriter
-from pytest_flux.embedded.reactor.program import Process
-from pytest_flux.embedded.reactor.reactor import Reactor
-from pytest_flux.embedded.reactor.stream import Stream
-from pytest_flux.embedded.reactor.usock import UsockServer
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import REQUEST, FrameDecoder, Message, encode_frame
 from pytest_flux.protocol.stdlog import LOG_INFO, decode_entry
+from pytest_flux.reactor.pipe import PipeReader, PipeWriter
+from pytest_flux.reactor.program import Process
+from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.reactor.stream import Stream
+from pytest_flux.reactor.usock import UsockServer
 
 TIMEOUT = 20.0
 

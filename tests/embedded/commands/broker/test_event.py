@@ -8,8 +8,8 @@ import pytest
 
 from pytest_flux.embedded.commands.broker.event import format_event
 from pytest_flux.embedded.commands.flux import main
-from pytest_flux.embedded.reactor.usock import Connection
 from pytest_flux.protocol.message import EVENT, FLAG_PRIVATE, Message
+from pytest_flux.reactor.usock import Connection
 from tests.client.scripted_broker import ScriptedBroker
 
 Capture = pytest.CaptureFixture[str]

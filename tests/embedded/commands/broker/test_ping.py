@@ -10,8 +10,8 @@ from pytest_flux.client.core import NODEID_UPSTREAM
 from pytest_flux.client.hosts import HostMap
 from pytest_flux.embedded.commands.broker.ping import find_target
 from pytest_flux.embedded.commands.flux import main
-from pytest_flux.embedded.reactor.usock import Connection
 from pytest_flux.protocol.message import NODEID_ANY, Message
+from pytest_flux.reactor.usock import Connection
 from tests.client.scripted_broker import ScriptedBroker
 
 Capture = pytest.CaptureFixture[str]

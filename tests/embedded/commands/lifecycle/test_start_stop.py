@@ -9,8 +9,8 @@ import sys
 import pytest
 
 from pytest_flux.embedded.commands.flux import main
-from pytest_flux.embedded.reactor.usock import Connection
 from pytest_flux.protocol.message import Message
+from pytest_flux.reactor.usock import Connection
 from tests.client.scripted_broker import ScriptedBroker
 
 Capture = pytest.CaptureFixture[str]

@@ -17,9 +17,9 @@ import pytest
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.flux import main
 from pytest_flux.embedded.commands.programs.exec import select_ranks
-from pytest_flux.embedded.reactor.usock import Connection
 from pytest_flux.protocol.ioencode import decode_io, encode_io
 from pytest_flux.protocol.message import Message
+from pytest_flux.reactor.usock import Connection
 from tests.client.scripted_broker import ScriptedBroker
 
 Capture = pytest.CaptureFixture[str]

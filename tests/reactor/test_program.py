@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.embedded.reactor.program import STDERR, STDIN, STDOUT, Program, spawn, start_program
+from pytest_flux.reactor.program import STDERR, STDIN, STDOUT, Program, spawn, start_program
 
 pytestmark = pytest.mark.forks
 
@@ -106,7 +106,7 @@ def test_broken_pipe_is_a_signal_again() -> None:
 def test_inherited_descriptors_are_not_passed_on() -> None:
     script = """
 import os, sys
-from pytest_flux.embedded.reactor.program import start_program
+from pytest_flux.reactor.program import start_program
 before = int(sys.argv[1])
 os.fstat(before)
 pid, _ = start_program(["sh", "-c", f"test ! -e /dev/fd/{before}"])
@@ -123,7 +123,7 @@ sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
 def test_pipes_do_not_take_the_place_of_closed_streams() -> None:
     script = """
 import os, sys
-from pytest_flux.embedded.reactor.program import STDIN, STDOUT, start_program
+from pytest_flux.reactor.program import STDIN, STDOUT, start_program
 os.close(0), os.close(1)
 pid, pipes = start_program(["cat"], pipes=[STDIN, STDOUT])
 os.write(pipes[STDIN], b"word")

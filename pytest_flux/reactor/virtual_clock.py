@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from pytest_flux.embedded.reactor.clock import Clock, Timer, Timers
+from pytest_flux.reactor.clock import Clock, Timer, Timers
 from pytest_flux.system.unpatched import time
 
 MICROSECONDS = 1_000_000

@@ -12,9 +12,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from operator import itemgetter
 
-from pytest_flux.embedded.reactor.listener import listen
-from pytest_flux.embedded.reactor.reactor import Reactor
-from pytest_flux.embedded.reactor.stream import MAX_UNSENT, Stream
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import UNFINISHED_OF_CLIENTS, UNREAD_IN_MEMORY, UNREAD_OF_CLIENTS
 from pytest_flux.protocol.message import (
@@ -27,6 +24,9 @@ from pytest_flux.protocol.message import (
     encode_frame,
     random_uuid,
 )
+from pytest_flux.reactor.listener import listen
+from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.reactor.stream import MAX_UNSENT, Stream
 from pytest_flux.system.sockets import accept, peer_credentials, socket
 from pytest_flux.system.unpatched import os
 
@@ -291,7 +291,7 @@ class UsockServer:
         return connection
 
     def broken(self) -> None:
-        """Continue listening after an error with one client (see pytest_flux.embedded.reactor.reactor)."""
+        """Continue listening after an error with one client (see pytest_flux.reactor.reactor)."""
         self._resume()
 
     def _resume(self) -> None:

@@ -6,8 +6,8 @@ import os
 
 import pytest
 
-from pytest_flux.embedded.reactor.pipe import LineBuffer, PipeReader, PipeWriter
-from pytest_flux.embedded.reactor.reactor import Reactor
+from pytest_flux.reactor.pipe import LineBuffer, PipeReader, PipeWriter
+from pytest_flux.reactor.reactor import Reactor
 
 
 @pytest.mark.parametrize(

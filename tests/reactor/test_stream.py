@@ -12,9 +12,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pytest_flux.embedded.reactor.reactor import Reactor
-from pytest_flux.embedded.reactor.stream import Spool, Stream
 from pytest_flux.protocol.limits import UNREAD_IN_MEMORY
+from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.reactor.stream import Spool, Stream
 from pytest_flux.system import unpatched
 
 MEGABYTE = 1 << 20
@@ -230,7 +230,7 @@ def test_a_spool_has_no_visible_file(tmp_path: Path) -> None:
 
 
 def test_a_directory_that_is_gone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pytest_flux.embedded.reactor.stream.UNREAD_ON_FULL_DISK", 0)
+    monkeypatch.setattr("pytest_flux.reactor.stream.UNREAD_ON_FULL_DISK", 0)
     with pytest.raises(FileNotFoundError):
         Spool(f"{tmp_path}/missing").write(b"x")
 
@@ -290,7 +290,7 @@ def test_data_waits_in_memory_while_the_disk_is_full(tmp_path: Path) -> None:
 
 def test_a_full_disk_cuts_the_peer_off_at_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """If the spool file cannot be written, the stream closes once its unread data exceeds the memory limit."""
-    monkeypatch.setattr("pytest_flux.embedded.reactor.stream.UNREAD_ON_FULL_DISK", 200_000)
+    monkeypatch.setattr("pytest_flux.reactor.stream.UNREAD_ON_FULL_DISK", 200_000)
     reactor = Reactor()
     ours, peer = socket.socketpair()
     closed: list[None] = []

@@ -4,7 +4,7 @@ There are two kinds of time, and each timer in a broker belongs to one of them:
 
 *Instance time* is the time that users of Flux see: when a job was submitted, how long it may run, when a node was
 drained. This module provides it as ``reactor.clock``, with ``reactor.clock.call_later`` and ``call_every``. A test
-may stop and move it (:mod:`pytest_flux.embedded.reactor.virtual_clock`).
+may stop and move it (:mod:`pytest_flux.reactor.virtual_clock`).
 
 *Real time* is for the machine: sockets that do not answer, processes that do not end, the clean-up at the end. Moving
 the clock must not make a healthy neighbour look dead, and a stopped clock must not make a dead neighbour look alive.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from pytest_flux.embedded.reactor.reactor import Reactor
+from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.unpatched import os
 
 CHUNK = 65536
@@ -48,7 +48,7 @@ class PipeReader:
             self._fd = -1
 
     def broken(self) -> None:
-        """Report the end of the pipe, because the callback has failed (see pytest_flux.embedded.reactor.reactor)."""
+        """Report the end of the pipe, because the callback has failed (see pytest_flux.reactor.reactor)."""
         if self._fd >= 0:
             self.close()
             self._callback(b"")
@@ -102,7 +102,7 @@ class PipeWriter:
             self._fd = -1
 
     def broken(self) -> None:
-        """Close the pipe, because the callback has failed (see pytest_flux.embedded.reactor.reactor)."""
+        """Close the pipe, because the callback has failed (see pytest_flux.reactor.reactor)."""
         self.close()
 
     def _flush(self) -> None:

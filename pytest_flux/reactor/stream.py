@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from pytest_flux.embedded.reactor.reactor import Reactor
 from pytest_flux.protocol.limits import UNREAD_IN_MEMORY, UNREAD_ON_FULL_DISK
+from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.optional_features import open_nameless
 from pytest_flux.system.sockets import socket
 from pytest_flux.system.unpatched import os
@@ -233,7 +233,7 @@ class Stream:
                 return
 
     def broken(self) -> None:
-        """Cut off the peer, because a callback for its data has failed (see pytest_flux.embedded.reactor.reactor)."""
+        """Cut off the peer, because a callback for its data has failed (see pytest_flux.reactor.reactor)."""
         self._lose()
 
     def _call_drained(self) -> None:

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from pytest_flux.embedded.reactor.reactor import Reactor
-from pytest_flux.embedded.reactor.virtual_clock import MICROSECONDS, VirtualClock
+from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
 
 START = 1000.0
 
@@ -141,7 +141,7 @@ def test_a_running_clock_passes_by_itself_and_stops(stage: Stage) -> None:
 
 
 def test_a_timer_for_a_date_is_exact_on_a_running_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pytest_flux.embedded.reactor.virtual_clock._real_now", itertools.count(step=10).__next__)
+    monkeypatch.setattr("pytest_flux.reactor.virtual_clock._real_now", itertools.count(step=10).__next__)
     clock = VirtualClock(START)
     clock.run()
     assert clock.call_at(START + 60, lambda: None).when == 60 * MICROSECONDS

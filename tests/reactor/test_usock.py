@@ -13,9 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux.embedded.reactor.listener import listen
-from pytest_flux.embedded.reactor.reactor import Reactor
-from pytest_flux.embedded.reactor.usock import Connection, UsockServer, owner_only
 from pytest_flux.protocol.message import (
     NODEID_ANY,
     REQUEST,
@@ -28,6 +25,9 @@ from pytest_flux.protocol.message import (
     Message,
     encode_frame,
 )
+from pytest_flux.reactor.listener import listen
+from pytest_flux.reactor.reactor import Reactor
+from pytest_flux.reactor.usock import Connection, UsockServer, owner_only
 from pytest_flux.system.sockets import accept
 
 

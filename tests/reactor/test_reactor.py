@@ -11,8 +11,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from pytest_flux.embedded.reactor import reactor as module
-from pytest_flux.embedded.reactor.reactor import Reactor
+from pytest_flux.reactor import reactor as module
+from pytest_flux.reactor.reactor import Reactor
 
 
 @pytest.fixture(params=[True, False], ids=["epoll", "poll"])

@@ -34,8 +34,8 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import Any, NamedTuple, NoReturn
 
-from pytest_flux.embedded.reactor.pipe import PipeReader, PipeWriter
-from pytest_flux.embedded.reactor.reactor import Reactor
+from pytest_flux.reactor.pipe import PipeReader, PipeWriter
+from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.current_process import keep_to_ourselves, open_standard_descriptors, signal_leaderless_group
 from pytest_flux.system.limits import KINDS
 from pytest_flux.system.optional_features import O_PATH

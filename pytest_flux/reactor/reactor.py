@@ -42,7 +42,7 @@ import math
 from collections import deque
 from collections.abc import Callable
 
-from pytest_flux.embedded.reactor.clock import Clock, Timer
+from pytest_flux.reactor.clock import Clock, Timer
 from pytest_flux.system.optional_features import epoll
 from pytest_flux.system.unpatched import os, select, time
 
