@@ -17,12 +17,12 @@ from pytest_flux.environment.ownership.rule import STARTED_BY
 from pytest_flux.environment.stand_ins import shell_list
 from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.instance.settings import CORES_OF_PERSONALITY, Settings, SettingsError, check_counts
+from pytest_flux.instance.shell_initrc import with_our_initrc
 from pytest_flux.launcher.broker_options import parse_attributes
 from pytest_flux.launcher.directories.named_directories import with_kept_directories
 from pytest_flux.launcher.engine import find_engine, system_sockets
 from pytest_flux.launcher.recovery.saved_state import is_restart
 from pytest_flux.launcher.requirements import falls_back
-from pytest_flux.launcher.shell_initrc import with_our_initrc
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.release_features import CONF, HOST_NAMES, MODPROBE

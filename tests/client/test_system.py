@@ -12,7 +12,7 @@ import pytest
 
 from pytest_flux.client import Flux, Rpc
 from pytest_flux.client.hosts import HostMap
-from pytest_flux.client.process import EXITED, RemoteProcess, describe_command
+from pytest_flux.embedded.commands.programs.remote_process import EXITED, RemoteProcess, describe_command
 from pytest_flux.protocol.errors import FluxError
 
 WAIT = 20.0

@@ -12,7 +12,7 @@ import psutil
 import pytest
 
 from pytest_flux.client import Flux, Rpc
-from pytest_flux.client.process import describe_command
+from pytest_flux.embedded.commands.programs.remote_process import describe_command
 from pytest_flux.protocol.errors import FluxError
 from tests.leaks import wait_for_end
 from tests.parity.differences import differs

@@ -1,4 +1,4 @@
--- The first script of flux-core's job shells in a test's instance (launcher/shell_initrc.py).
+-- The first script of flux-core's job shells in a test's instance (instance/shell_initrc.py).
 local directory = debug.getinfo(1, "S").source:match("^@(.*)/")
 dofile(directory .. "/shell-rc/missing-directory.lua")
 

@@ -25,13 +25,13 @@ from heapq import heapify, heappop, heappush
 
 from pytest_flux.embedded.broker.jobs.job import Job
 from pytest_flux.embedded.broker.jobs.request import Request, make_request
+from pytest_flux.embedded.broker.jobs.resource_pool import CountingPool, ResourcePool
 from pytest_flux.embedded.broker.jobs.scheduler import UNLIMITED, Grant, Scheduler
 from pytest_flux.embedded.traces.cluster import Cluster
 from pytest_flux.embedded.traces.job import ReplayedJob, TraceJob
 from pytest_flux.embedded.traces.options import ReplayOptions
 from pytest_flux.embedded.traces.site_queue import ReplayQueue, SimulatedJob, SiteQueue
 from pytest_flux.embedded.traces.site_rules import SiteRules
-from pytest_flux.protocol.resource_pool import CountingPool, ResourcePool
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.virtual_clock import MICROSECONDS

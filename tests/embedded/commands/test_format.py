@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pytest_flux.client.job_record import JobRecord
 from pytest_flux.embedded.commands.format import Format, find_format, sort_value
+from pytest_flux.embedded.commands.jobs.job_record import JobRecord
 from pytest_flux.embedded.commands.jobs.jobs import FORMATS, HEADINGS, headings_for
 from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.job_state import INACTIVE, RESULTS

@@ -20,7 +20,7 @@ from pytest_flux.embedded.broker.fluxion.node_index import NodeIndex, move_nodes
 from pytest_flux.embedded.broker.fluxion.options import MatchPolicy
 from pytest_flux.embedded.broker.fluxion.ranking import best
 from pytest_flux.embedded.broker.fluxion.timeline import Room
-from pytest_flux.protocol.resource_pool import Need, slots_in
+from pytest_flux.embedded.broker.jobs.resource_pool import Need, slots_in
 from pytest_flux.protocol.resource_set import Node, ids_of, lowest
 
 Free = Callable[[int], tuple[int, int]]

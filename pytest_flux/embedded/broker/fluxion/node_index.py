@@ -10,9 +10,9 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from pytest_flux.embedded.broker.fluxion.options import MatchPolicy
+from pytest_flux.embedded.broker.jobs.resource_pool import bits_of
 from pytest_flux.protocol.hostlist import HostSet, decode_host_ranges, expand
 from pytest_flux.protocol.idset import decode_ranges, in_ranges, merge_ranges
-from pytest_flux.protocol.resource_pool import bits_of
 from pytest_flux.protocol.resource_set import ResourceSet
 
 _NODE_FACTOR = 10_000

@@ -11,7 +11,7 @@ from pytest_flux.embedded.broker.fluxion.node_index import NodeIndex
 from pytest_flux.embedded.broker.fluxion.options import MatchPolicy
 from pytest_flux.embedded.broker.fluxion.timeline import Span, Timeline
 from pytest_flux.embedded.broker.jobs.request import Request
-from pytest_flux.protocol.resource_pool import ResourcePool
+from pytest_flux.embedded.broker.jobs.resource_pool import ResourcePool
 from pytest_flux.protocol.resource_set import ResourceSet
 
 END_OF_TIME = 9_223_372_036

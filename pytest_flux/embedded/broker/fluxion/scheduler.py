@@ -16,7 +16,7 @@ from pytest_flux.protocol.resource_set import ResourceSet
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.job import Job
-    from pytest_flux.protocol.resource_pool import ResourcePool
+    from pytest_flux.embedded.broker.jobs.resource_pool import ResourcePool
     from pytest_flux.reactor.clock import Clock
 
 

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.jobs.events import Events, merge_annotations
+from pytest_flux.embedded.broker.jobs.resource_pool import ResourcePool
 from pytest_flux.embedded.broker.jobs.scheduler import EXPLAIN, Scheduler
 from pytest_flux.embedded.broker.jobs.scheduler_module import SchedulerModule
 from pytest_flux.embedded.broker.jobs.store import encode_value
 from pytest_flux.embedded.broker.jobs.window import Window
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import FLAG_DEBUG, PRIORITY_MIN, SCHED
-from pytest_flux.protocol.resource_pool import ResourcePool
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.schedulers import QMANAGER
 

@@ -31,7 +31,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import NamedTuple
 
-from pytest_flux.protocol.resource_pool import Need, Parts, ResourcePool, parts_of, per_node, slots_in
+from pytest_flux.embedded.broker.jobs.resource_pool import Need, Parts, ResourcePool, parts_of, per_node, slots_in
 from pytest_flux.protocol.resource_set import ResourceSet, ids_of, lowest
 
 ALL_RANKS = -1

@@ -7,12 +7,12 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, NamedTuple
 
+from pytest_flux.embedded.broker.jobs.resource_pool import Need, Wanted
 from pytest_flux.embedded.pedantic import site_version
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.constraint import Matcher, Node, compile_constraint
 from pytest_flux.protocol.jobspec import all_resources, jobspec_counts, system_attributes
 from pytest_flux.protocol.limits import MAX_CONSTRAINT_VALUES
-from pytest_flux.protocol.resource_pool import Need, Wanted
 from pytest_flux.protocol.resource_set import ResourceSet
 
 

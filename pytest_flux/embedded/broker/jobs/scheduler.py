@@ -39,11 +39,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded.broker.jobs.plan import ALL_RANKS, Plan
 from pytest_flux.embedded.broker.jobs.request import Request, make_request
+from pytest_flux.embedded.broker.jobs.resource_pool import Infeasible, ResourcePool, Wanted, bits_of
 from pytest_flux.embedded.broker.jobs.waiting_jobs import WaitingJobs
 from pytest_flux.protocol.config_tables import QUEUE_POLICIES
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58, f58_for
-from pytest_flux.protocol.resource_pool import Infeasible, ResourcePool, Wanted, bits_of
 from pytest_flux.protocol.resource_set import ResourceSet
 
 if TYPE_CHECKING:

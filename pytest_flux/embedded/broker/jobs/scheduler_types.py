@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any, Protocol
 
 from pytest_flux.embedded.broker.jobs.job import Job
-from pytest_flux.protocol.resource_pool import ResourcePool
+from pytest_flux.embedded.broker.jobs.resource_pool import ResourcePool
 from pytest_flux.protocol.resource_set import ResourceSet
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pytest_flux.protocol.resource_pool import ResourcePool
+from pytest_flux.embedded.broker.jobs.resource_pool import ResourcePool
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.stdlog import LOG_INFO
 

@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Request, Service, method
+from pytest_flux.embedded.broker.jobs.resource_pool import Infeasible
 from pytest_flux.embedded.broker.jobs.scheduler import KEEP_ENDS, WINDOW
 from pytest_flux.protocol.config_tables import QUEUE_POLICIES
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.resource_pool import Infeasible
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.log import BrokerLog

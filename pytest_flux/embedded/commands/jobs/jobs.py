@@ -10,11 +10,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from string import Formatter
 
 from pytest_flux.client import Flux
-from pytest_flux.client.job_record import JobRecord
 from pytest_flux.embedded.commands.argument_values import color_is_on, integer, job_ids, positional
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError, print_error, reason
 from pytest_flux.embedded.commands.format import Format, find_format
+from pytest_flux.embedded.commands.jobs.job_record import JobRecord
 from pytest_flux.embedded.commands.jobs.query import FILTERS, Query, count_pending, count_running, fetch, query_of
 from pytest_flux.embedded.commands.lost_broker import overlook_lost_broker
 from pytest_flux.embedded.pedantic.site_version import check_features

@@ -8,11 +8,11 @@ from collections.abc import Iterable, Sequence
 
 from pytest_flux.client.handle import instance_time, present_time
 from pytest_flux.client.job_listing import list_jobs
-from pytest_flux.client.job_record import JobRecord, attributes_for
 from pytest_flux.embedded.commands.argument_values import integer, queue_names
 from pytest_flux.embedded.commands.arguments import warn
 from pytest_flux.embedded.commands.command import CommandError, Context, explain
 from pytest_flux.embedded.commands.jobs.common import ANY_USER, user_argument
+from pytest_flux.embedded.commands.jobs.job_record import JobRecord, attributes_for
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import (
     parse_result,

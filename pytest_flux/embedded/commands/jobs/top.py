@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TextIO
 
 from pytest_flux.client import Flux
 from pytest_flux.client.handle import instance_time
-from pytest_flux.client.job_record import JobRecord
 from pytest_flux.client.resources import Resources
 from pytest_flux.client.uri import resolve_argument
 from pytest_flux.embedded.commands.broker.attr import find_attribute
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.dates import brief_duration
+from pytest_flux.embedded.commands.jobs.job_record import JobRecord
 from pytest_flux.embedded.commands.jobs.query import count_pending, count_running
 from pytest_flux.protocol.duration import parse_starttime
 from pytest_flux.protocol.errors import FluxError

@@ -9,11 +9,11 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.handle import instance_time
-from pytest_flux.client.job_record import user_name
 from pytest_flux.client.kvs import SYNC, Kvs
 from pytest_flux.embedded.commands.broker.attr import find_attribute
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, naming, reason
 from pytest_flux.embedded.commands.dates import brief_duration
+from pytest_flux.embedded.commands.jobs.job_record import user_name
 from pytest_flux.protocol.duration import parse_starttime
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog, encode_event, make_event

@@ -10,7 +10,11 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.client.process import (
+from pytest_flux.client.releases import version_without
+from pytest_flux.embedded.commands.argument_values import integer, positional
+from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
+from pytest_flux.embedded.commands.command import Command, CommandError, Context, explain, naming, reason
+from pytest_flux.embedded.commands.programs.remote_process import (
     EXITED,
     FAILED,
     RUNNING,
@@ -18,10 +22,6 @@ from pytest_flux.client.process import (
     RemoteProcess,
     describe_command,
 )
-from pytest_flux.client.releases import version_without
-from pytest_flux.embedded.commands.argument_values import integer, positional
-from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
-from pytest_flux.embedded.commands.command import Command, CommandError, Context, explain, naming, reason
 from pytest_flux.embedded.commands.stdio import MAX_READ, Stdin, outlive_readers, write_to
 from pytest_flux.environment.fake_node import node_environ
 from pytest_flux.protocol.errors import FluxError

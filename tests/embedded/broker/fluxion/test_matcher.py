@@ -8,7 +8,7 @@ from pytest_flux.embedded.broker.fluxion.matcher import Matcher
 from pytest_flux.embedded.broker.fluxion.node_index import NodeIndex
 from pytest_flux.embedded.broker.fluxion.options import match_policy
 from pytest_flux.embedded.broker.fluxion.ranking import best
-from pytest_flux.protocol.resource_pool import Need
+from pytest_flux.embedded.broker.jobs.resource_pool import Need
 from pytest_flux.protocol.resource_set import Node, ids_of, resources_from_config
 
 SITE = resources_from_config(

@@ -10,8 +10,8 @@ from pytest_flux.embedded.broker.fluxion.options import match_policy, queue_poli
 from pytest_flux.embedded.broker.fluxion.planner import END_OF_TIME
 from pytest_flux.embedded.broker.fluxion.scheduler import FluxionScheduler
 from pytest_flux.embedded.broker.fluxion.timeline import Timeline
+from pytest_flux.embedded.broker.jobs.resource_pool import ResourcePool
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.resource_pool import ResourcePool
 from pytest_flux.protocol.resource_set import resources_from_config
 
 START = 1000

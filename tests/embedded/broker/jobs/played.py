@@ -15,10 +15,10 @@ from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.jobs.job import Job
+from pytest_flux.embedded.broker.jobs.resource_pool import ResourcePool
 from pytest_flux.embedded.broker.jobs.start import Callbacks
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import Message
-from pytest_flux.protocol.resource_pool import ResourcePool
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.signed_jobspec import sign_none
 from pytest_flux.reactor.clock import Clock

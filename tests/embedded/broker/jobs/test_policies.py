@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from pytest_flux.embedded.broker.jobs.job import Job
 from pytest_flux.embedded.broker.jobs.plan import Plan
+from pytest_flux.embedded.broker.jobs.resource_pool import Need, ResourcePool
 from pytest_flux.embedded.broker.jobs.scheduler import Grant, Scheduler
-from pytest_flux.protocol.resource_pool import Need, ResourcePool
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from tests.embedded.broker.jobs.played import StoppedClock, jobspec
 from tests.embedded.broker.jobs.reference_scheduler import NODES, Reference, Wanted

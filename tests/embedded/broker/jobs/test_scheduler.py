@@ -10,11 +10,11 @@ import pytest
 
 import pytest_flux
 from pytest_flux.embedded.broker.jobs.job import Job
+from pytest_flux.embedded.broker.jobs.resource_pool import Infeasible, ResourcePool
 from pytest_flux.embedded.broker.jobs.scheduler import Grant, Scheduler
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import RUN, SCHED
-from pytest_flux.protocol.resource_pool import Infeasible, ResourcePool
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from tests.embedded.broker.jobs.played import PlayedInstance, StoppedClock, jobspec, played_instance
 

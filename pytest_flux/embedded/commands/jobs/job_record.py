@@ -225,7 +225,7 @@ class JobRecord:
         for name in (*fields, "runtime", "status", "returncode", "dependencies"):
             try:
                 values[name] = self.id if name == "id" else self.field(name)
-            except (AttributeError, KeyError, ProtocolError):
+            except AttributeError, KeyError, ProtocolError:
                 continue
         values["dependencies"] = [_describe_dependency(text) for text in self.values.get("dependencies", ())]
         values["jobid"] = encode_fluid(self.id, "f58")

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from pytest_flux.client import Flux
-from pytest_flux.client.process import (
+from pytest_flux.embedded.commands.programs.remote_process import (
     EXITED,
     FAILED,
     RUNNING,

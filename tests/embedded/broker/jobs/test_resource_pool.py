@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pytest_flux.protocol.resource_pool import Infeasible, Need, ResourcePool
+from pytest_flux.embedded.broker.jobs.resource_pool import Infeasible, Need, ResourcePool
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 
 
