@@ -47,9 +47,9 @@ if not _IS_SUPPORTED:
 # Save an MPI launcher's variables before a conftest or a test can set any. A `flux` command starts without the module
 # os, and has no use for them.
 elif any(name.startswith(("PMI", "PALS", "I_MPI_PMI")) for name in getattr(sys.modules.get("os"), "environ", ())):
-    from pytest_flux.environment import launcher_variables as _launcher_variables
+    from pytest_flux.environment import mpi_variables as _mpi_variables
 
-    _launcher_variables.remember()
+    _mpi_variables.remember()
 
 
 def __getattr__(name: str) -> object:

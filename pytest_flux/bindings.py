@@ -46,7 +46,7 @@ class NewerFluxPythonWarning(UserWarning):
 
 def directory() -> str:
     """The directory with our ``_flux``, for PYTHONPATH."""
-    return python_path.STAND_IN
+    return python_path.REPLACEMENT
 
 
 def installed_directories(environ: Mapping[str, str]) -> list[str]:

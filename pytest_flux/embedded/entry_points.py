@@ -37,7 +37,7 @@ def run_in_instance(system_uri: str | None) -> int:
 def run_in_session(link: str) -> int:
     """Run the command that serves all instances of a pytest run. The target of ``link`` is the system URI."""
     prefer_installed()
-    from pytest_flux.embedded.commands.of_run import find_instance
+    from pytest_flux.embedded.commands.run_wide import find_instance
 
     find_instance(link)
     return _run_command()

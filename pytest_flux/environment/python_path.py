@@ -47,10 +47,12 @@ _FILES = "pytest-flux/flux-python-"
 NO_FLUX = 69
 """Exit code of the program that loads Python modules if ``import flux`` fails: EX_UNAVAILABLE of sysexits.h."""
 
-STAND_IN = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded", "bindings", "path")
+REPLACEMENT = os.path.join(
+    os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded", "bindings", "path"
+)
 """The directory that contains our ``_flux``."""
 
-FALLBACK = os.path.join(os.path.dirname(STAND_IN), "fallback")
+FALLBACK = os.path.join(os.path.dirname(REPLACEMENT), "fallback")
 """The directory with the ``sitecustomize`` that looks for `flux` in ``LIBRARIES``."""
 
 
@@ -121,16 +123,16 @@ def find_files(environ: Mapping[str, str]) -> str | None:
 def directories(environ: Mapping[str, str]) -> list[str]:
     """The directories that must be on this process's ``sys.path`` to import `flux`, in order."""
     files = find_files(environ)
-    return [STAND_IN, files] if files else [STAND_IN]
+    return [REPLACEMENT, files] if files else [REPLACEMENT]
 
 
 def add_bindings(environ: MutableMapping[str, str]) -> None:
     """Let the programs of an instance import `flux`, in any Python."""
     library = find_library(environ)
     if library is None:
-        child_environment.contribute(environ, "bindings", STAND_IN)
+        child_environment.contribute(environ, "bindings", REPLACEMENT)
         return
-    child_environment.contribute(environ, "bindings", STAND_IN, FALLBACK)
+    child_environment.contribute(environ, "bindings", REPLACEMENT, FALLBACK)
     packages = [place for place in sys.path if str(place).endswith("-packages")]
     places = [library, *packages, *child_environment.entries(environ, LIBRARIES)]
     environ[LIBRARIES] = os.pathsep.join(dict.fromkeys(map(str, places)))
@@ -144,7 +146,7 @@ def remove_bindings(environ: MutableMapping[str, str]) -> None:
 
 
 def _is_of_bindings(place: str) -> bool:
-    return child_environment.is_in_any_installation(place, STAND_IN, FALLBACK)
+    return child_environment.is_in_any_installation(place, REPLACEMENT, FALLBACK)
 
 
 def prefer_installed() -> None:

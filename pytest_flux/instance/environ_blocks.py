@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING, Any, cast
 from pytest_flux import _host, bindings
 from pytest_flux.embedded.pedantic import host_names
 from pytest_flux.environment import dead_uri, environ_changes
-from pytest_flux.environment.launcher_variables import with_flags
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.environment.login_shell import keep_directories, kept_directories
+from pytest_flux.environment.mpi_variables import with_flags
 from pytest_flux.environment.site_environ import HOSTS_FILE
 from pytest_flux.instance.process_pools import note_restart, watching_pools
 from pytest_flux.system.unpatched import _thread, os, time

@@ -19,8 +19,8 @@ from pytest_flux.client.timeouts import optional_seconds, time_for_response
 from pytest_flux.clock.errors import MovingClock
 from pytest_flux.clock.patching.debuggers import despite_pauses
 from pytest_flux.environment import environ_changes
-from pytest_flux.environment.launcher_variables import without_copied, without_inherited
 from pytest_flux.environment.login_node import SYSTEM_URI
+from pytest_flux.environment.mpi_variables import without_copied, without_inherited
 from pytest_flux.instance import admin, overlay_status
 from pytest_flux.instance.brokers import BrokerHandle
 from pytest_flux.instance.errors import (

@@ -2,7 +2,7 @@
 
 Tools remember ``shutil.which("flux")``, but the command in a run directory is removed with its instance. So brokers
 put this command on PATH instead of their own. Like an installed `flux`, it takes the instance, and with it the role
-and the clock, from its environment. ``embedded/commands/of_run.py`` handles the two exceptions.
+and the clock, from its environment. ``embedded/commands/run_wide.py`` handles the two exceptions.
 
 A file in our package would need no cleanup, but could not name the Python to run, and a shell in between would
 change the environment of jobs.

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypedDict
 from pytest_flux.client.hints import nearest
 from pytest_flux.client.jobspec import from_command, set_attribute
 from pytest_flux.client.timeouts import suggest_duration
-from pytest_flux.environment.launcher_variables import without_copied
+from pytest_flux.environment.mpi_variables import without_copied
 from pytest_flux.instance.copying import copy_containers
 from pytest_flux.instance.settings import Path
 from pytest_flux.protocol.duration import parse_duration

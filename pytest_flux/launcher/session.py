@@ -22,7 +22,7 @@ from pytest_flux.launcher.descendants import end_descendants, kill_marked
 from pytest_flux.launcher.directories.rundir import Rundir, remove_leftovers
 from pytest_flux.launcher.directories.statedir import ask_for_statedir
 from pytest_flux.launcher.engine import Engine
-from pytest_flux.launcher.signal_pipe import Debounce, Links
+from pytest_flux.launcher.signal_pipe import Debounce, FrontDescriptors
 from pytest_flux.launcher.spec import PROCESS_LIMITS, LaunchError, LaunchSpec
 from pytest_flux.launcher.sweeper import Sweeper
 from pytest_flux.launcher.terminal import Terminal, TerminalInterrupt
@@ -44,7 +44,7 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
 
     The exit code is computed from those of the brokers, by the exit mode; it is 1 if the session fails, and 128 + n
     if signal n stops it. SIGTERM, SIGINT and SIGHUP begin an orderly shutdown of the instance. A second signal
-    kills the instance, unless it is SIGHUP or the session is detached (has a ``status``, see Links). During the
+    kills the instance, unless it is SIGHUP or the session is detached (FrontDescriptors has a ``status``). During the
     shutdown, the instance is also killed if no broker exits for ``spec.exit_timeout`` seconds, or for 20 seconds if
     that timeout is infinite. If this process is killed, or the descriptor ``lifeline`` is closed, the whole session
     is killed immediately.
@@ -85,8 +85,8 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
     if pid == 0:
         os.close(signal_writer)
         os.close(take_notes)
-        links = Links(signal_reader, notes, group, terminal, lifeline, status, watch, sweeper)
-        exit_after(lambda: _supervise(spec, engine, links))
+        front = FrontDescriptors(signal_reader, notes, group, terminal, lifeline, status, watch, sweeper)
+        exit_after(lambda: _supervise(spec, engine, front))
     for theirs in (signal_reader, notes, watch):
         os.close(theirs)
     try:
@@ -97,13 +97,13 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
-def _supervise(spec: LaunchSpec, engine: Engine, links: Links) -> int:
+def _supervise(spec: LaunchSpec, engine: Engine, front: FrontDescriptors) -> int:
     # Disable garbage collection until the loop runs: there are many objects to search, but no garbage yet.
     gc.disable()
     # Import after the fork, because the front does not need this module.
     from pytest_flux.launcher.supervisor import Supervisor
 
-    return Supervisor(spec, engine, links).run()
+    return Supervisor(spec, engine, front).run()
 
 
 class _Front:

@@ -21,7 +21,7 @@ COPY_INTERVAL = 0.1
 OWNER_HAS_DEADLINE = b"deadline\n"
 
 
-class Links(NamedTuple):
+class FrontDescriptors(NamedTuple):
     """The descriptors that the supervisor gets from the front.
 
     ``signals`` forwards stop signals, and is a lifeline: closing it kills the whole session. ``lifeline``, if

@@ -45,7 +45,7 @@ from pytest_flux.launcher.directories.rundir import (
 )
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.lifeline import Lifeline
-from pytest_flux.launcher.signal_pipe import OWNER_HAS_DEADLINE, STOP_SIGNALS, Debounce, Links
+from pytest_flux.launcher.signal_pipe import OWNER_HAS_DEADLINE, STOP_SIGNALS, Debounce, FrontDescriptors
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.system.current_process import is_readable
@@ -58,12 +58,12 @@ _SWEEP_GRACE = 0.5
 
 
 class Supervisor:
-    """Runs the session of a spec. ``links`` are the connections to the front."""
+    """Runs the session of a spec. ``front`` has the connections to the front."""
 
-    def __init__(self, spec: LaunchSpec, engine: Engine, links: Links) -> None:
+    def __init__(self, spec: LaunchSpec, engine: Engine, front: FrontDescriptors) -> None:
         self._spec = spec
         self._engine = engine
-        self._links = links
+        self._front = front
         self._debounce = Debounce()
         # A signal to every process reaches us twice, so count the two ways separately.
         self._requests = {"front": 0, "direct": 0}
@@ -86,7 +86,7 @@ class Supervisor:
                 rundir.claim(required_sockets(self._spec, self._engine.kind))
                 rundir = with_short_path(rundir)
             self._remember(rundir)
-            self._links.sweeper.mark(rundir.path)
+            self._front.sweeper.mark(rundir.path)
             if not self._notify(f"rundir {rundir.path}"):
                 # The process that started us is gone, so exit: this instance would never be stopped.
                 return 128 + signal.SIGTERM
@@ -97,13 +97,13 @@ class Supervisor:
                 self._spec,
                 self._engine,
                 rundir.path,
-                self._links.group,
-                Lifeline(self._links.watch, rundir),
+                self._front.group,
+                Lifeline(self._front.watch, rundir),
                 ended=self._reactor.stop,
                 found=self._remember,
                 notify=self._notify,
                 # The group of a detached session is its own, and nobody signals it.
-                watches_group=self._links.status is None,
+                watches_group=self._front.status is None,
             )
             # The preparations take long enough for a signal to arrive.
             self._read_signals()
@@ -129,7 +129,7 @@ class Supervisor:
 
     def _set_up_process(self) -> None:
         # Leave the process group of the front, which a terminal or a test runner signals as a whole.
-        if self._links.group:
+        if self._front.group:
             os.setpgid(0, 0)
         name_process("flux-supervisor")
         self._adopts = become_subreaper()
@@ -138,11 +138,11 @@ class Supervisor:
             self._reactor.on_signal(signum, self._take_signal)
         # With `stty tostop`, our own messages would suspend this group, which no shell resumes.
         signal.pthread_sigmask(signal.SIG_SETMASK, (signal.SIGTTOU,))
-        os.set_blocking(self._links.signals, False)
-        os.set_blocking(self._links.notes, False)
-        self._reactor.on_readable(self._links.signals, self._read_signals)
-        if self._links.lifeline is not None:
-            self._reactor.on_readable(self._links.lifeline, self._read_lifeline)
+        os.set_blocking(self._front.signals, False)
+        os.set_blocking(self._front.notes, False)
+        self._reactor.on_readable(self._front.signals, self._read_signals)
+        if self._front.lifeline is not None:
+            self._reactor.on_readable(self._front.lifeline, self._read_lifeline)
         self._read_signals()
 
     def _remember(self, directory: Rundir) -> None:
@@ -150,9 +150,9 @@ class Supervisor:
         if directory in self._directories:
             return
         self._directories.append(directory)
-        self._links.sweeper.remove(directory)
+        self._front.sweeper.remove(directory)
         try:
-            os.write(self._links.notes, marshal.dumps(tuple(directory)))
+            os.write(self._front.notes, marshal.dumps(tuple(directory)))
         except BrokenPipeError, BlockingIOError:
             # The front is dead, which we will notice when ``signals`` ends, or hundreds of notes fill the pipe.
             return
@@ -170,16 +170,16 @@ class Supervisor:
 
     def _notify(self, line: str) -> bool:
         """Report to the process that started us, if it wants reports. Return False if it is gone."""
-        if self._links.status is not None:
+        if self._front.status is not None:
             try:
-                os.write(self._links.status, os.fsencode(line) + b"\n")
+                os.write(self._front.status, os.fsencode(line) + b"\n")
             except OSError:
                 return False
         return True
 
     def _read_signals(self) -> None:
         try:
-            data = os.read(self._links.signals, 4096)
+            data = os.read(self._front.signals, 4096)
         except BlockingIOError:
             return
         if not data:
@@ -207,11 +207,11 @@ class Supervisor:
 
     def _has_lost_owner(self) -> bool:
         """Read the lifeline. Return whether the process that started us has ended; False if it gave us none."""
-        if self._links.lifeline is None:
+        if self._front.lifeline is None:
             return False
         try:
-            while is_readable(self._links.lifeline):
-                data = os.read(self._links.lifeline, 4096)
+            while is_readable(self._front.lifeline):
+                data = os.read(self._front.lifeline, 4096)
                 if data != OWNER_HAS_DEADLINE:
                     return not data
                 if self._brokers is not None:
@@ -222,9 +222,9 @@ class Supervisor:
 
     def _abort(self) -> None:
         """Kill everything immediately, because the front, or the owner of the lifeline, is gone."""
-        self._reactor.on_readable(self._links.signals, None)
-        if self._links.lifeline is not None:
-            self._reactor.on_readable(self._links.lifeline, None)
+        self._reactor.on_readable(self._front.signals, None)
+        if self._front.lifeline is not None:
+            self._reactor.on_readable(self._front.lifeline, None)
         if self._brokers is None:
             self._kill_and_finish()
         else:
@@ -258,6 +258,6 @@ class Supervisor:
             # server kills them, but only if our control socket is gone (see forkserver.py). So check after its
             # removal.
             self._kill_programs()
-        self._links.sweeper.dismiss()
-        if self._links.terminal is not None:
-            self._links.terminal.restore()
+        self._front.sweeper.dismiss()
+        if self._front.terminal is not None:
+            self._front.terminal.restore()

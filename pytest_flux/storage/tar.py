@@ -51,7 +51,7 @@ class TarDecoder:
         self._data = 0
         self._padding = 0
         self._extension = b""
-        self._said: dict[str, bytes] = {}
+        self._overrides: dict[str, bytes] = {}
         self.ended = False
         self.rest = b""
         """The part of the last piece that follows the first block of zeros, which ends the archive."""
@@ -93,7 +93,7 @@ class TarDecoder:
 
     def close(self) -> None:
         """End the input. Raises ProtocolError if the archive is not complete."""
-        if self._data or self._padding or self._buffer or self._said:
+        if self._data or self._padding or self._buffer or self._overrides:
             raise ProtocolError("the archive is truncated", f"after {self.members} members")
 
     def _take(self, view: memoryview, wanted: int) -> memoryview:
@@ -116,18 +116,18 @@ class TarDecoder:
             if not size:
                 self._extend(b"")
             return None
-        said, self._said = self._said, {}
-        if "size" in said:
-            size = _decimal(said["size"], where)
+        overrides, self._overrides = self._overrides, {}
+        if "size" in overrides:
+            size = _decimal(overrides["size"], where)
         kind = _KINDS.get(code, OTHER)
         # POSIX (pax, "ustar Interchange Format"): a link has no data, whatever its size field says.
         self._data = 0 if kind == SYMLINK else size
         self._padding = -self._data % BLOCK
-        name = said.get("path") or _ustar_name(header)
+        name = overrides.get("path") or _ustar_name(header)
         if kind == FILE and name.endswith(b"/"):
             kind = OTHER
-        target = said.get("linkpath") or header[157:257].partition(b"\0")[0]
-        mtime = _seconds(said["mtime"]) if "mtime" in said else _number(header[136:148], where)
+        target = overrides.get("linkpath") or header[157:257].partition(b"\0")[0]
+        mtime = _seconds(overrides["mtime"]) if "mtime" in overrides else _number(header[136:148], where)
         uid, gid = (_number(header[start : start + 8], where) for start in (108, 116))
         return Member(_text(name), kind, self._data, mtime, uid, gid, _text(target) if kind == SYMLINK else "")
 
@@ -136,9 +136,9 @@ class TarDecoder:
         self._buffer.clear()
         where = f"after {self.members} members"
         if code == b"x":
-            self._said.update(_records(data, where))
+            self._overrides.update(_records(data, where))
         elif code in b"LK":
-            self._said["path" if code == b"L" else "linkpath"] = data.partition(b"\0")[0]
+            self._overrides["path" if code == b"L" else "linkpath"] = data.partition(b"\0")[0]
 
 
 def _ustar_name(header: bytes) -> bytes:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from pytest_flux.system.unpatched import open, os, time
 
-# launcher_variables.py may import this module while a project's files can still shadow the standard library.
+# mpi_variables.py may import this module while a project's files can still shadow the standard library.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable

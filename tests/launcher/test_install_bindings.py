@@ -196,7 +196,7 @@ def test_the_bindings_of_the_environment_stay_in_use(places, monkeypatch):
         installer.install_bindings("0.85")
     installer.install_bindings("0.86")
     installer.install_bindings()
-    assert (python_path.find_library({}), python_path.directories({})) == (str(own), [python_path.STAND_IN])
+    assert (python_path.find_library({}), python_path.directories({})) == (str(own), [python_path.REPLACEMENT])
 
 
 def test_the_bindings_of_a_faster_process_are_kept(tmp_path: Path) -> None:

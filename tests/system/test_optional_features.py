@@ -16,7 +16,7 @@ import pytest_flux
 
 PACKAGE = Path(pytest_flux.__file__).parent
 HOME = PACKAGE / "system"
-STAND_IN = PACKAGE / "environment" / "stand_ins" / "stand_in.py"
+REPLACEMENT = PACKAGE / "environment" / "stand_ins" / "stand_in.py"
 """Runs without the package, so it cannot import ``system/``."""
 
 FAIL = """
@@ -42,7 +42,7 @@ def test_os_features_are_probed_only_in_the_system_package() -> None:
     found = [
         f"{path.relative_to(PACKAGE)}:{number}: {line.strip()}"
         for path in PACKAGE.rglob("*.py")
-        if HOME not in path.parents and path != STAND_IN
+        if HOME not in path.parents and path != REPLACEMENT
         for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1)
         if question.search(line)
     ]

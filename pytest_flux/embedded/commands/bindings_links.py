@@ -26,8 +26,8 @@ def bindings_directory() -> str:
         if library is not None and scheme == "local" and is_flux_script(f"{commands}/flux"):
             directory = f"{commands}/{scratch.BINDINGS_LINKS}"
             os.makedirs(directory, exist_ok=True)
-            for name, target in (("flux", f"{library}/flux"), ("_flux", f"{python_path.STAND_IN}/_flux")):
+            for name, target in (("flux", f"{library}/flux"), ("_flux", f"{python_path.REPLACEMENT}/_flux")):
                 with suppress(FileExistsError):
                     os.symlink(os.path.realpath(target), f"{directory}/{name}")
             return directory
-    return python_path.STAND_IN
+    return python_path.REPLACEMENT

@@ -18,8 +18,8 @@ from pytest_flux.environment.child_environment import (
     STARTUP,
     is_in_any_installation,
 )
-from pytest_flux.environment.launcher_variables import without_inherited
 from pytest_flux.environment.login_shell import keep_directories
+from pytest_flux.environment.mpi_variables import without_inherited
 from pytest_flux.environment.stand_ins.shell_list import SHELL_RC
 from pytest_flux.instance import run_command
 from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
@@ -40,7 +40,7 @@ _ON_SEARCH_PATHS = (
     SHELL_RC,
     SSH_COMMANDS,
     STARTUP,
-    python_path.STAND_IN,
+    python_path.REPLACEMENT,
     python_path.FALLBACK,
 )
 

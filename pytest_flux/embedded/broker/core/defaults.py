@@ -37,7 +37,7 @@ BUILTIN = {
     "exec_path": LIBEXEC,
     "libexecdir": LIBEXEC,
     "module_path": LIBEXEC,
-    "python_path": python_path.STAND_IN,
+    "python_path": python_path.REPLACEMENT,
     "rc1_path": "",
     "rc3_path": "",
     "rundir": "/run/flux",

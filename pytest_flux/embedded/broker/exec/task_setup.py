@@ -43,9 +43,9 @@ from pytest_flux.embedded.stderr_copy import StderrCopy
 from pytest_flux.environment import clock_socket, following, scratch, topology
 from pytest_flux.environment.clock_socket import with_clock
 from pytest_flux.environment.fake_node import CONDENSED_HOSTS, node_environ
-from pytest_flux.environment.launcher_variables import remove_flagged
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.environment.login_shell import lmod_hook
+from pytest_flux.environment.mpi_variables import remove_flagged
 from pytest_flux.environment.stand_ins.shell_list import add_late_stand_ins
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import ProtocolError

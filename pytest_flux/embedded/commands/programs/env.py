@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 
 _PATHS = ("PATH", "PYTHONPATH", python_path.LIBRARIES)
-_NO_BINDINGS = os.path.normpath(f"{python_path.STAND_IN}/../../libexec/no-bindings")
+_NO_BINDINGS = os.path.normpath(f"{python_path.REPLACEMENT}/../../libexec/no-bindings")
 """The directory with a ``sitecustomize`` that explains a failed ``import flux``."""
 
 

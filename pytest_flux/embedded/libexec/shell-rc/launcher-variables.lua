@@ -1,4 +1,4 @@
--- For flux-core's job shell: the rule of remove_flagged() in environment/launcher_variables.py.
+-- For flux-core's job shell: the rule of remove_flagged() in environment/mpi_variables.py.
 for flag, value in pairs(shell.getenv() or {}) do
     local name = flag:match("^PYTEST_FLUX_OF_LAUNCHER_(.+)$")
     if name then

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 import pytest_flux
-from pytest_flux.environment.launcher_variables import without_copied
+from pytest_flux.environment.mpi_variables import without_copied
 
 INTEL = "I_MPI_PMI_LIBRARY"
 LAUNCHER = {"PMI_ID": "7", "PMIX_NAMESPACE": "1234", "PMIX_GDS_MODULE": "ds21", "PALS_APID": "a"}
@@ -22,7 +22,7 @@ def watched(environ):
 
 @pytest.mark.slow
 def test_only_inherited_values_are_hidden(engine, monkeypatch):
-    monkeypatch.setattr("pytest_flux.environment.launcher_variables._inherited", LAUNCHER)
+    monkeypatch.setattr("pytest_flux.environment.mpi_variables._inherited", LAUNCHER)
     for name, value in (LAUNCHER | KEPT).items():
         monkeypatch.setenv(name, value)
     with pytest_flux.start(broker=engine) as flux:
@@ -48,7 +48,7 @@ def test_only_inherited_values_are_hidden(engine, monkeypatch):
 )
 def test_the_values_of_a_launcher_are_saved_at_the_import(hidden, kept):
     code = "import os, pytest_flux; os.environ['PMI_LATE'] = '1'; "
-    code += "from pytest_flux.environment.launcher_variables import _inherited; print(sorted(_inherited))"
+    code += "from pytest_flux.environment.mpi_variables import _inherited; print(sorted(_inherited))"
     environ = {name: value for name, value in os.environ.items() if not name.startswith("PALS_")}
     environ |= dict.fromkeys(hidden + kept, "0")
     output = subprocess.check_output([sys.executable, "-c", code], env=environ, text=True, timeout=60)
@@ -58,7 +58,7 @@ def test_the_values_of_a_launcher_are_saved_at_the_import(hidden, kept):
 @pytest.mark.parametrize("launcher", [{}, LAUNCHER], ids=["alone", "launched"])
 def test_a_copy_is_recognized_with_or_without_the_intel_library(launcher, monkeypatch):
     inherited = launcher | {INTEL: "libpmi2.so"}
-    monkeypatch.setattr("pytest_flux.environment.launcher_variables._inherited", inherited)
+    monkeypatch.setattr("pytest_flux.environment.mpi_variables._inherited", inherited)
     for name, value in inherited.items():
         monkeypatch.setenv(name, value)
     copy = dict(os.environ)
