@@ -15,6 +15,7 @@ from pytest_flux.environment.login_shell import keep_directories, keep_our_flux,
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.rexec import FLAG_STDOUT
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.unpatched import os, shutil
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 _VARIABLES = ("FLUX_CONNECTOR_PATH", "FLUX_EXEC_PATH", "FLUX_MODULE_PATH", "FLUX_START_URI", "PYTEST_FLUX_PYTHON")
 # Variables that are lists, with their separators. An installed Flux adds its own directories to these lists.
 _LISTS = {"MANPATH": ":", "LUA_PATH": ";", "LUA_CPATH": ";"}
-_OUR_COMMAND = f"{os.path.dirname(os.path.dirname(os.path.abspath(__file__)))}/embedded/libexec/remote"
+_OUR_COMMAND = f"{LIBEXEC}/remote"
 _SUBCOMMANDS = "/libexec/flux/cmd"
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import sys
 
 from pytest_flux.environment.python_path import prefer_installed
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.unpatched import os
 
 
@@ -18,7 +19,7 @@ def run_linked(uri: str | None) -> int:
     prefer_installed()
     if sys.argv[1:2] == ["start"]:
         # Tell the launcher where the broker is. Otherwise it would ask each `flux` on PATH, beginning with this one.
-        os.environ.setdefault("FLUX_EXEC_PATH", os.path.join(os.path.dirname(os.path.abspath(__file__)), "libexec"))
+        os.environ.setdefault("FLUX_EXEC_PATH", LIBEXEC)
     elif uri is not None:
         os.environ.setdefault("FLUX_URI", uri)
     return _run_command()

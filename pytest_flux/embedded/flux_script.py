@@ -8,6 +8,7 @@ from pytest_flux.environment.shebang import shebang
 from pytest_flux.environment.user_coverage import IMPORT_SITE
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.optional_features import forbids_programs
+from pytest_flux.system.package import LIBEXEC, PACKAGE
 from pytest_flux.system.unpatched import open, os
 
 # The script imports the same package that the broker is running, even from a source tree. The source tree is at the
@@ -39,7 +40,7 @@ sys.exit({function}({argument}))
 START_FILE = ".flux.start"
 """If ``bin/flux`` is a link to ``libexec/flux``, this file beside it has the shell command that starts Python."""
 
-_PYTHON_COMMAND = "libexec/remote/flux-python"
+_PYTHON_COMMAND = "remote/flux-python"
 
 # Every script of ours, including libexec/flux, contains this line and one of the imports. A user's wrapper may
 # contain an import alone.
@@ -85,7 +86,7 @@ def install_script(path: str, python: str, program: str) -> None:
     link_python_command(os.path.dirname(path))
     if forbids_programs(os.path.dirname(path)):
         write_script(f"{os.path.dirname(path)}/{START_FILE}", _shell_script(python, program))
-        _link(path, "libexec/flux")
+        _link(path, "flux")
     else:
         write_script(path, flux_script(python, program))
 
@@ -108,13 +109,13 @@ def link_python_command(directory: str) -> None:
 
 def is_python_command(path: str) -> bool:
     """Whether `link_python_command` has created this file."""
-    return os.path.islink(path) and os.readlink(path).endswith(f"/pytest_flux/embedded/{_PYTHON_COMMAND}")
+    return os.path.islink(path) and os.readlink(path).endswith(f"/pytest_flux/embedded/libexec/{_PYTHON_COMMAND}")
 
 
 def _link(path: str, program: str) -> None:
-    """Make ``path`` a link to a program of this package. Links work even under the mount option noexec."""
+    """Make ``path`` a link to a program in libexec. Links work even under the mount option noexec."""
     temporary = _temporary_beside(path)
-    os.symlink(f"{os.path.dirname(os.path.abspath(__file__))}/{program}", temporary)
+    os.symlink(f"{LIBEXEC}/{program}", temporary)
     os.rename(temporary, path)
 
 
@@ -154,8 +155,7 @@ def flux_script(python: str, program: str) -> bytes:
 
 def program_for(function: str, argument: str | None) -> str:
     """Python code that calls a function of ``entry_points.py``."""
-    package = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-    parent = ascii(os.path.dirname(package))
+    parent = ascii(os.path.dirname(PACKAGE))
     return _PROGRAM.format(parent=parent, function=function, argument=ascii(argument), import_site=IMPORT_SITE)
 
 

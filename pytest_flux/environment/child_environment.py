@@ -17,24 +17,23 @@ imports this module, so it must be cheap to import.
 
 from __future__ import annotations
 
+from pytest_flux.system.package import LIBEXEC, PACKAGE
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, MutableMapping
 
-_PACKAGE = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-
-NODE_COMMANDS = f"{_PACKAGE}/embedded/libexec/fake-node"
+NODE_COMMANDS = f"{LIBEXEC}/fake-node"
 """The directory with the ``hostname`` command of fake nodes."""
 
-SSH_COMMANDS = f"{_PACKAGE}/embedded/libexec/ssh"
+SSH_COMMANDS = f"{LIBEXEC}/ssh"
 """The directory with the commands of ``ssh_guard.py``."""
 
-CLOCK_COMMANDS = f"{_PACKAGE}/embedded/libexec/clock"
+CLOCK_COMMANDS = f"{LIBEXEC}/clock"
 """The directory with our ``sleep``, ``timeout`` and ``date`` commands."""
 
-STARTUP = f"{_PACKAGE}/clock/startup"
+STARTUP = f"{PACKAGE}/clock/startup"
 """The directory with our ``sitecustomize``."""
 
 ORDER = {"PATH": ("stand-in", "late", "ssh", "fake node", "flux", "clock"), "PYTHONPATH": ("startup", "bindings")}
@@ -60,7 +59,7 @@ def is_in_any_installation(path: str, *ours: str) -> bool:
     Under tox, `flux-start` and pytest come from different installations. The name is no proof of ownership, so never
     use this to decide on a removal.
     """
-    return str(path).endswith(tuple(f"/pytest_flux{each.removeprefix(_PACKAGE)}" for each in ours)) or path in ours
+    return str(path).endswith(tuple(f"/pytest_flux{each.removeprefix(PACKAGE)}" for each in ours)) or path in ours
 
 
 def entries(environ: Mapping[str, str], name: str) -> list[str]:

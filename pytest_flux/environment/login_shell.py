@@ -14,11 +14,12 @@ import re
 from collections.abc import Mapping, MutableMapping, Sequence
 
 from pytest_flux.environment.child_environment import CLOCK_COMMANDS, NODE_COMMANDS, is_in_any_installation
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.unpatched import open, os
 
 _DIRECTORIES = "PYTEST_FLUX_PATH"
 _USERS_SCRIPT = "PYTEST_FLUX_BASH_ENV"
-SCRIPT = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded/libexec/login.bash")
+SCRIPT = f"{LIBEXEC}/login.bash"
 
 _PROFILES = "/etc/profile.d"
 _LMOD_HOOK = {

@@ -27,6 +27,7 @@ import sys
 
 from pytest_flux.environment import child_environment
 from pytest_flux.protocol.release import FOLLOWED
+from pytest_flux.system.package import PACKAGE
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
@@ -47,9 +48,7 @@ _FILES = "pytest-flux/flux-python-"
 NO_FLUX = 69
 """Exit code of the program that loads Python modules if ``import flux`` fails: EX_UNAVAILABLE of sysexits.h."""
 
-REPLACEMENT = os.path.join(
-    os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded", "bindings", "path"
-)
+REPLACEMENT = f"{PACKAGE}/embedded/bindings/path"
 """The directory that contains our ``_flux``."""
 
 FALLBACK = os.path.join(os.path.dirname(REPLACEMENT), "fallback")

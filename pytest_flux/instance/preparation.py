@@ -28,10 +28,10 @@ from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.release_features import CONF, HOST_NAMES, MODPROBE
 from pytest_flux.system.directories import KEPT_STATE, discard_tree, make_socket_directory
 from pytest_flux.system.file_locks import has_locks
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.sockets import gethostname
 from pytest_flux.system.unpatched import open, os
 
-_SCRIPTS = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded", "libexec")
 # Embedded instances need no rc scripts: their services are built in, and cost nothing until they are used.
 _RC = {"job": "rc1-job.py", "kvs": "rc1-kvs.py"}
 
@@ -235,7 +235,7 @@ def _with_services(settings: Settings, spec: LaunchSpec, environ: dict[str, str]
         # Only Flux's own rc1 restores a dump.
         return spec
     environ["PYTEST_FLUX_CORES"] = str(CORES_OF_PERSONALITY["job"]) if has_fake_cores else ""
-    scripts = shlex.quote(_SCRIPTS)
+    scripts = shlex.quote(LIBEXEC)
     if engine.lacks(MODPROBE, environ):
         script, what = f"{scripts}/rc-without-modprobe", settings.personality
         return _with_attributes(

@@ -6,12 +6,13 @@ Other jobs, including those of nested and attached instances, find that script t
 from __future__ import annotations
 
 from pytest_flux.launcher.broker_options import all_attributes
-from pytest_flux.launcher.engine import EMBEDDED_BROKER, find_engine
+from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.unpatched import os
 
 _ATTRIBUTE = "conf.shell_initrc"
-_SCRIPT = os.path.join(os.path.dirname(EMBEDDED_BROKER), "shell-initrc.lua")
+_SCRIPT = f"{LIBEXEC}/shell-initrc.lua"
 
 
 def with_our_initrc(spec: LaunchSpec, environ: dict[str, str]) -> LaunchSpec:

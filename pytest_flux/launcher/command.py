@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.environment import python_path, scratch
 from pytest_flux.environment.login_node import unblock
-from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.launcher.spec import LaunchError, hostnames
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
@@ -157,7 +157,7 @@ def broker_environ(
 
         protect_saved_jobs(spec, engine, environ)
     if engine.kind != "embedded" and any("start-queues" in setting for setting in spec.conf):
-        scripts = os.path.join(os.path.dirname(EMBEDDED_BROKER), "cluster")
+        scripts = f"{LIBEXEC}/cluster"
         environ["FLUX_RC_EXTRA"] = ":".join(filter(None, (environ.get("FLUX_RC_EXTRA"), scripts)))
     if engine.kind != "embedded" and not rank and (spec.setattrs or spec.broker_opts):
         from pytest_flux.launcher.recovery.private_files import protect_files

@@ -12,6 +12,7 @@ from pytest_flux.environment.child_environment import is_in_any_installation
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from pytest_flux.system.current_process import is_readable
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.unpatched import open, os, time
 
 if TYPE_CHECKING:
@@ -19,9 +20,7 @@ if TYPE_CHECKING:
     from pytest_flux.protocol.release_features import Feature
 
 #: The embedded broker. Its directory is the FLUX_EXEC_PATH of embedded instances.
-EMBEDDED_BROKER = os.path.join(
-    os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "embedded", "libexec", "flux-broker"
-)
+EMBEDDED_BROKER = f"{LIBEXEC}/flux-broker"
 
 #: The directory of the broker below the prefix of an installed Flux.
 _SYSTEM_DIRECTORY = "/libexec/flux/cmd"

@@ -7,6 +7,7 @@ import sys
 
 from pytest_flux.environment.python_path import prefer_installed
 from pytest_flux.environment.user_coverage import stop_measuring
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.unpatched import os
 
 if __name__ == "__main__" or os.path.basename(sys.argv[0]) == "flux-start":
@@ -22,7 +23,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, copy_notice, with_conf_file
 from pytest_flux.launcher.directories.rundir import prepare_rundir
-from pytest_flux.launcher.engine import EMBEDDED_BROKER, Engine, find_engine, installed_flux
+from pytest_flux.launcher.engine import Engine, find_engine, installed_flux
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, validate
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 from pytest_flux.system.directories import SYSTEM_STATEDIR
@@ -486,7 +487,7 @@ def _command(options: Options) -> tuple[str, ...]:
 
     if page.is_other_file(path):
         raise LaunchError(f"--report={options.get('report')}: {page.NOT_A_REPORT}")
-    program = os.path.join(os.path.dirname(EMBEDDED_BROKER), "flux-report")
+    program = f"{LIBEXEC}/flux-report"
     return (sys.executable, program, path, *command)
 
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.launcher.recovery.saved_state import is_restart
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER, VARIABLE
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ def has_fluxion(engine: Engine, environ: Mapping[str, str]) -> bool:
 
 def add_startup_scripts(name: str, environ: dict[str, str]) -> None:
     """Let a real broker's `flux modprobe` read the directory of this name in ``embedded/libexec``."""
-    scripts = os.path.join(os.path.dirname(EMBEDDED_BROKER), name)
+    scripts = f"{LIBEXEC}/{name}"
     environ[_SCRIPT_PATH] = ":".join(filter(None, (environ.get(_SCRIPT_PATH), scripts)))
 
 

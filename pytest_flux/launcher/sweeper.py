@@ -33,6 +33,7 @@ from typing import Any
 from pytest_flux.launcher.directories.leftovers import is_superseded
 from pytest_flux.launcher.directories.rundir import Rundir, remove_leftovers
 from pytest_flux.system import pipes
+from pytest_flux.system.package import PACKAGE
 from pytest_flux.system.posix_spawn import posix_spawn
 from pytest_flux.system.unpatched import os, time
 
@@ -74,8 +75,7 @@ class Sweeper:
     def __init__(self, *, may_fork: bool = True) -> None:
         reader, self._pipe = os.pipe()
         environ = {name: os.environ[name] for name in _INHERITED if name in os.environ}
-        package = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-        command = (sys.executable, "-I", "-c", _PYTHON.format(path=os.path.dirname(package)))
+        command = (sys.executable, "-I", "-c", _PYTHON.format(path=os.path.dirname(PACKAGE)))
         argv = ["flux-sweeper", "-c", _SCRIPT, "flux-sweeper", *command]
         try:
             (_run_shell if may_fork else _run_shell_without_fork)(argv, environ, reader)

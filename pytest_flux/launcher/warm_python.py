@@ -8,6 +8,7 @@ from contextlib import suppress
 from importlib import import_module
 
 from pytest_flux.environment.user_coverage import unwanted_variables
+from pytest_flux.system.package import PACKAGE
 from pytest_flux.system.unpatched import os
 
 _PROGRAM = """\
@@ -23,7 +24,6 @@ spec.loader.exec_module(package)
 from {module} import {function}
 {function}(*{arguments!r})
 """
-_PACKAGE = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 # Modules that sessions need. They are imported before the first fork.
 _MODULES = (
     "pytest_flux.embedded.broker.main",
@@ -51,7 +51,7 @@ _OF_COMMANDS = (
 def command(module: str, function: str, *arguments: object) -> list[str]:
     """The command line of an interpreter that calls a function of this package."""
     path = [place for place in sys.path if os.path.isabs(place)]
-    program = _PROGRAM.format(path=path, package=_PACKAGE, module=module, function=function, arguments=arguments)
+    program = _PROGRAM.format(path=path, package=PACKAGE, module=module, function=function, arguments=arguments)
     return [sys.executable, "-c", program]
 
 
@@ -72,10 +72,10 @@ def compile_commands() -> None:
     """
     import compileall
 
-    if not sys.dont_write_bytecode and os.access(f"{_PACKAGE}/__pycache__", os.W_OK):
-        compileall.compile_dir(f"{_PACKAGE}/embedded", maxlevels=0, quiet=2)
+    if not sys.dont_write_bytecode and os.access(f"{PACKAGE}/__pycache__", os.W_OK):
+        compileall.compile_dir(f"{PACKAGE}/embedded", maxlevels=0, quiet=2)
         for folder in _OF_COMMANDS:
-            compileall.compile_dir(f"{_PACKAGE}/{folder}", quiet=2)
+            compileall.compile_dir(f"{PACKAGE}/{folder}", quiet=2)
 
 
 def preload_clock() -> None:

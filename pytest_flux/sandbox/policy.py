@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 from pytest_flux import _host
 from pytest_flux.sandbox import SandboxError
+from pytest_flux.system.package import PACKAGE
 from pytest_flux.system.unpatched import os
 
-_PACKAGE = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 _TEMPORARY = ("/tmp", "/dev/shm")
 _OF_SYSTEM = ("/bin/sh", "/usr/bin/env", "/lib", "/lib64", "/etc/passwd", "/dev/null", "/proc", "/sys")
 _PATH_VARIABLES = (
@@ -91,7 +91,7 @@ def make_policy(
     extended = tuple({os.path.realpath(each) for each in directories if has_system_programs(each)})
     directories = tuple(each for each in directories if not has_system_programs(each))
     project, of_pytest = _host.current().directories()
-    needed = [sys.prefix, sys.base_prefix, sys.executable, _PACKAGE, *project]
+    needed = [sys.prefix, sys.base_prefix, sys.executable, PACKAGE, *project]
     writable = [*of_pytest, *map(os.path.abspath, own)]
     for directory in directories:
         _check_private(directory, [*needed, *writable])

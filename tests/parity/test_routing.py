@@ -128,7 +128,8 @@ def test_processes_of_a_killed_client_are_killed(three: Running, engine: Engine,
     """The process runs on another rank, whose broker learns of the client's death from a disconnect message."""
     environ = engine.environ({"FLUX_URI": flux.uri})
     code = (
-        "import sys; from pytest_flux.client import Flux; from pytest_flux.embedded.commands.programs.remote_process import *; "
+        "import sys; from pytest_flux.client import Flux; "
+        "from pytest_flux.embedded.commands.programs.remote_process import *; "
         "p = RemoteProcess.start(Flux(), 2, describe_command(['sleep', '1000'], label='victim'))\n"
         "while p.pid == 0: p.rpc._connection.dispatch(None); p.take_output()\n"
         "print(p.pid, flush=True); sys.stdin.read()"

@@ -15,6 +15,7 @@ from pytest_flux.environment import site_environ
 from pytest_flux.protocol.duration import parse_starttime
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.release import parse_release
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.unpatched import os
 
 
@@ -158,13 +159,12 @@ def builtin(name: str) -> str | None:
     lib = f"{prefix}/lib/flux"
     libexec = f"{prefix}/libexec/flux"
     # The directory of this package in which `flux.modprobe` finds rc1, rc3 and the table of modules.
-    ours = os.path.join(os.path.dirname(os.path.dirname(os.path.abspath(__file__))), "libexec")
     values = {
         "bindir": f"{prefix}/bin",
         "sbindir": f"{prefix}/sbin",
         "libdir": f"{prefix}/lib",
-        "libexecdir": ours,
-        "datadir": ours,
+        "libexecdir": LIBEXEC,
+        "datadir": LIBEXEC,
         "datarootdir": f"{prefix}/share",
         "sysconfdir": "/etc",
         "localstatedir": "/var",

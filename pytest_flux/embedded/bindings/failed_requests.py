@@ -7,12 +7,12 @@ import sys
 from types import FrameType
 
 from pytest_flux.findings import failed_calls
+from pytest_flux.system.package import PACKAGE
 from pytest_flux.system.unpatched import os
 
 _BINDINGS = ("flux.", "_flux.", "pytest_flux.embedded.bindings.")
 _ON_BEHALF_OF_BINDINGS = ("threading", "collections.abc")
 """These run the threads of FluxExecutor, and the ``get()`` and ``in`` of a KVS directory."""
-_PACKAGE = os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + "/"
 
 _ANY = range(sys.maxsize)
 _HANDLED = {
@@ -56,7 +56,7 @@ def _find_caller(errnum: int) -> FrameType | None:
     while frame is not None:
         module = str(frame.f_globals.get("__name__"))
         if not module.startswith(_BINDINGS):
-            is_ours = module in _ON_BEHALF_OF_BINDINGS or frame.f_code.co_filename.startswith(_PACKAGE)
+            is_ours = module in _ON_BEHALF_OF_BINDINGS or frame.f_code.co_filename.startswith(f"{PACKAGE}/")
             return None if is_ours else frame
         # The method get_job() of a future has the name of the function, but passes its error on.
         is_method = frame.f_code.co_name == "get_job" and frame.f_code.co_varnames[0] == "self"

@@ -17,6 +17,7 @@ from pytest_flux.client.handle import present_time
 from pytest_flux.client.jobspec import MOCK_COMMAND, parse_mock, set_mock
 from pytest_flux.embedded.pedantic.site_version import accepts_abbreviations, lacks
 from pytest_flux.findings.rejection_log import record_command
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.unpatched import os
 
 _CLASSES = {
@@ -32,9 +33,8 @@ def main(name: str) -> None:
     """Run the command ``name`` with the arguments in ``sys.argv``, and exit."""
     # `flux run` and `flux alloc` end by executing flux-job, which they look for in FLUX_EXEC_PATH. Keep the user's
     # directories there, because the job inherits the variable.
-    libexec = os.path.join(os.path.dirname(os.path.dirname(__file__)), "libexec")
-    others = [place for place in os.environ.get("FLUX_EXEC_PATH", "").split(":") if place not in ("", libexec)]
-    os.environ["FLUX_EXEC_PATH"] = ":".join([libexec, *others])
+    others = [place for place in os.environ.get("FLUX_EXEC_PATH", "").split(":") if place not in ("", LIBEXEC)]
+    os.environ["FLUX_EXEC_PATH"] = ":".join([LIBEXEC, *others])
     os.environ.setdefault("PYTEST_FLUX_PYTHON", sys.executable)
     util: Any = import_module("flux.util")
     parse_datetime = util.parse_datetime

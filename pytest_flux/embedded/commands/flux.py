@@ -15,6 +15,7 @@ from pytest_flux.environment import login_node
 from pytest_flux.environment.child_environment import prefer_called_flux
 from pytest_flux.protocol.fluid import wants_ascii, write_ascii
 from pytest_flux.protocol.options import OptionExit
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.program_exit import end_by_signal, end_program
 
 TYPE_CHECKING = False
@@ -26,7 +27,7 @@ _VARIABLES = ("PATH", "FLUX_URI", "FLUX_KVS_NAMESPACE", "FLUX_EXEC_PATH")
 # The name of a command that is missing here, followed by the other `flux` programs that were asked to run it.
 _ASKED = "PYTEST_FLUX_ASKED"
 _MOST_NESTED_CALLS = 8
-_PY_RUNNER = os.path.join(os.path.dirname(os.path.dirname(__file__)), "libexec", "py-runner")
+_PY_RUNNER = f"{LIBEXEC}/py-runner"
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -23,6 +23,7 @@ from pytest_flux.environment.mpi_variables import without_inherited
 from pytest_flux.environment.stand_ins.shell_list import SHELL_RC
 from pytest_flux.instance import run_command
 from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
+from pytest_flux.system.package import PACKAGE
 from pytest_flux.system.unpatched import os
 
 _AUTOMATIC = re.compile(
@@ -33,7 +34,6 @@ _AUTOMATIC = re.compile(
 )
 _SET_BY_JOB_SHELL = re.compile(r"TMPDIR|CUDA_DEVICE_ORDER|(CUDA|ROCR)_VISIBLE_DEVICES|(SLURM|I_MPI_PMI)_.*")
 _LIBRARIES_OF_FLUX = re.compile(r"/lib(64)?/flux(/|$)")
-_PACKAGE = os.path.dirname(os.path.dirname(os.path.dirname(__file__)))
 _ON_SEARCH_PATHS = (
     CLOCK_COMMANDS,
     NODE_COMMANDS,
@@ -63,7 +63,7 @@ def changes(
         # Compare the user's BASH_ENV, not ours.
         keep_directories(each, [])
         topology.withdraw(each)
-    ours = tuple(f"{directory}/" for directory in (_PACKAGE, *rundirs))
+    ours = tuple(f"{directory}/" for directory in (PACKAGE, *rundirs))
     old, new = (
         {name: kept for name, value in each.items() if is_chosen(name) and (kept := _without(name, value, ours))}
         for each in (inherited, environ)

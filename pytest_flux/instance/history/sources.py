@@ -29,7 +29,6 @@ from pytest_flux.client.own_requests import own_requests
 from pytest_flux.client.releases import require_journal
 from pytest_flux.client.uri import local_uri
 from pytest_flux.instance.history.purged import PurgedFile, PurgedJobs
-from pytest_flux.launcher.engine import EMBEDDED_BROKER
 from pytest_flux.protocol import job_archive, job_spool
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_event, decode_eventlog
@@ -37,6 +36,7 @@ from pytest_flux.protocol.fluid import f58, f58plain
 from pytest_flux.protocol.job_spool import decode_spool, spool_path
 from pytest_flux.protocol.jobspec import system_attributes
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.sockets import is_served
 from pytest_flux.system.unpatched import open, os
 
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from pytest_flux.sandbox.view import Sandbox
 
 _PROBE_TIMEOUT = 2.0
-RC_EXTRA = os.path.join(os.path.dirname(EMBEDDED_BROKER), "archive")
+RC_EXTRA = f"{LIBEXEC}/archive"
 """The rc scripts with which the nested instances of a real Flux save their jobs."""
 
 

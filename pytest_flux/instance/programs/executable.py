@@ -15,11 +15,11 @@ from functools import partial
 
 from pytest_flux.environment.shebang import shebang
 from pytest_flux.environment.stand_ins import stand_in
-from pytest_flux.launcher.engine import EMBEDDED_BROKER
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.unpatched import open, os
 
-_SHELL_RC = os.path.join(os.path.dirname(EMBEDDED_BROKER), "stand-in.lua")
-_LAUNCHER = os.path.join(os.path.dirname(EMBEDDED_BROKER), "stand-in")
+_SHELL_RC = f"{LIBEXEC}/stand-in.lua"
+_LAUNCHER = f"{LIBEXEC}/stand-in"
 
 _MAIN = """\
 import posix, sys

@@ -8,13 +8,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from pytest_flux.launcher.broker_options import all_attributes
-from pytest_flux.launcher.engine import EMBEDDED_BROKER
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.launcher.spec import LaunchSpec
 
-_SCRIPTS = os.path.join(os.path.dirname(EMBEDDED_BROKER), "private")
+_SCRIPTS = f"{LIBEXEC}/private"
 _DATABASE = "PYTEST_FLUX_DATABASE"
 
 

@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 import pytest_flux
-from pytest_flux.embedded.broker.core.defaults import LIBEXEC
+from pytest_flux.system.package import LIBEXEC
 from tests.findings.support import recorded
 
 pytestmark = pytest.mark.slow

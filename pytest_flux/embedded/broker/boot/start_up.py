@@ -28,6 +28,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import wants_ascii
 from pytest_flux.protocol.options import Options
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.sockets import gethostname
 
 _SOCKET_PATH_MAX = 107
@@ -194,7 +195,7 @@ def _provide_flux(rundir: str, rank: int, system_uri: str | None, cleanup: Clean
     parent = scratch.bin_parent(rundir)
     directory, command = f"{parent}/bin", f"{parent}/bin/flux"
     # Without a scratch directory, as with -Srundir, `bin` may be the user's, or the work of another rank.
-    if os.path.islink(command) and not os.readlink(command).startswith(defaults.LIBEXEC):
+    if os.path.islink(command) and not os.readlink(command).startswith(LIBEXEC):
         if system_uri is not None:
             # Without FLUX_URI, another `flux` would connect to the system instance of the machine.
             raise FluxError(errno.EEXIST, f"rundir cannot write {command}: {os.strerror(errno.EEXIST)}")

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from pytest_flux.environment import child_environment, command_link, python_path, scratch
 from pytest_flux.protocol import schedulers
 from pytest_flux.protocol.release import FOLLOWED
+from pytest_flux.system.package import LIBEXEC
 
 VERSION = FOLLOWED
 """The release of flux-core whose protocols and attributes this broker has. Tools compare it with their own."""
@@ -26,9 +27,6 @@ ATTRIBUTES = {
     "tbon.prefertcp": "0",
 }
 """The values of flux-core, except rc1 and rc3: the services that those scripts load are built in here."""
-
-LIBEXEC = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)))), "libexec")
-"""The directory of our `flux-broker`, so that a `flux-start` inside the instance finds it."""
 
 BUILTIN = {
     "confdir": "/etc/flux",

@@ -10,6 +10,7 @@ from pytest_flux.environment import child_environment, login_node, scratch
 from pytest_flux.environment.login_shell import keep_directories, keep_our_commands, kept_directories
 from pytest_flux.environment.stand_ins.stand_in import LINK_SUFFIX
 from pytest_flux.protocol import job_spool
+from pytest_flux.system.package import LIBEXEC
 
 _PACKAGED = frozenset(("/bin", "/usr/bin"))
 """Where a cluster has `flux` if it was installed from a package."""
@@ -20,7 +21,7 @@ def with_our_flux(environ: dict[str, str], rundir: str) -> dict[str, str]:
 
     The job gets no `flux` that it would lack on any cluster.
     """
-    login_node.add_connector_path(environ, defaults.LIBEXEC)
+    login_node.add_connector_path(environ, LIBEXEC)
     if "PATH" not in environ:
         return environ
     found = first_on_path("flux", environ["PATH"])

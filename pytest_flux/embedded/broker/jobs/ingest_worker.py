@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.embedded.broker.core.defaults import environ
 from pytest_flux.embedded.broker.lifecycle.runat import owner_uri, program_environ
 from pytest_flux.reactor.program import Process
+from pytest_flux.system.package import LIBEXEC
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 Answered = Callable[[dict[str, Any]], None]
 
-_PROGRAM = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(__file__))), "libexec", "job-worker")
+_PROGRAM = f"{LIBEXEC}/job-worker"
 _GONE = {"errnum": errno.EPROTO, "errstr": "Unrecoverable error: worker unexpectedly exited"}
 
 _MOST_SHOWN = 100

@@ -27,7 +27,6 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
-from pytest_flux.embedded.broker.core.defaults import LIBEXEC
 from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.broker.overlay.peers import Pending
 from pytest_flux.environment.bindings_remedy import install_command
@@ -38,6 +37,7 @@ from pytest_flux.protocol.release import parse_release
 from pytest_flux.protocol.release_features import PYTHON_MODULES
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR
 from pytest_flux.reactor.program import Program, find_program, spawn
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.sockets import MSG_DONTWAIT, MSG_PEEK, socket, socketpair
 
 if TYPE_CHECKING:

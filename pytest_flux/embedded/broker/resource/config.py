@@ -9,7 +9,6 @@ from functools import lru_cache
 from itertools import chain
 from typing import Any, NamedTuple
 
-from pytest_flux.embedded.broker.core.defaults import LIBEXEC
 from pytest_flux.embedded.broker.core.files import read_regular
 from pytest_flux.environment.python_path import add_bindings
 from pytest_flux.protocol.duration import parse_duration
@@ -29,6 +28,7 @@ from pytest_flux.protocol.limits import (
 from pytest_flux.protocol.resource_set import Node, ResourceSet, is_property, resources_from_config
 from pytest_flux.protocol.text import decode_plain_text
 from pytest_flux.protocol.verification import Verification
+from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.sockets import gethostname
 
 _KINDS: dict[str, type] = {

@@ -11,12 +11,13 @@ from pytest_flux.client import Flux
 from pytest_flux.embedded.commands.broker.attr import find_attribute
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.environment import child_environment, fake_node, python_path
+from pytest_flux.system.package import LIBEXEC
 
 if TYPE_CHECKING:
     from pytest_flux.protocol.options import Options
 
 _PATHS = ("PATH", "PYTHONPATH", python_path.LIBRARIES)
-_NO_BINDINGS = os.path.normpath(f"{python_path.REPLACEMENT}/../../libexec/no-bindings")
+_NO_BINDINGS = f"{LIBEXEC}/no-bindings"
 """The directory with a ``sitecustomize`` that explains a failed ``import flux``."""
 
 

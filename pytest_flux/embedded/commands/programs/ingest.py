@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 
 from pytest_flux.embedded.cli_plugins import has_bindings
@@ -10,8 +9,9 @@ from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.programs.env import become_python
 from pytest_flux.environment.bindings_remedy import install_command
 from pytest_flux.protocol.options import Option, Options
+from pytest_flux.system.package import LIBEXEC
 
-_WORKER = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(__file__))), "libexec", "job-worker")
+_WORKER = f"{LIBEXEC}/job-worker"
 _OPTIONS = (
     Option("plugins", "", "LIST", usage="Load these plugins, given by name or path; add --help to see their options"),
     Option("jobspec-only", usage="Read a jobspec from each line, as flux run --dry-run prints it"),
