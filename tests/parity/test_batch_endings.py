@@ -56,7 +56,8 @@ def test_the_step_dies_of_the_signal_of_its_batch_job(flux, clock, tmp_path, nod
 
 @pytest.mark.parametrize("name", ["TERM", "USR1"])
 def test_a_quick_handler_finishes_on_each_node(flux, tmp_path, name):
-    (tmp_path / "task.sh").write_text(f"trap ': >saved.$FLUX_TASK_RANK; exit 0' {name}\necho up\nsleep inf &\nwait\n")
+    # The child reports that it is up. One that missed the signal would keep the step's output open.
+    (tmp_path / "task.sh").write_text(f"trap ': >saved.$FLUX_TASK_RANK; exit 0' {name}\n{TASK} &\nwait\n")
     job = start(flux, tmp_path, "flux run -N2 bash task.sh", 2)
     job.kill(name)
     job.wait()
@@ -67,7 +68,7 @@ def test_a_quick_handler_finishes_on_each_node(flux, tmp_path, name):
 @pytest.mark.parametrize("clock", [None])
 def test_a_slow_handler_is_cut_short_on_the_second_node(flux, tmp_path):
     handler = 'trap "" TERM; sleep 1.5; : >saved.$FLUX_TASK_RANK; exit 0'
-    (tmp_path / "task.sh").write_text(f"trap '{handler}' TERM\necho up\nsleep inf &\nwait\n")
+    (tmp_path / "task.sh").write_text(f"trap '{handler}' TERM\n{TASK} &\nwait\n")
     job = start(flux, tmp_path, "flux run -N2 bash task.sh", 2)
     job.kill("TERM")
     job.wait()
