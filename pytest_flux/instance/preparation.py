@@ -19,10 +19,8 @@ from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.instance.settings import CORES_OF_PERSONALITY, Settings, SettingsError, check_counts
 from pytest_flux.instance.shell_initrc import with_our_initrc
 from pytest_flux.launcher.broker_options import parse_attributes
-from pytest_flux.launcher.directories.named_directories import with_kept_directories
 from pytest_flux.launcher.engine import find_engine, system_sockets
-from pytest_flux.launcher.recovery.saved_state import is_restart
-from pytest_flux.launcher.requirements import falls_back
+from pytest_flux.launcher.plan import choose_engine, plan_state
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.release_features import CONF, HOST_NAMES, MODPROBE
@@ -71,9 +69,11 @@ def with_capable_broker(settings: Settings) -> Settings:
         with contextlib.suppress(LaunchError, SettingsError):
             environ = environ_changes.outside_blocks()
             engine = find_engine("auto", environ, dry_run=True)
+            if engine.kind == "embedded":
+                return settings
             # This personality has a configuration of its own, which the spec does not show yet.
             lacks_conf = settings.personality == "system" and settings.conf and engine.lacks(CONF, environ)
-            if lacks_conf or (engine.kind != "embedded" and falls_back(settings.spec(), engine, environ)):
+            if lacks_conf or choose_engine(settings.spec(), environ, dry_run=True).kind == "embedded":
                 return dataclasses.replace(settings, broker="embedded")
     return settings
 
@@ -95,7 +95,12 @@ def prepare(
     check_counts(settings)
     if settings.statedir is not None:
         _make_statedir(os.fspath(settings.statedir))
-    spec, directory = with_kept_directories(settings.spec()), None
+    spec, directory = settings.spec(), None
+    # Without counts, the personality "job" makes up its resources. The others discover none.
+    discovers = settings.personality == "full" or (settings.personality == "job" and spec.has_counts)
+    spec = plan_state(spec, discovers_nodes=discovers)._replace(
+        wants_named_nodes=discovers and spec.hosts is not None
+    )
     environ = _heritable(environ)
     if python_path.find_files(environ):
         # If the test has changed HOME, the brokers cannot find these files by themselves.
@@ -106,10 +111,6 @@ def prepare(
         spec = spec._replace(admits_guests=True)
     if spec.hosts is not None and find_engine(spec.broker, environ, dry_run=True).lacks(HOST_NAMES, environ):
         spec = _with_attributes(spec, {"hostlist": spec.hosts})
-    # Without counts, the personality "job" makes up its resources. The others discover none.
-    discovers = settings.personality == "full" or (settings.personality == "job" and spec.has_counts)
-    if discovers:
-        spec = spec._replace(wants_named_nodes=spec.hosts is not None, wants_saved_nodes=is_restart(spec))
     spec = with_our_initrc(spec, environ)
     if trace:
         spec = spec._replace(verbose=2)

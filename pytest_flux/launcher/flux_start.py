@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, NoReturn
 from pytest_flux.launcher.command import announcement, broker_argv, broker_environ, copy_notice, with_conf_file
 from pytest_flux.launcher.directories.rundir import prepare_rundir
 from pytest_flux.launcher.engine import Engine, find_engine, installed_flux
+from pytest_flux.launcher.plan import choose_engine, plan_state
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, validate
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 from pytest_flux.system.directories import SYSTEM_STATEDIR
@@ -220,7 +221,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     Ctrl-C. In normal mode, this function does not return: the process becomes the broker.
     """
     try:
-        status = run(sys.argv[1:] if argv is None else argv, is_lenient=True)
+        status = run(sys.argv[1:] if argv is None else argv, has_extensions=True)
     except KeyboardInterrupt as interrupt:
         from pytest_flux.launcher.terminal import is_from_terminal
 
@@ -231,12 +232,12 @@ def main(argv: Sequence[str] | None = None) -> int:
     return end_program(status) if argv is None else status
 
 
-def run(argv: Sequence[str], *, is_lenient: bool = False) -> int:
+def run(argv: Sequence[str], *, has_extensions: bool = False) -> int:
     """As ``main(argv)``, but raise KeyboardInterrupt after Ctrl-C.
 
-    ``is_lenient`` allows ``~`` in the options of `flux start` and a generated ``[bootstrap]`` table, keeps a new
-    statedir, and restarts with saved nodes that the machine lacks. Our `flux start` does not, or a script would pass
-    its test and then fail with flux-core's.
+    ``has_extensions`` is true for `flux-start`, which allows ``~`` in the options of `flux start` and a generated
+    ``[bootstrap]`` table, keeps a new statedir, and restarts with saved nodes that the machine lacks. Our `flux start`
+    does not, or a script would pass its test and then fail with flux-core's.
     """
     try:
         # Check the working directory first, to report one clear error: otherwise each program below would fail in its
@@ -249,41 +250,7 @@ def run(argv: Sequence[str], *, is_lenient: bool = False) -> int:
             return _prepare_machine(options)
         if options.has("attach"):
             _attach(options)
-        spec = _make_spec(options)
-        if is_lenient:
-            spec = _with_expanded_paths(spec)._replace(may_generate_table=True)
-        if spec.recovery and spec.recovery_target is None and options.arguments:
-            _warn_of_detached_target(options.arguments[0])
-        if options.has("cluster"):
-            from pytest_flux.launcher.cluster import with_cluster
-
-            spec = with_cluster(spec, [_expand_home(path) for path in options.all("cluster")])
-        validate(spec)
-        if is_lenient:
-            spec = _with_installed_broker(spec)
-        if is_lenient and (spec.setattrs or spec.broker_opts):
-            from pytest_flux.launcher.directories.named_directories import with_kept_directories
-
-            spec = with_kept_directories(spec)
-        if spec.has_counts:
-            from pytest_flux.launcher.counts import check_counts
-
-            check_counts(spec, os.environ)
-        if is_lenient and spec.size is not None and spec.setattrs + spec.broker_opts:
-            from pytest_flux.launcher.recovery.saved_state import is_restart
-
-            spec = spec._replace(wants_saved_nodes=is_restart(spec))
-        engine = _choose_engine(spec)
-        if options.has("cluster") and engine.kind != "embedded":
-            report("real brokers run only mock jobs on fake nodes; real tasks need --broker=embedded")
-        if options.has("recovery-in-place"):
-            spec = _recover_in_place(spec, engine)
-        if options.has("recovery-rollback"):
-            spec = _allow_rollback(spec)
-        if engine.kind != "embedded":
-            _warn_of_real_brokers(spec, engine)
-        if not spec.noexec:
-            _check_saved_state(spec, is_lenient=is_lenient)
+        spec, engine = _plan(options, has_extensions=has_extensions)
         if spec.size is None:
             return _become_broker(spec, engine)
         if spec.noexec:
@@ -303,6 +270,38 @@ def run(argv: Sequence[str], *, is_lenient: bool = False) -> int:
     except LaunchError as error:
         report(str(error))
         return 1
+
+
+def _plan(options: Options, *, has_extensions: bool) -> tuple[LaunchSpec, Engine]:
+    """Decide what to launch, and with which brokers. Prints warnings, and raises LaunchError."""
+    spec = _make_spec(options)
+    if has_extensions:
+        spec = _with_expanded_paths(spec)._replace(may_generate_table=True)
+    if spec.recovery and spec.recovery_target is None and options.arguments:
+        _warn_of_detached_target(options.arguments[0])
+    if options.has("cluster"):
+        from pytest_flux.launcher.cluster import with_cluster
+
+        spec = with_cluster(spec, [_expand_home(path) for path in options.all("cluster")])
+    validate(spec)
+    if has_extensions:
+        spec = plan_state(_with_installed_broker(spec), discovers_nodes=spec.size is not None)
+    if spec.has_counts:
+        from pytest_flux.launcher.counts import check_counts
+
+        check_counts(spec, os.environ)
+    engine = choose_engine(spec, os.environ, dry_run=spec.noexec)
+    if options.has("cluster") and engine.kind != "embedded":
+        report("real brokers run only mock jobs on fake nodes; real tasks need --broker=embedded")
+    if options.has("recovery-in-place"):
+        spec = _recover_in_place(spec, engine)
+    if options.has("recovery-rollback"):
+        spec = _allow_rollback(spec)
+    if engine.kind != "embedded":
+        _warn_of_real_brokers(spec, engine)
+    if not spec.noexec:
+        _check_saved_state(spec, has_extensions=has_extensions)
+    return spec, engine
 
 
 def _parse(argv: Sequence[str]) -> Options:
@@ -352,11 +351,11 @@ def _warn_of_scripts(spec: LaunchSpec, engine: Engine) -> None:
         report(f"Warning: {risk}")
 
 
-def _check_saved_state(spec: LaunchSpec, *, is_lenient: bool) -> None:
+def _check_saved_state(spec: LaunchSpec, *, has_extensions: bool) -> None:
     """Reject a damaged dump or database. Our `flux start` only warns in a recovery, which flux-core's would start."""
-    if not is_lenient:
+    if not has_extensions:
         spec = spec._replace(allow_damaged=True)
-    if spec.recovery or (is_lenient and spec.setattrs + spec.broker_opts):
+    if spec.recovery or (has_extensions and spec.setattrs + spec.broker_opts):
         from pytest_flux.launcher.recovery.saved_state import check_state
 
         if finding := check_state(spec):
@@ -372,19 +371,6 @@ def _with_installed_broker(spec: LaunchSpec) -> LaunchSpec:
         if installed_flux(os.environ) and not falls_back(spec, find_engine("system", os.environ), os.environ):
             return spec._replace(broker="system")
     return spec
-
-
-def _choose_engine(spec: LaunchSpec) -> Engine:
-    engine = find_engine(spec.broker, os.environ, dry_run=spec.noexec)
-    # Embedded brokers cannot span hosts, so those of a parallel launcher never fall back.
-    if engine.kind != "embedded" and (
-        spec.size is not None or os.environ.keys().isdisjoint(("PMI_RANK", "PMIX_RANK"))
-    ):
-        from pytest_flux.launcher.requirements import falls_back
-
-        if falls_back(spec, engine, os.environ):
-            return find_engine("embedded", os.environ)
-    return engine
 
 
 def _prepare_machine(options: Options) -> int:

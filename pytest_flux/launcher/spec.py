@@ -31,33 +31,25 @@ class LaunchSpec(NamedTuple):
     ``size`` is the number of brokers to start. None means normal mode, in which this process becomes one broker of an
     instance that another launcher starts. ``hosts`` is a hostlist (RFC 29), ``exit_timeout`` is in seconds.
     ``recovery`` without a ``recovery_target`` (statedir or dump file) uses the state of the system instance.
-    Unless ``recovery_in_place`` is set, a statedir is copied; for real brokers, ``recovery_copy`` is then the copy.
+    Unless ``recovery_in_place`` is set, a statedir is copied.
 
     If ``rundir`` is None, a temporary directory is used. Otherwise the directory must exist, and is kept. With
     ``rundir_create``, a missing directory is created, and later removed if it is empty. With ``rundir_cleanup``, the
-    directory is removed with all files. ``rundir_is_ours`` says that it was made for this launch, so that it has no
-    files of the user.
-    ``rundir_setting`` names the setting that has chosen ``rundir``, for error messages.
+    directory is removed with all files.
 
     ``clock`` selects a clock that stops and jumps (see CLOCK_MODES); None means the system's time.
     ``scheduler`` is one of SCHEDULERS; None leaves the choice to the broker.
     ``pedantic`` makes embedded brokers as unforgiving as flux-core; real brokers need no such option.
-    ``role`` is one of ROLES. ``admits_guests`` says that the users of the modelled site are guests.
-    ``notes`` name the parts of the site's files that the instance does not use.
-    ``count_notes`` name the ids in these files that look like counts.
-    ``sandbox`` has the fields of a ``sandbox/policy.py:Policy``. It is empty until the launch has been prepared.
+    ``role`` is one of ROLES.
     ``cores`` and ``gpus`` are the counts that each broker offers. If both are None, it offers those of the machine.
-    ``resources`` is an R (RFC 20) in JSON, which the brokers use instead of discovering theirs.
-    ``may_generate_table`` allows a generated ``[bootstrap]`` table for late brokers (see ``bootstrap_config.py``).
-
-    ``wants_saved_nodes`` asks that a restart offer the saved nodes, whatever the machine has (``saved_nodes.py``).
-    ``wants_named_nodes`` asks that discovered resources get the names in ``hosts``. If that is possible,
-    ``named_hosts.py`` sets ``has_named_nodes``, and also ``named_resources`` if the brokers need an R with the names.
-    ``modelled_hosts`` has the names that ssh must not reach, and is set by ``modelled_hosts.py``.
 
     ``test_options`` names the given options that need a ``size``, in Flux's order. Without a ``size``, these
     options are rejected, even if they repeat a default.
+
+    All fields are plain values, because the spec reaches the fork server and the sandbox as one flat tuple.
     """
+
+    # -- The request: options and settings.
 
     command: tuple[str, ...] = ()
     size: int | None = None
@@ -68,7 +60,7 @@ class LaunchSpec(NamedTuple):
     recovery: bool = False
     recovery_target: str | None = None
     recovery_in_place: bool = False
-    recovery_copy: str | None = None
+    allow_damaged: bool = False
     sysconfig: bool = False
     wrap: tuple[str, ...] = ()
     hosts: str | None = None
@@ -88,22 +80,42 @@ class LaunchSpec(NamedTuple):
     pedantic: bool = False
     scheduler: str | None = None
     role: str = "owner"
-    admits_guests: bool = False
-    notes: tuple[str, ...] = ()
-    sandbox: tuple[tuple[str, ...], ...] | None = None
     cores: int | None = None
     gpus: int | None = None
-    rundir_is_ours: bool = False
-    rundir_setting: str = "--test-rundir"
-    resources: str | None = None
-    wants_saved_nodes: bool = False
-    wants_named_nodes: bool = False
-    has_named_nodes: bool = False
-    named_resources: str | None = None
-    modelled_hosts: str = ""
+
+    # -- The plan, which ``plan.py``, ``cluster/`` and ``instance/preparation.py`` add before the launch.
+
+    admits_guests: bool = False
+    """The users of the modelled site are guests."""
+    notes: tuple[str, ...] = ()
+    """The parts of the site's files that the instance does not use."""
     count_notes: tuple[str, ...] = ()
+    """The ids in these files that look like counts."""
+    sandbox: tuple[tuple[str, ...], ...] | None = None
+    """The fields of a ``sandbox/policy.py:Policy``. In a request for a sandbox, it is empty."""
+    rundir_is_ours: bool = False
+    """``rundir`` was made for this launch, so it has no files of the user."""
+    rundir_setting: str = "--test-rundir"
+    """The setting that has chosen ``rundir``, for error messages."""
+    resources: str | None = None
+    """An R (RFC 20) in JSON, which the brokers use instead of discovering theirs."""
+    wants_saved_nodes: bool = False
+    """A restart is to offer the saved nodes, whatever the machine has (``saved_nodes.py``)."""
+    wants_named_nodes: bool = False
+    """Discovered resources are to get the names in ``hosts``, if that is possible (``named_hosts.py``)."""
     may_generate_table: bool = False
-    allow_damaged: bool = False
+    """Late brokers may get a generated ``[bootstrap]`` table (``bootstrap_config.py``)."""
+
+    # -- The results of the launch's own steps, once engine and run directory are known.
+
+    recovery_copy: str | None = None
+    """The copy of the statedir that real brokers recover."""
+    has_named_nodes: bool = False
+    """The discovered resources get other names."""
+    named_resources: str | None = None
+    """An R with these names, if the brokers need one."""
+    modelled_hosts: str = ""
+    """The names that ssh must not reach (``modelled_hosts.py``)."""
 
     @property
     def has_custom_socket(self) -> bool:
