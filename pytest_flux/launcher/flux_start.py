@@ -236,8 +236,8 @@ def run(argv: Sequence[str], *, has_extensions: bool = False) -> int:
     """As ``main(argv)``, but raise KeyboardInterrupt after Ctrl-C.
 
     ``has_extensions`` is true for `flux-start`, which allows ``~`` in the options of `flux start` and a generated
-    ``[bootstrap]`` table, keeps a new statedir, and restarts with saved nodes that the machine lacks. Our `flux start`
-    does not, or a script would pass its test and then fail with flux-core's.
+    ``[bootstrap]`` table, keeps a new statedir, and restarts with saved nodes that the machine lacks. Our
+    `flux start` does not, or a script would pass its test and then fail with flux-core's.
     """
     try:
         # Check the working directory first, to report one clear error: otherwise each program below would fail in its

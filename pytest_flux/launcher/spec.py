@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import NamedTuple, get_args
 
+from pytest_flux.protocol import literals
 from pytest_flux.protocol.base_error import PytestFluxError
-from pytest_flux.protocol.schedulers import SCHEDULERS
+from pytest_flux.protocol.literals import MAX_TEST_CORES, MAX_TEST_GPUS
 
-EXIT_MODES = ("any", "leader")
-START_MODES = ("all", "leader")
+CLOCK_MODES = get_args(literals.ClockMode)
+EXIT_MODES = get_args(literals.ExitMode)
+ROLES = get_args(literals.Role)
+SCHEDULERS = get_args(literals.Scheduler)
+START_MODES = get_args(literals.StartMode)
 PMI_CLIQUES = ("single", "per-broker", "none")
-CLOCK_MODES = ("manual", "auto")
-ROLES = ("owner", "guest")
-
-# The limits per broker. The generated topology grows with the square of the cores, and each real job shell parses it.
-MAX_TEST_CORES = 1024
-MAX_TEST_GPUS = 64
 
 #: The end of error messages about a process that could not be forked.
 PROCESS_LIMITS = "(limits of processes: ulimit -u, pids.max of the cgroup)"

@@ -1,7 +1,7 @@
-"""The valid values of settings, states and statuses, for type checkers. At run time, they are plain strings.
+"""The valid values of settings, states and statuses. At run time, the choices are plain strings.
 
-The table of settings takes its choices from here. The launcher and the broker have their own tables, because they
-must start without importing ``typing``. ``tests/plugin/test_typing.py`` compares the two.
+Every pytest run loads this module, because the table of settings takes its choices from here. So do the launcher
+and the broker. The `flux` commands must start without ``typing``, so ``job_state.py`` has its own lists.
 """
 
 from typing import Literal
@@ -13,6 +13,10 @@ Role = Literal["owner", "guest"]
 Scheduler = Literal["simple", "fluxion"]
 Scope = Literal["function", "class", "module", "package", "session"]
 StartMode = Literal["all", "leader"]
+
+# The limits per broker. The generated topology grows with the square of the cores, and each real job shell parses it.
+MAX_TEST_CORES = 1024
+MAX_TEST_GPUS = 64
 
 OverlayStatus = Literal["full", "partial", "degraded", "lost", "offline"]
 """States of the overlay network below a rank (flux-core's overlay.c)."""

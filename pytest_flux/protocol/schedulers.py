@@ -1,7 +1,5 @@
 """The schedulers that an instance can be started with, as the launcher and the embedded broker both name them."""
 
-SCHEDULERS = ("simple", "fluxion")
-
 VARIABLE = "PYTEST_FLUX_SCHEDULER"
 """The environment variable that passes the choice to brokers, and from them to nested instances."""
 

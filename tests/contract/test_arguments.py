@@ -145,11 +145,10 @@ def checking(tmp_path, monkeypatch, engine):
     (home := tmp_path / "home").mkdir()
     monkeypatch.setenv("HOME", str(home))
     monkeypatch.chdir(tmp_path)
-    with World(tmp_path.resolve(), engine) as world:
-        # The brokers must not be in the directories that the calls use, so start them now. Stay in this instance,
-        # or each call that starts another one would change the environment that later jobs inherit.
-        with world.flux.environ():
-            yield Checker(world)
+    # The brokers must not be in the directories that the calls use, so start them now. Stay in this instance, or
+    # each call that starts another one would change the environment that later jobs inherit.
+    with World(tmp_path.resolve(), engine) as world, world.flux.environ():
+        yield Checker(world)
 
 
 @pytest.fixture

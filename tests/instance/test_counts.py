@@ -6,8 +6,8 @@ import pytest
 
 import pytest_flux
 from pytest_flux import SettingsError
-from pytest_flux.launcher.spec import MAX_TEST_CORES, MAX_TEST_GPUS
 from pytest_flux.protocol.hwloc import encode_topology
+from pytest_flux.protocol.literals import MAX_TEST_CORES, MAX_TEST_GPUS
 from pytest_flux.protocol.release_features import SIMPLE_GPUS
 from pytest_flux.system.optional_features import allowed_cpus, use_cpus
 from tests.integration import FLUX_START, run, why_no_mpi

@@ -18,9 +18,7 @@ import pytest
 import pytest_flux
 from pytest_flux.client.job_follow import reaching
 from pytest_flux.instance.run_keywords import RunKeywords
-from pytest_flux.launcher import spec
 from pytest_flux.protocol import job_state, literals
-from pytest_flux.protocol.schedulers import SCHEDULERS
 from tests.plugin.examples import ROOT, SNIPPET, write_snippets
 
 WRONG = {
@@ -194,15 +192,7 @@ def test_pyright(files: Path) -> None:
     assert found == dict(enumerate((PYRIGHT[kind] for kind in WRONG.values()), len(LINES) + 1)), done.stdout
 
 
-CHOICES = {
-    "ClockMode": spec.CLOCK_MODES,
-    "ExitMode": spec.EXIT_MODES,
-    "JobState": job_state.STATES,
-    "ResultName": job_state.RESULTS,
-    "Role": spec.ROLES,
-    "Scheduler": SCHEDULERS,
-    "StartMode": spec.START_MODES,
-}
+CHOICES = {"JobState": job_state.STATES, "ResultName": job_state.RESULTS}
 
 
 def test_literals_have_the_values_that_are_valid_at_run_time() -> None:

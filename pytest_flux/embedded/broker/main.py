@@ -10,7 +10,7 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol, get_args
 
 from pytest_flux import findings
 from pytest_flux.embedded import pedantic
@@ -38,7 +38,7 @@ from pytest_flux.embedded.broker.pedantic_setup import attach, checked_initial_p
 from pytest_flux.embedded.broker.site_setup import apply_model, publish_hosts, publish_id_style
 from pytest_flux.embedded.initial_program import is_interactive
 from pytest_flux.environment import clock_socket, following
-from pytest_flux.protocol import schedulers
+from pytest_flux.protocol import literals, schedulers
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_ERR, LOG_INFO, LOG_NOTICE
@@ -301,8 +301,9 @@ def _choose_scheduler(config: dict[str, Any]) -> str | None:
     if not os.environ.get(schedulers.VARIABLE) and config.keys() & schedulers.FLUXION_MODULES:
         os.environ[schedulers.VARIABLE] = "fluxion"
     name = os.environ.get(schedulers.VARIABLE)
-    if name and name not in schedulers.SCHEDULERS:
-        raise StartError(f"invalid {schedulers.VARIABLE}={name}: expected {' or '.join(schedulers.SCHEDULERS)}")
+    known = get_args(literals.Scheduler)
+    if name and name not in known:
+        raise StartError(f"invalid {schedulers.VARIABLE}={name}: expected {' or '.join(known)}")
     return name
 
 

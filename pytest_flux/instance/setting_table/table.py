@@ -9,6 +9,7 @@ from pytest_flux.instance.setting_table.kinds import Choice, Count, Flag, Second
 from pytest_flux.instance.setting_table.path_kinds import Path
 from pytest_flux.instance.setting_table.row import Setting
 from pytest_flux.protocol import literals
+from pytest_flux.protocol.literals import MAX_TEST_CORES, MAX_TEST_GPUS
 
 GROUPS = {
     "common": "common options",
@@ -23,8 +24,6 @@ GROUPS = {
 
 SCOPES = get_args(literals.Scope)
 WHICH_TESTS = Choice("no", "failed", "all", metavar="failed|all")
-# The limits of launcher/spec.py, which a run without Flux tests must not import.
-MAX_TEST_CORES, MAX_TEST_GPUS = 1024, 64
 
 # The fields of Settings, and keywords of markers, fixtures and start(). Read one as ``settings.NAME``.
 # Add new rows at the end, because Settings also accepts its fields by position.

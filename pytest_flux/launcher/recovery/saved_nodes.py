@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.resource import discovery
 from pytest_flux.launcher.counts import configured_resources, read_sources, saved_resources
-from pytest_flux.launcher.spec import MAX_TEST_CORES, MAX_TEST_GPUS
 from pytest_flux.protocol.json_value import value_at
+from pytest_flux.protocol.literals import MAX_TEST_CORES, MAX_TEST_GPUS
 from pytest_flux.system.sockets import gethostname
 from pytest_flux.system.unpatched import os
 

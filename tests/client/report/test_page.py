@@ -72,4 +72,5 @@ def test_an_executable_document_is_replaced(tmp_path, name, text):
 def test_an_executable_report_is_replaced(tmp_path):
     page.write(path := str(tmp_path / "report"), {})
     os.chmod(path, 0o755)
-    page.write(path, {})
+    page.write(path, {"title": "the second run"})
+    assert "the second run" in (tmp_path / "report").read_text()

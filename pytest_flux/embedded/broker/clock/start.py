@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import contextlib
 from datetime import UTC
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, get_args
 
 from pytest_flux.environment import clock_socket
+from pytest_flux.protocol import literals
 from pytest_flux.reactor.virtual_clock import MICROSECONDS, VirtualClock
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
 
-MODES = ("manual", "auto")
+MODES = get_args(literals.ClockMode)
 
 SHARED = "shared"
 """The value of ``clock.mode`` in a nested instance, whose time is that of the outermost instance."""
