@@ -42,15 +42,9 @@ START_FILE = ".flux.start"
 
 _PYTHON_COMMAND = "remote/flux-python"
 
-# Every script of ours, including libexec/flux, contains this line and one of the imports. A user's wrapper may
-# contain an import alone.
+# Every script of ours, including libexec/flux, contains both. A user's wrapper may contain the import alone.
 _PATH_LINE = b"sys.path.append(sys.path.pop(0))\n"
-_IMPORTS = (
-    b"from pytest_flux.embedded.entry_points import ",
-    # The scripts with these no longer run, so --link must replace them.
-    b"from pytest_flux.embedded.commands.flux import main\n",
-    b"from pytest_flux.cli.flux import main\n",
-)
+_IMPORT = b"from pytest_flux.embedded.entry_points import "
 
 
 def write_flux_script(rundir: str, python: str, system_uri: str | None = None) -> None:
@@ -141,7 +135,7 @@ def is_flux_script(path: str) -> bool:
     """Whether this is a `flux` script of ours, or a link to one. Raises OSError if it cannot be read."""
     with open(path, "rb") as file:
         text = file.read(1 << 16)
-    return _PATH_LINE in text and any(line in text for line in _IMPORTS)
+    return _PATH_LINE in text and _IMPORT in text
 
 
 def flux_script(python: str, program: str) -> bytes:

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
-from pytest_flux.protocol.release import FOLLOWED
 from tests.launcher.machine import ROOT, Machine
 from tests.shell import PYTHON_SHEBANG
 
@@ -74,32 +73,6 @@ def test_a_link_imports_only_its_entry_point(machine: Machine) -> None:
     assert lines[-1].startswith("sys.exit(run_linked(None))")
 
 
-OUTDATED_SCRIPT = """\
-{shebang}
-import sys
-parent = {parent!r}
-sys.path.insert(0, parent)
-import pytest_flux
-sys.path.append(sys.path.pop(0))
-from pytest_flux.system.python_path import prefer_installed
-prefer_installed()
-from pytest_flux.{module} import main
-sys.exit(main())
-"""
-
-
-@pytest.mark.parametrize("module", ["cli.flux", "embedded.commands.flux"])
-def test_the_script_of_an_earlier_release_is_replaced(machine: Machine, module: str) -> None:
-    machine.bin.mkdir()
-    script = machine.bin / "flux"
-    script.write_text(OUTDATED_SCRIPT.format(shebang=PYTHON_SHEBANG, parent=str(ROOT), module=module))
-    script.chmod(0o755)
-    assert "ModuleNotFoundError" in machine.run("flux", "version").stderr
-    done = machine.flux_start(f"--link={machine.bin}")
-    assert (done.returncode, done.stderr) == (0, "")
-    assert FOLLOWED in machine.run("flux", "version").stdout
-
-
 def test_a_link_keeps_the_flux_python_of_the_user(machine: Machine) -> None:
     machine.bin.mkdir(parents=True, exist_ok=True)
     (machine.bin / "flux-python").write_text("mine")
@@ -114,7 +87,7 @@ def test_what_is_not_ours_stays(machine: Machine, kind: str) -> None:
     if kind == "file":
         place.write_text("#!/bin/sh\n")
     elif kind == "wrapper":
-        place.write_text(f"{PYTHON_SHEBANG}\nfrom pytest_flux.embedded.commands.flux import main\nmain()\n")
+        place.write_text(f"{PYTHON_SHEBANG}\nfrom pytest_flux.embedded.entry_points import run_linked\n\n")
     elif kind == "directory":
         place.mkdir()
     else:
