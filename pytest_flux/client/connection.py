@@ -26,7 +26,7 @@ from pytest_flux.protocol.message import (
     encode_json,
 )
 from pytest_flux.system.acting_for import acting_for
-from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, gethostname, socket, socketpair
+from pytest_flux.system.sockets import AF_UNIX, LONGEST_POLL, SOCK_STREAM, gethostname, socket, socketpair
 from pytest_flux.system.unpatched import os, select, time
 
 TYPE_CHECKING = False
@@ -212,9 +212,6 @@ def _wait_for_any(rest: dict[tuple[int, int], bytes]) -> None:
     poll.poll()
 
 
-# The longest timeout in seconds: poll(2) accepts at most 31 bits of milliseconds.
-_LONGEST_POLL = 1e6
-
 _CHUNK = 1 << 16
 # The most reads after a deadline: more than a socket's buffer holds, but a flood of messages must not prolong a wait.
 _LAST_READS = 64
@@ -392,7 +389,7 @@ class Connection:
         self._refuse_if_interrupted()
         flags = select.POLLIN | (select.POLLOUT if self._core.output and self._core.ready else 0)
         self._poll.modify(self._socket, flags)
-        wait = None if timeout is None else min(max(timeout, 0), _LONGEST_POLL) * 1000
+        wait = None if timeout is None else min(max(timeout, 0), LONGEST_POLL) * 1000
         wait_for_input = acting_for.wait or waiting.wait_for_input
         for _, ready in wait_for_input(self._poll, wait, (self._socket.fileno(),), is_real=True):
             if ready & select.POLLOUT:

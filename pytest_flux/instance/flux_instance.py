@@ -46,6 +46,7 @@ from pytest_flux.protocol.literals import OverlayStatus
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.system import pipes
 from pytest_flux.system.acting_for import acting_for
+from pytest_flux.system.sockets import LONGEST_POLL
 from pytest_flux.system.unpatched import os, subprocess
 
 if TYPE_CHECKING:
@@ -70,9 +71,6 @@ if TYPE_CHECKING:
     from pytest_flux.instance.submission import Command, Submission, SubmitKeywords
 
 OVERLAY_STATUS = get_args(OverlayStatus)
-
-_LONGEST_RUN = 2e6
-"""The longest timeout that ``subprocess`` accepts, in seconds: poll(2) takes at most 31 bits of milliseconds."""
 
 RESTART_NAMES = {
     "to stop() an instance that has statedir=DIR, and start another with the same statedir": "restart reboot",
@@ -528,7 +526,7 @@ class FluxInstance(Hinting):
         from pytest_flux.instance.program_tree import ending_descendants, run_unless_stalled
 
         if options["timeout"] is not None and current() is None:
-            options["timeout"] = min(options["timeout"], _LONGEST_RUN)
+            options["timeout"] = min(options["timeout"], LONGEST_POLL)
         with contextlib.ExitStack() as stack:
             if options["timeout"] is not None:
                 options["env"] = stack.enter_context(ending_descendants(options["env"]))

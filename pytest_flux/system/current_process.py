@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterable
 
 from pytest_flux.system.optional_features import allowed_cpus, read_umask, room_for_writing, use_cpus
+from pytest_flux.system.sockets import LONGEST_POLL
 from pytest_flux.system.unpatched import open, os, select
 
 Surroundings = tuple[str, int, dict[int, tuple[int, int]], frozenset[int]]
@@ -71,8 +72,7 @@ def is_readable(descriptor: int, timeout: float = 0.0) -> bool:
     """Whether a descriptor has data, or is at end of file, within ``timeout`` seconds."""
     poll = select.poll()
     poll.register(descriptor, select.POLLIN)
-    # poll(2) accepts at most 31 bits of milliseconds, which are 24 days.
-    return bool(poll.poll(min(max(timeout, 0), 2e6) * 1000))
+    return bool(poll.poll(min(max(timeout, 0), LONGEST_POLL) * 1000))
 
 
 _stuck: set[int] = set()

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AF_UNIX",
+    "LONGEST_POLL",
     "MSG_DONTWAIT",
     "MSG_PEEK",
     "SHUT_RDWR",
@@ -46,6 +47,9 @@ __all__ = [
     "socket",
     "socketpair",
 ]
+
+LONGEST_POLL = 2e6
+"""The longest wait in seconds, 23 days: poll(2) takes at most 31 bits of milliseconds."""
 
 _PEER_CREDENTIALS: int = getattr(_socket, "SO_PEERCRED", 0)
 """The socket option with the peer's credentials, which only Linux has."""

@@ -27,7 +27,8 @@ from pytest_flux.client.waiting import followed_time
 from pytest_flux.embedded.bindings.constants import FLUX_POLLERR, FLUX_POLLIN, FLUX_POLLOUT
 from pytest_flux.embedded.bindings.ffi import NULL, Argument, ctype, fail, ffi
 from pytest_flux.embedded.bindings.library import function
-from pytest_flux.embedded.bindings.wire import LONGEST_POLL, Wire
+from pytest_flux.embedded.bindings.wire import Wire
+from pytest_flux.system.sockets import LONGEST_POLL
 from pytest_flux.system.unpatched import os, select, signal
 
 FLUX_REACTOR_NOWAIT, FLUX_REACTOR_ONCE = 1, 2

@@ -22,13 +22,10 @@ from pytest_flux.protocol.message import (
     encode_frame,
 )
 from pytest_flux.system.optional_features import epoll
-from pytest_flux.system.sockets import socket
+from pytest_flux.system.sockets import LONGEST_POLL, socket
 from pytest_flux.system.unpatched import os, select, time
 
 _CHUNK = 1 << 16
-
-LONGEST_POLL = 1e6
-"""The longest wait in seconds: poll(2) takes at most 31 bits of milliseconds."""
 
 _FEW = 50
 """Unwanted responses are searched for only if more than this number of messages wait."""

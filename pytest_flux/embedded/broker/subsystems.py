@@ -105,7 +105,6 @@ class Subsystems:
         self._failed_ranks: set[int] = set()
         self._enclosing: Enclosing | None = None
         self._supply: Supply | None = None
-        self._is_played = False
         self.fluxion: Fluxion | None = None
         if router.rank == 0 and QMANAGER in modules.builtin:
             from pytest_flux.embedded.broker.fluxion import modules as fluxion
@@ -327,7 +326,7 @@ class Subsystems:
     def connect(self) -> None:
         """Connect the job manager with the executor and the resources if these are loaded."""
         manager = self.existing.manager
-        if manager is None or self._is_played:
+        if manager is None:
             return
         if "job-exec" in self.modules and not manager.start.has_executor:
             manager.start.use(self.executor)
@@ -369,11 +368,6 @@ class Subsystems:
             self._supply = None
             if self.existing.manager is not None:
                 self.existing.manager.alloc.builtin = self.existing.manager.scheduler
-
-    def play_jobs(self) -> JobManager:
-        """The job manager without executor and resources, for a caller that replaces them."""
-        self._is_played = True
-        return self.manager
 
     # -- subsystems of every rank
 

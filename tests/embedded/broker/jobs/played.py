@@ -110,7 +110,9 @@ class PlayedInstance:
 
     def __init__(self, broker: Broker, ranks: int = 2) -> None:
         self.broker = broker
-        self.manager = broker.subsystems.play_jobs()
+        # Keep the broker's own executor and resources away from the job manager.
+        broker.subsystems.connect = lambda: None
+        self.manager = broker.subsystems.manager
         self.executor = Executor()
         self.manager.events.listen(lambda *_: broker.reactor.stop())
         resources = {
