@@ -85,8 +85,8 @@ def run_session(spec: LaunchSpec, engine: Engine, *, lifeline: int | None = None
     if pid == 0:
         os.close(signal_writer)
         os.close(take_notes)
-        front = FrontDescriptors(signal_reader, notes, group, terminal, lifeline, status, watch, sweeper)
-        exit_after(lambda: _supervise(spec, engine, front))
+        descriptors = FrontDescriptors(signal_reader, notes, group, terminal, lifeline, status, watch, sweeper)
+        exit_after(lambda: _supervise(spec, engine, descriptors))
     for theirs in (signal_reader, notes, watch):
         os.close(theirs)
     try:
