@@ -1,7 +1,7 @@
 """``python -m tests.stored_data.record REVISION``: add the samples that a Git revision of pytest-flux writes.
 
-Run this for each release that changes a stored format, and never replace a sample. It needs bubblewrap, the system's
-Python and a package index.
+Run this for each release that changes a stored format, and never replace a sample. It needs bubblewrap and a
+package index.
 
 Jobs store their environment, user, host and paths. So the revision runs in a sandbox in which all of these are
 neutral.
@@ -15,7 +15,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 SAMPLES = Path(__file__).with_name("samples")
-PYTHON = "/usr/bin/python3"
+PYTHON = f"/opt/python/bin/python3.{sys.version_info.minor}"
 PASSWD = "user:x:1000:1000::/home/user:/bin/sh\n"
 BOOT_ID = "00000000-0000-0000-0000-000000000000\n"
 
@@ -57,7 +57,6 @@ pip install --quiet --no-index /wheels/*.whl
 start="flux-start --broker=embedded --test-size=2 --config-path=config.toml"
 mkdir statedir
 $start -Sstatedir=statedir sh -e workload.sh
-$start -Scontent.dump=dump.tar.lz4 sh -e workload.sh
 $start -Scontent.dump=dump.tar.gz sh -e workload.sh
 FLUX_CONF_DIR=$PWD/config.toml pytest --flux-broker=embedded --flux-size=2 --flux-keep=all test_workload.py
 cp -R statedir dump.tar.* /samples
@@ -87,6 +86,7 @@ def record(revision, scratch):
     argv = ["bwrap", "--unshare-all", "--die-with-parent", "--hostname", "example", "--uid", "1000", "--gid", "1000"]
     for path in ("/usr", "/bin", "/lib", "/lib64"):
         argv += ["--ro-bind-try", path, path]
+    argv += ["--ro-bind", sys.base_prefix, "/opt/python"]
     argv += ["--proc", "/proc", "--dev", "/dev", "--tmpfs", "/tmp", "--ro-bind", etc, "/etc"]
     argv += ["--ro-bind", etc / "boot_id", "/proc/sys/kernel/random/boot_id"]
     argv += ["--ro-bind", build_wheels(revision, scratch), "/wheels", "--bind", samples, "/samples"]

@@ -15,7 +15,8 @@ from tests.findings.support import recorded
 from tests.integration import FLUX_START
 from tests.stored_data.record import CONFIG, SAMPLES
 
-FORMS = ("dump.tar.gz", "dump.tar.lz4", "statedir", "kept")
+FORMS = sorted((path.parent.name, path.name) for path in SAMPLES.glob("[0-9a-f]*/*"))
+each_form = pytest.mark.parametrize(("samples", "form"), FORMS, indirect=["samples"])
 NUMBERS = "".join(f"{number}\n" for number in range(1, 2001)).encode()
 STATUSES = {
     "hello": "COMPLETED",
@@ -83,10 +84,13 @@ def assert_whole(flux):
 
 def test_the_samples_are_present():
     """Without them, the other tests would be skipped."""
-    assert {"cd2df29", "5f89c19c"} <= set(os.listdir(SAMPLES))
+    revisions, forms = ("cd2df29", "5f89c19c", "ae90c7d3"), ("dump.tar.gz", "statedir", "kept")
+    assert {(revision, form) for revision in revisions for form in forms} <= set(FORMS)
+    # Later versions cannot write this format.
+    assert {("cd2df29", "dump.tar.lz4"), ("5f89c19c", "dump.tar.lz4")} <= set(FORMS)
 
 
-@pytest.mark.parametrize("form", FORMS)
+@each_form
 def test_open_dump(samples, form):
     with pytest_flux.open_dump(samples / form) as dump:
         jobs = {job.name: job for job in dump.jobs()}
@@ -103,7 +107,7 @@ def test_open_dump(samples, form):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("form", FORMS)
+@each_form
 def test_recovery(samples, form, config):
     before = contents_of(samples)
     with (
@@ -116,7 +120,7 @@ def test_recovery(samples, form, config):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("form", FORMS)
+@each_form
 def test_recovery_with_flux_start(samples, form, config):
     script = f"""
         {LIST_JOBS} | sort
@@ -131,7 +135,7 @@ def test_recovery_with_flux_start(samples, form, config):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("form", FORMS)
+@each_form
 def test_restart(samples, form, config, tmp_path):
     if form == "statedir":
         settings = {"statedir": samples / form}
