@@ -20,7 +20,10 @@ from pytest_flux.embedded.commands.programs.remote_process import (
 )
 from pytest_flux.protocol.message import FLAG_STREAMING, Message
 from pytest_flux.reactor.usock import Connection
+from tests.client import conftest
 from tests.client.scripted_broker import ScriptedBroker
+
+broker, flux = conftest.broker, conftest.flux
 
 WAIT = 10.0
 EOF = {"type": "output", "pid": 7, "io": {"stream": "stdout", "rank": "0", "eof": True}}
