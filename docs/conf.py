@@ -7,19 +7,13 @@ file or section that does not exist is a warning.
 
 from __future__ import annotations
 
-import inspect
 import os
-import pydoc
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 from docutils import nodes
 from sphinx import addnodes
 from sphinx.application import Sphinx
-from sphinx.environment import BuildEnvironment
 from sphinx.util import logging
-from sphinx.util.nodes import make_refnode
 
 import pytest_flux
 
@@ -38,23 +32,10 @@ default_role = "literal"
 # The text of a link cannot be marked as code, so typographic dashes and quotes would spoil --option and role="guest".
 smartquotes = False
 
-extensions = ["sphinx.ext.autodoc"]
-autodoc_member_order = "bysource"
-autodoc_preserve_defaults = True
-# To read them, Sphinx would assign the annotations of a TypedDict, whose subclasses then lose the inherited keys.
-autodoc_use_type_comments = False
-maximum_signature_line_length = 90
-python_use_unqualified_type_names = True
-
 html_theme = "furo"
 html_title = f"pytest-flux {version}"
 html_copy_source = False
-
-# These classes name their public module, in whose file Python would look for their source at the line of their
-# definition. Assigning the module again makes it forget that line.
-for _kind in filter(inspect.isclass, (getattr(pytest_flux, name) for name in pytest_flux.__all__)):
-    if _kind.__module__ == pytest_flux.__name__:
-        _kind.__module__ = pytest_flux.__name__
+html_use_index = False
 
 _log = logging.getLogger(__name__)
 
@@ -99,48 +80,8 @@ def resolve_files(app: Sphinx, doctree: nodes.document) -> None:
             _log.warning("link to %s, which does not exist", uri, location=link)
 
 
-def resolve_name(
-    app: Sphinx, env: BuildEnvironment, node: addnodes.pending_xref, text: nodes.Element
-) -> nodes.Element | None:
-    """Resolve a Python name that Sphinx could not find. Return None, which is a warning, if it does not exist.
-
-    Annotations are strings that name a class without its public module, so look for a unique match. Names of the
-    standard library and of private types are shown without a link: intersphinx would make the build need a network.
-    """
-    if node["refdomain"] != "py":
-        return None
-    name = node["reftarget"]
-    last = name.rpartition(".")[2]
-    objects = env.domains.python_domain.objects
-    is_class = node["reftype"] in ("class", "exc", "obj")
-    found = [
-        entry
-        for full, entry in objects.items()
-        if not entry.aliased and (entry.objtype in ("class", "exception") or not is_class)
-        if full.endswith(f".{last if is_class else name}")
-    ]
-    if len(found) == 1 and name.partition(".")[0] not in sys.stdlib_module_names:
-        return make_refnode(app.builder, node["refdoc"], found[0].docname, found[0].node_id, text)
-    is_annotation = any(isinstance(each, addnodes.desc_signature) for each in _ancestors(node))
-    return text if is_annotation or pydoc.locate(name) is not None else None
-
-
-def _ancestors(node: nodes.Node) -> Iterator[nodes.Node]:
-    while node.parent is not None:
-        node = node.parent
-        yield node
-
-
-def link_settings(app: Sphinx, what: str, name: str, thing: object, options: object, lines: list[str]) -> None:
-    """Replace the list of settings, which ``help(Settings)`` shows, with a link to their tables."""
-    if name == "pytest_flux.Settings":
-        lines[:] = ["The `settings <reference.rst#settings>`_ of an instance, each as an attribute.", ""]
-
-
 def setup(app: Sphinx) -> None:
     """Register the resolvers."""
-    app.connect("autodoc-process-docstring", link_settings)
-    app.connect("missing-reference", resolve_name)
     app.connect("doctree-read", label_sections)
     # Before Sphinx collects the files to download.
     app.connect("doctree-read", resolve_files, priority=100)

@@ -34,6 +34,7 @@ from pytest_flux.protocol.release import parse_release
 DOCS = Path(__file__).parent
 DIFFERENCES = DOCS.parent / "tests/parity/differences.py"
 TYPED_SETTINGS = runpy.run_path(str(DOCS / "typed_settings.py"))
+API = runpy.run_path(str(DOCS / "api_page.py"))
 REFERENCE = """\
 Fixtures, settings, options and hooks
 =====================================
@@ -385,6 +386,7 @@ def render() -> dict[str, str]:
     return {
         "../pytest_flux/instance/setting_table/generated.py": TYPED_SETTINGS["render"](),
         "reference.rst": _reference(),
+        "api.rst": API["render"](),
         "findings.rst": _findings(),
         "embedded.rst": _embedded(),
         "platforms.rst": _versions(),
@@ -520,13 +522,7 @@ def _heading(text: str, line: str) -> str:
 
 
 def _entry(signature: str, thing: object) -> str:
-    return "\n".join([f"``{signature}``", textwrap.indent(_text(thing), "    "), ""])
-
-
-def _text(thing: object) -> str:
-    """A docstring without roles, which only a tool could resolve, and with code marked as in pages."""
-    plain = re.sub(r":(?:meth|class|attr|mod|func):`~?(?:[\w.]+\.)?(\w+)`", r"``\1``", inspect.getdoc(thing) or "")
-    return re.sub(r"(?<!`)`([^`<>]+)`(?![`_])", r"``\1``", plain)
+    return "\n".join([f"``{signature}``", textwrap.indent(API["plain"](inspect.getdoc(thing)), "    "), ""])
 
 
 def _fixtures() -> Iterator[str]:

@@ -5,9 +5,6 @@ from __future__ import annotations
 import ast
 import inspect
 import re
-import subprocess
-import sys
-import tempfile
 import textwrap
 from collections.abc import Iterator
 from dis import opmap
@@ -41,17 +38,6 @@ WITH_ALIASES = (
 
 OTHERS_ARE_INTERNAL = "Attributes that are not described here are internal."
 
-LIST_OBJECTS = """
-import sys
-from sphinx.application import Sphinx
-
-settings = {"extensions": ["sphinx.ext.autodoc"], "root_doc": "api", "include_patterns": ["api.rst"]}
-settings["autodoc_use_type_comments"] = False
-app = Sphinx(sys.argv[1], None, sys.argv[2], sys.argv[2], "dummy", settings, status=None)
-app.build()
-print(*(name.removeprefix("pytest_flux.") for name in app.env.domains["py"].objects))
-"""
-
 _STORES = {opmap["STORE_ATTR"]}
 
 
@@ -77,9 +63,10 @@ def interface() -> Iterator[tuple[str, str]]:
 
 
 def names_on_api_page() -> set[str]:
-    """The objects that Sphinx finds in ``docs/api.rst``."""
-    with tempfile.TemporaryDirectory() as directory:
-        return set(subprocess.check_output([sys.executable, "-c", LIST_OBJECTS, DOCS, directory], text=True).split())
+    """The objects that ``docs/api.rst`` describes, such as ``start``, ``Job`` and ``Job.wait``."""
+    page = (DOCS / "api.rst").read_text(encoding="utf-8")
+    headings = re.findall(r"(?m)^pytest_flux\.([\w.]+)\n~", page)
+    return {*headings, *re.findall(r"(?m)^(?:\* )?``(?:async )?([A-Z]\w+\.\w+).*``$", page)}
 
 
 def documented_names(shown: set[str]) -> set[str]:

@@ -109,10 +109,17 @@ def _uses_release(source: str, release: str) -> bool:
     return any(isinstance(value, str) and re.search(rf"\b{re.escape(release)}\b", value) for value in values)
 
 
-@pytest.mark.parametrize("page", ["reference.rst", "embedded.rst", "platforms.rst"])
+@pytest.mark.parametrize("page", ["reference.rst", "api.rst", "embedded.rst", "platforms.rst"])
 def test_written_pages_are_current(page: str) -> None:
     pages = runpy.run_path(str(DOCS / "reference.py"))["render"]()
     assert (DOCS / page).read_text(encoding="utf-8") == pages[page], "run: python docs/reference.py"
+
+
+def test_the_api_page_shows_signatures_and_docstrings() -> None:
+    page = (DOCS / "api.rst").read_text(encoding="utf-8")
+    assert "``FluxInstance.kill(rank: int | None = None) -> None``\n    Kill the instance immediately" in page
+    assert "``FluxInstance.size: int``\n    The number of brokers." in page
+    assert re.findall(r"\.\. auto\w+::|:\w+:`", page) == []
 
 
 def test_only_what_works_is_listed_as_supported() -> None:

@@ -35,11 +35,9 @@ def read(path):
 
 
 def test_the_api_page_has_the_names_of_the_public_modules():
-    page = read(DOCS / "api.rst")
-    listed = set(re.findall(r"(?m)^\.\. (?:autoclass|autoexception|autofunction|data):: ([\w.]+)", page))
-    for module in MODULES:
-        if f".. automodule:: {module.__name__}\n" in page:
-            listed |= {f"{module.__name__}.{name}" for name in module.__all__}
+    listed = set(re.findall(r"(?m)^(pytest_flux\.[\w.]+)\n~", read(DOCS / "api.rst")))
+    # The page describes these once, under their shorter names.
+    listed |= {f"{faults.__name__}.{name}" for name in faults.__all__ if f"pytest_flux.{name}" in listed}
     assert listed == of_package()
 
 
@@ -63,7 +61,6 @@ def test_options_fixtures_hooks_and_codes_are_on_their_pages(run_pytest):
 
 @pytest.fixture(scope="module")
 def documented():
-    pytest.importorskip("sphinx")
     return documented_names(names_on_api_page())
 
 
@@ -85,8 +82,9 @@ def classes_in_signatures(documented):
     specs = [hook for name, hook in vars(hooks).items() if name.startswith("pytest_flux_")]
     for function in filter(inspect.isfunction, [*public, *fixtures, *specs]):
         yield function.__name__, classes_of_function(function)
-    # The manual hides the constructor of a class by giving it parentheses.
-    constructed = re.findall(r"(?m)^\.\. auto(?:class|exception):: pytest_flux\.(\w+)$", read(DOCS / "api.rst"))
+    # These classes are shown with their parameters, or are exceptions.
+    page = read(DOCS / "api.rst")
+    constructed = re.findall(r"(?m)^pytest_flux\.(\w+)\n~+\n\n(?:\.\. code-block|A subclass of)", page)
     for kind in classes():
         members = {name for name in attributes(kind) if f"{kind.__name__}.{name}" in documented}
         members |= {name for name in dir(kind) if name.endswith("__") and name != "__init__"}

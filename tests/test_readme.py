@@ -16,10 +16,13 @@ import pytest
 import pytest_flux
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from tests.conftest import LEFT_OUT, find_system_flux, system_version
+from tests.plugin.examples import write_snippets
 
 ROOT = Path(__file__).parent.parent
 README = ROOT / "README.rst"
 PAGES = [README, *(ROOT / "docs" / f"{name}.rst" for name in ("flux-start", "failures"))]
+WITH_FILES = [ROOT / "docs" / f"{name}.rst" for name in ("installation", "tutorial")]
+"""The pages whose commands run in a directory with the files that the page shows."""
 
 _VARIES = (
     (re.compile(r"^[A-Z][a-z]{2} [ \d]\d \d\d:\d\d:\d\d\.\d{6} \S+ \d{4}", re.MULTILINE), "TIME"),
@@ -49,9 +52,9 @@ def _blocks(text: str) -> list[str]:
     return [re.sub(r"^ {4}", "", block, flags=re.MULTILINE).strip("\n") + "\n" for block in found]
 
 
-def _sessions() -> list[tuple[str, str]]:
+def _sessions(*pages: Path) -> list[tuple[str, str]]:
     """Commands after a `$`, and the output that follows."""
-    blocks = [block for page in PAGES for block in _blocks(page.read_text(encoding="utf-8"))]
+    blocks = [block for page in pages for block in _blocks(page.read_text(encoding="utf-8"))]
     found = [re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)+)", block, flags=re.MULTILINE) for block in blocks]
     return list(dict.fromkeys(itertools.chain(*found)))
 
@@ -71,10 +74,31 @@ def _as_on_a_laptop() -> str:
     ("command", "output"),
     [
         pytest.param(*session, marks=[pytest.mark.slow] if session[0].startswith("pytest") else [])
-        for session in _sessions()
+        for session in _sessions(*PAGES)
     ],
 )
 def test_command_prints_what_it_says(command: str, output: str, request: pytest.FixtureRequest) -> None:
+    _check_output(command, output, ROOT, request)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("page", "command", "output"),
+    [
+        pytest.param(page, *session, id=f"{page.stem}: {session[0]}")
+        for page in WITH_FILES
+        for session in _sessions(page)
+    ],
+)
+def test_command_among_the_files_of_its_page(page, command, output, tmp_path, request):
+    if "import flux" in command:
+        request.getfixturevalue("flux_python")
+        request.getfixturevalue("no_flux_on_path")
+    write_snippets(page, tmp_path)
+    _check_output(command, output, tmp_path, request)
+
+
+def _check_output(command: str, output: str, directory: Path, request: pytest.FixtureRequest) -> None:
     program = command.split(maxsplit=1)[0]
     # The pages describe one release of flux-core, whose brokers do not start under every version of Hydra.
     is_old = find_system_flux().path and parse_release(system_version()) < parse_release(FOLLOWED)
@@ -89,7 +113,7 @@ def test_command_prints_what_it_says(command: str, output: str, request: pytest.
         environ.pop(name, None)
     done = subprocess.run(
         ["/bin/bash", "-c", command],
-        cwd=ROOT,
+        cwd=directory,
         env=environ,
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,

@@ -122,11 +122,12 @@ def test_snippets(pytester, run_pytest, page, engine, monkeypatch):
     files = write_snippets(page, pytester.path)
     if any("sandbox=" in text for text in files.values()) and lacks("bubblewrap"):
         pytest.skip("this system lacks bubblewrap")
-    # Modules and plugins of brokers are loaded by a test.
+    # Modules and plugins of brokers, and tools that import `flux`, are loaded by a test.
     scripts = [
         file
         for file, text in files.items()
-        if not file.startswith(("test_", "conftest")) and not re.search("mod_main|ValidatorPlugin", text)
+        if not file.startswith(("test_", "conftest"))
+        and not re.search("mod_main|ValidatorPlugin|^import flux$", text, re.MULTILINE)
     ]
     for script in scripts:
         assert pytester.runpython(pytester.path / script).ret == 0
