@@ -47,9 +47,13 @@ none, because any object with their attributes will do. ``env=``, ``input=``, ``
 """
 _ID = {"id": "The job id, as an integer."}
 _STATES = """\
-The ``Literal`` type of ``job.state``. After ``assert job.state == "RUN"``, mypy assumes that the state stays ``"RUN"``,
-and rejects a later comparison with another state. To avoid this, compare ``job.wait().status`` or ``str(job.state)``
-the second time."""
+The ``Literal`` type of ``job.state``. After ``assert job.state == "RUN"``, mypy assumes that the state stays
+``"RUN"``, and rejects a later comparison with another state. To avoid this, compare ``job.wait().status`` or
+``str(job.state)`` the second time."""
+_FAULTS = """\
+``pytest_flux.faults`` also exports ``bad_day``, ``BadDay``, ``Faults`` and the exceptions ``Broken``,
+``ImpossibleFault`` and ``NothingDue``. So ``from pytest_flux.faults import *`` imports all names in the repr of a
+day, which is Python code."""
 _TYPES = """\
 The classes in this section annotate functions that pass keywords on, as in ``**settings: Unpack[SettingsKeywords]``.
 The keys of the first three are the `settings <reference.rst#settings>`_."""
@@ -112,9 +116,7 @@ SECTIONS: dict[str, list[Entry | str]] = {
         Entry("ProtocolError", is_constructed=True, only=""),
     ],
     "Faults": [
-        "``pytest_flux.faults`` also exports ``bad_day``, ``BadDay``, ``Faults`` and the exceptions ``Broken``,\n"
-        "``ImpossibleFault`` and ``NothingDue``. So ``from pytest_flux.faults import *`` imports all names in the repr\n"
-        "of a day, which is Python code.",
+        _FAULTS,
         Entry("bad_day"),
         Entry("bad_days"),
         Entry("BadDay", inherits=True, omit="instance_settings"),

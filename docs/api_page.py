@@ -1,7 +1,7 @@
 """Render ``api.rst`` from the docstrings of the public names. ``reference.py`` writes the result.
 
-The page is plain reStructuredText, without the directives of Sphinx, so that it can be read in a clone. Signatures come
-from the source, so they show defaults as they are written, and are the same on every version of Python.
+The page is plain reStructuredText, without the directives of Sphinx, so that it can be read in a clone. Signatures
+come from the source, so they show defaults as they are written, and are the same on every version of Python.
 """
 
 from __future__ import annotations
@@ -17,9 +17,11 @@ import sys
 import textwrap
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, NamedTuple
+from types import FunctionType
+from typing import NamedTuple
 
 CONTENTS = runpy.run_path(str(Path(__file__).with_name("api_contents.py")))
+Entry = CONTENTS["Entry"]
 WIDTH = 118
 
 type Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -46,7 +48,7 @@ def render() -> str:
     return "\n".join(parts)
 
 
-def _overview(title: str, section: list[Any]) -> str:
+def _overview(title: str, section: list[Entry | str]) -> str:
     listed = ", ".join(f"``{each.name}``" for each in section if not isinstance(each, str))
     return textwrap.fill(f"* `{title}`_: {listed}", WIDTH, subsequent_indent="  ") + "\n"
 
@@ -55,12 +57,12 @@ def _heading(text: str, line: str) -> str:
     return f"{text}\n{line * len(text)}\n"
 
 
-def _resolve(entry: Any) -> Any:
+def _resolve(entry: Entry) -> object:
     module, _, name = f"pytest_flux.{entry.name}".rpartition(".")
     return getattr(importlib.import_module(module), name)
 
 
-def _entry(entry: Any) -> Iterator[str]:
+def _entry(entry: Entry) -> Iterator[str]:
     thing = _resolve(entry)
     yield _heading(f"pytest_flux.{entry.name}", "~")
     if inspect.isclass(thing):
@@ -113,7 +115,7 @@ def _module(name: str) -> ast.Module:
     return ast.parse(inspect.getsource(sys.modules[name]))
 
 
-def _definition(thing: Any) -> Any:
+def _definition(thing: type | FunctionType) -> ast.ClassDef | Function:
     """The statement that defines a class or a function. Of overloads, the last one is the implementation."""
     module = thing.__module__
     if inspect.isclass(thing) and module in ("pytest_flux", "pytest_flux.faults"):
@@ -130,7 +132,7 @@ def _classes(kind: type) -> Iterator[type]:
             yield from _classes(getattr(base, "__origin__", base))
 
 
-def _members(entry: Any) -> dict[str, Member]:
+def _members(entry: Entry) -> dict[str, Member]:
     """The members that the page shows."""
     shown = {name: Member(text) for name, text in entry.attributes.items()}
     kind = _resolve(entry)
@@ -183,14 +185,14 @@ def _parameters(function: Function) -> list[str]:
     arguments = function.args
     positional = [*arguments.posonlyargs, *arguments.args]
     defaults = [None] * (len(positional) - len(arguments.defaults)) + arguments.defaults
-    parameters = list(map(_parameter, positional, defaults))
+    parameters = list(map(_parameter, positional, defaults, strict=True))
     if any(each.arg != "self" for each in arguments.posonlyargs):
         parameters.insert(len(arguments.posonlyargs), "/")
     if arguments.vararg:
         parameters.append(f"*{_parameter(arguments.vararg)}")
     elif arguments.kwonlyargs:
         parameters.append("*")
-    parameters.extend(map(_parameter, arguments.kwonlyargs, arguments.kw_defaults))
+    parameters.extend(map(_parameter, arguments.kwonlyargs, arguments.kw_defaults, strict=True))
     if arguments.kwarg:
         parameters.append(f"**{_parameter(arguments.kwarg)}")
     return [each for each in parameters if each not in ("self", "cls")]

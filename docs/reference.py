@@ -35,6 +35,7 @@ DOCS = Path(__file__).parent
 DIFFERENCES = DOCS.parent / "tests/parity/differences.py"
 TYPED_SETTINGS = runpy.run_path(str(DOCS / "typed_settings.py"))
 API = runpy.run_path(str(DOCS / "api_page.py"))
+SYMPTOMS = runpy.run_path(str(DOCS / "symptoms.py"))
 REFERENCE = """\
 Fixtures, settings, options and hooks
 =====================================
@@ -49,6 +50,16 @@ An option, or its `ini key <#options>`_, changes the default for the fixtures of
 as the keyword, with commas between several words or paths. ``--flux-attr=NAME=VALUE`` and
 ``--flux-conf=TABLE.NAME=VALUE`` can be repeated, and take one value per line in the ini file. ``pytest --help`` shows
 the form of each option.
+
+The ini keys also work in ``pyproject.toml``, where a list takes the place of several lines:
+
+.. code-block:: toml
+
+    [tool.pytest]
+    flux_size = 2
+    flux_bindings = true
+    flux_conf = ["policy.limits.duration=1h", "policy.jobspec.defaults.system.duration=10m"]
+    flux_findings = ["error:job-failed", "ignore:output-omitted"]
 
 In an option or ini key, a path may start with ``~``. ``flux_recovery`` also takes ``true`` and ``false``. If the
 value of ``flux_recovery`` or ``flux_cluster`` names an existing path, it is not read as a flag or split at commas.
@@ -87,7 +98,8 @@ SETTING_TABLES = {
 GUIDES = {
     "common": "instances.rst",
     "brokers": "instances.rst#which-broker-runs",
-    "site": "instances.rst",
+    "environment": "instances.rst#finding-the-instance",
+    "site": "starter.rst",
     "failures": "failures.rst",
     "reuse": "scopes.rst",
     "faults": "faults.rst",
@@ -101,7 +113,8 @@ GUIDES = {
     "--flux-verify": "ci.rst#verifying-with-a-real-flux",
     "--flux-require": "ci.rst",
     "--flux-findings": "findings.rst#filtering",
-    "--flux-sweep": "existing.rst",
+    "--flux-keep-programs": "instances.rst#teardown",
+    "--flux-sweep": "existing.rst#if-pytest-is-killed",
     "--flux-keep-alive": "existing.rst",
     "--flux-uri": "existing.rst",
     "--flux-attach": "existing.rst",
@@ -133,7 +146,7 @@ Programs, jobs and nested instances search these places, in order:
    system's ``sleep``.
 
 If a program or script later prepends a directory, that comes before all of these. However, a job whose command is the
-name of a stand-in `still runs the stand-in <limits.rst#when-the-real-program-runs>`_.
+name of a stand-in `still runs the stand-in <starter.rst#when-the-real-program-runs>`_.
 
 If the profile of ``bash -l`` replaces ``PATH``, the directories of pytest-flux are put back in the same order, and
 the directory of an installed ``flux`` is appended. pytest-flux does this by setting ``BASH_ENV``. If you have set
@@ -160,7 +173,18 @@ Findings
 A *finding* is something that pytest-flux has observed during a test, such as a failed job, with a suggested fix if
 one is known. Each kind of finding has a *code*, such as ``job-failed``, and belongs to one of the three groups below:
 notices, errors and causes. The explanation of a stuck test, the failure report, the terminal summary and the HTML
-report show the same findings, with their codes in brackets.
+report show the same findings, with their codes in brackets:
+
+.. code-block:: text
+
+    [job-failed] job ƒ2UzHM (cat) failed with exit code 1, after printing `cat: input.dat: No such file or directory`
+    [stand-in-unused] solver was never called
+
+The lists below are in alphabetical order. You are most likely to meet these codes (the selection is model-labelled):
+
+* about jobs: ``job-failed``, ``job-pending``, ``rejected-submission`` and ``unsatisfiable``;
+* about commands and scripts: ``command-failed``, ``missing-program`` and ``shell-error``;
+* about the test itself: ``stand-in-unused``, ``no-bindings`` and ``needs-owner``.
 
 Filtering
 ---------
@@ -219,11 +243,15 @@ SUPPORTED = """\
 Supported commands
 ------------------
 
-{commands}
-``flux clock`` and ``flux replay`` exist only in pytest-flux, not in flux-core. ``flux account`` needs a
-site with `banks <cluster.rst#banks>`_.
-Not implemented: {lacking}.
+The embedded ``flux`` has the commands of flux-core, except for these:
+{lacking}.
+``flux help`` lists the commands, and ``flux help COMMAND`` their subcommands and options. As in flux-core,
+``flux job cancel`` exists only at a site whose `flux-version <site-files.rst#the-pytest-flux-table>`_ is below 0.79.
 
+`flux clock <clock.rst#the-flux-clock-command>`_ and `flux replay <replay.rst>`_ exist only in pytest-flux.
+``flux account`` needs a site with `banks <cluster.rst#banks>`_, and has only the subcommands that read:
+
+{account}
 Supported services
 ------------------
 
@@ -262,7 +290,7 @@ Lenient and reported
 If a test relies on one of these differences, pytest's summary has a `notice <findings.rst#notices>`_, and
 ``flux-start`` prints the same message on stderr. The test passes, even with ``-W error``, because a correct test may
 do the same. To fail it, use a `filter <findings.rst#filtering>`_. `Pedantic mode <proof.rst#pedantic-mode>`_ removes
-`some <limits.rst#pedantic-mode>`_ of these differences.
+`some <proof.rst#troubleshooting>`_ of these differences.
 
 {lenient}
 Ignored settings
@@ -277,6 +305,9 @@ Strict
 A test that runs into one of these differences fails on the embedded broker, although it can pass on a cluster.
 
 {strict}
+These are unlikely to concern an ordinary test:
+
+{rarely_strict}
 Intended differences
 --------------------
 
@@ -290,85 +321,32 @@ Compatible test suites
 
 In a `selection of 163 files <../tests/parity/selected_files.txt>`_ from flux-core 0.88's suite, flux-core itself
 passes 5,553 tests and fails 2. **The embedded broker passes 5,269 of those 5,553.**
-``tests/parity/differences.py`` gives the cause of each of the other 284. One of them, test 17 of
-``t2712-python-cli-alloc.t``, is a race: without rc1 and rc3, the instance of ``flux alloc --bg true`` can exit before
-flux-core's command has seen that it is ready.
-
-The counts depend on the setup. On each broker, each file ran once, three at a time, as an ordinary user on two
-cores. Neither count includes the programs in flux-core's ``doc/man3/example``. The files use flux-core's own
-commands, so the result says nothing about our ``flux`` command.
-
-To repeat the comparison, build flux-core with its test programs, including those in ``src/common/libtap``,
-``libpmi``, ``libsubprocess`` and ``t``. Configure it with a prefix that has no Fluxion, or its test instances try to
-load that. For the embedded broker, put the directory of our ``flux-broker`` first in ``FLUX_EXEC_PATH_PREPEND``.
+``tests/parity/differences.py`` gives the cause of each of the other 284. The files use flux-core's own commands, so
+the result says nothing about our ``flux`` command.
 
 The following suites run unmodified on the embedded broker with the Python bindings. Every test has the same
-outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures below occur there too.
+outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures occur there too.
 
-.. list-table::
-   :header-rows: 1
-   :widths: 20 12 68
+===================  ===========  ==========
+Suite                Version      Passed
+===================  ===========  ==========
+Parsl                b8b474c7a    10 of 10
+executorlib          99542eb1     37 of 37
+pysqa                54b5eda      11 of 11
+flux-accounting      9546e25      820 of 820
+flux-schedbench      0a253d7      226 of 226
+maestrowf            1.2.1        3 of 4
+flux-restful-api     46dcc32      4 of 5
+ReFrame              4.10.4       1 of 1
+flux-batch           bb6f522      1 of 1
+flux-mcp             fd4a044      18 of 26
+psij-python          914ffa3      0 of 17
+===================  ===========  ==========
 
-   * - Suite and version
-     - Passed
-     - Command (in its repository)
-   * - Parsl ``b8b474c7a``
-     - 10 of 10
-     - ``flux-start -s1 pytest parsl/tests/test_flux.py --config local``
-   * - executorlib ``99542eb1``
-     - 37 of 37
-     - ``flux-start -s1 python -m pytest FILE`` for ``test_spawner_flux.py``, ``test_flux_job.py``,
-       ``test_flux_job_plot.py`` and ``test_flux_cluster.py``. On a busy machine, ``test_run_time_max`` hangs on both
-       brokers. Remove ``executorlib_cache`` before a second run
-   * - pysqa ``54b5eda``
-     - 11 of 11
-     - ``cd tests && flux-start -s1 pytest integration/test_flux_integration.py unit/wrapper/test_flux.py``
-   * - flux-accounting ``9546e25``
-     - 820 of 820
-     - ``cd t && flux-start -s1 flux python python/t1001_db.py``, and so on; ``flux-start -s1
-       ./t1007-flux-account-users.t`` and the other 35 scripts that do not load its C plugin. Two tests fail if the
-       user is called ``root``
-   * - flux-schedbench ``0a253d7``
-     - 226 of 226
-     - ``cd t && flux-start -s1 ./t6020-schedbench.t``; ``flux-start -s1 sh -c 'FLUX=$(which flux) flux python
-       python/t6000-schedbench-bulkrun.py'``, and so on
-   * - maestrowf 1.2.1, with the tests of ``db97016``
-     - 3 of 4
-     - See below
-   * - flux-restful-api ``46dcc32``
-     - 4 of 5
-     - ``flux-start -s1 pytest tests/test_api.py``
-   * - ReFrame 4.10.4, with the example of ``75479718c``
-     - 1 of 1
-     - ``flux-start -s1 reframe -C examples/howto/flux/settings.py -c examples/howto/flux -r``
-   * - flux-batch ``bb6f522``
-     - 1 of 1
-     - ``flux-start -s1 python -m pytest tests``
-   * - flux-mcp ``fd4a044``
-     - 18 of 26
-     - The same command as for flux-batch, while ``python -m flux_mcp.server.fastmcp`` runs in the instance
+psij-python fails on either broker because flux-core 0.88 rejects its default task count. In your own code, pass
+``ResourceSpecV1(process_count=1, cpu_cores_per_process=1)``.
 
-psij-python ``914ffa3`` passes none of its 17 tests on either broker, because flux-core 0.88 rejects its default task
-count. In your own code, pass ``ResourceSpecV1(process_count=1, cpu_cores_per_process=1)``. The suite's command is
-``PYTHONPATH=src:tests/plugins1:tests/plugins2 flux-start -s1 python -m pytest tests --executors=flux``.
-
-With ``flux-start --pedantic``, two more tests of the table's suites fail. pysqa's ``test_flux_dependencies`` has a
-race: it cancels a job after canceling its dependency. Test 8 of flux-schedbench's ``t6020-schedbench.t`` configures
-the ``[modules]`` table, which embedded brokers otherwise ignore.
-
-maestrowf needs a queue named ``pdebug``, and named queues must be started explicitly:
-
-.. code-block:: console
-
-    $ flux-start -s2 --conf='queues.pdebug={{}}' --conf='policy.jobspec.defaults.system.queue="pdebug"' \\
-        sh -c 'flux queue start --all && pytest tests/integration/test_flux.py'
-
-flux-accounting and flux-schedbench must be configured first (``./configure`` looks for flux-core), and need the
-``PYTHONPATH`` from their ``t/Makefile.am``. flux-accounting must also be built, because some of its scripts call a
-compiled program.
-
-Some suites have extra requirements: ``'pytest<8'`` (Parsl), ``pytest-cov`` (maestrowf), ``'fastmcp<3'`` (flux-mcp),
-and ``mpi4py mpich pysqa==0.4.4 h5py pygraphviz networkx ipython`` (executorlib).
+The guide for maintainers has the `method and the commands <maintaining/flux-core.rst#running-other-test-suites>`_.
 
 Comparison with Fluxion
 -----------------------
@@ -387,6 +365,7 @@ def render() -> dict[str, str]:
         "../pytest_flux/instance/setting_table/generated.py": TYPED_SETTINGS["render"](),
         "reference.rst": _reference(),
         "api.rst": API["render"](),
+        "troubleshooting.rst": SYMPTOMS["render"](),
         "findings.rst": _findings(),
         "embedded.rst": _embedded(),
         "platforms.rst": _versions(),
@@ -434,6 +413,10 @@ def _embedded() -> str:
         rows = [(each.here, each.there + _releases(each.since)) for each in differences if each.kind == kind]
         return _table([("Embedded", "flux-core"), *rows])
 
+    def strict(is_common: bool) -> str:
+        selected = (each for each in differences if each.kind == "strict" and each.is_common == is_common)
+        return "".join(_item("* ", each.here) for each in selected)
+
     return EMBEDDED.format(
         supported=_supported(),
         undetected=table("undetected"),
@@ -448,12 +431,13 @@ def _embedded() -> str:
                 ("Shell options", ignored.SHELL_OPTIONS),
             )
         ),
-        strict="".join(_item("* ", each.here) for each in differences if each.kind == "strict"),
+        strict=strict(is_common=True),
+        rarely_strict=strict(is_common=False),
     )
 
 
 def _releases(since: str) -> str:
-    return f" (Since {since}.)" if since else ""
+    return f" (This applies to flux-core {since} and newer.)" if since else ""
 
 
 def _table(rows: Iterable[tuple[str, ...]]) -> str:
@@ -482,12 +466,11 @@ def _supported() -> str:
         if service.name and service.__module__.startswith(broker.__name__):
             ignored = {"disconnect", "stats-get", *(common if service.is_module else ())}
             services.setdefault(service.name, set()).update(_working_methods(service) - ignored)
-    topics = [topic for topic in flux_topic().subtopics if topic.name not in ONLY_ERRORS]
-    commands = {topic.name: {each.name.split()[-1] for each in topic.subtopics} for topic in topics}
-    commands["flux account"] -= {command.name for command in account.REFUSED}
-    services["accounting"] = {name.replace("-", "_") for name in commands["flux account"]}
+    [topic] = (each for each in flux_topic().subtopics if each.name == "flux account")
+    working = {each.name.split()[-1] for each in topic.subtopics} - {command.name for command in account.REFUSED}
+    services["accounting"] = {name.replace("-", "_") for name in working}
     return SUPPORTED.format(
-        commands=_listing(commands),
+        account=_listing({topic.name: working}),
         lacking=_names([*ONLY_ERRORS, *(f"flux {name}" for name in LACKING)]),
         common=_names(common),
         services=_listing(services),

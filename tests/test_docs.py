@@ -109,10 +109,21 @@ def _uses_release(source: str, release: str) -> bool:
     return any(isinstance(value, str) and re.search(rf"\b{re.escape(release)}\b", value) for value in values)
 
 
-@pytest.mark.parametrize("page", ["reference.rst", "api.rst", "embedded.rst", "platforms.rst"])
-def test_written_pages_are_current(page: str) -> None:
+def test_written_pages_are_current() -> None:
     pages = runpy.run_path(str(DOCS / "reference.py"))["render"]()
-    assert (DOCS / page).read_text(encoding="utf-8") == pages[page], "run: python docs/reference.py"
+    assert {"reference.rst", "api.rst", "embedded.rst", "platforms.rst", "troubleshooting.rst"} <= pages.keys()
+    stale = [page for page, text in pages.items() if (DOCS / page).read_text(encoding="utf-8") != text]
+    assert stale == [], "run: python docs/reference.py"
+
+
+def test_the_index_of_symptoms_leads_to_every_page_that_explains_some() -> None:
+    explaining = {
+        page.name for page in DOCS.glob("*.rst") if re.search("(?m)^Troubleshooting.*\n[-=]", page.read_text("utf-8"))
+    }
+    assert {"instances.rst", "clock-troubleshooting.rst", "flux-start.rst"} <= explaining
+    index = (DOCS / "troubleshooting.rst").read_text(encoding="utf-8")
+    assert set(re.findall(r"<([\w.-]+)#[\w-]+>`__", index)) == explaining
+    assert "    * ``flux: command not found``\n" in index
 
 
 def test_the_api_page_shows_signatures_and_docstrings() -> None:

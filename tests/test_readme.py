@@ -21,7 +21,7 @@ from tests.plugin.examples import write_snippets
 ROOT = Path(__file__).parent.parent
 README = ROOT / "README.rst"
 PAGES = [README, *(ROOT / "docs" / f"{name}.rst" for name in ("flux-start", "failures"))]
-WITH_FILES = [ROOT / "docs" / f"{name}.rst" for name in ("installation", "tutorial")]
+WITH_FILES = [ROOT / "docs" / f"{name}.rst" for name in ("installation", "tutorial", "replay")]
 """The pages whose commands run in a directory with the files that the page shows."""
 
 _VARIES = (

@@ -1,4 +1,4 @@
-"""What stays in real time, according to docs/limits.rst."""
+"""What stays in real time, according to docs/clock-troubleshooting.rst."""
 
 from __future__ import annotations
 

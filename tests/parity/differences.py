@@ -126,11 +126,14 @@ DIFFERENCES = {
         lost="t0005-rexec 18-21",
     ),
     "modules are built in": Difference(
-        STRICT, "C modules need an installed flux-core and cannot run alongside a built-in module of the same name."
+        STRICT,
+        "C modules need an installed flux-core and cannot run alongside a built-in module of the same name.",
+        is_common=True,
     ),
     "Fluxion has no resource graph": Difference(
         STRICT,
         "With `scheduler=fluxion`, the only resources are nodes, cores and GPUs, and `flux ion-resource` is missing.",
+        is_common=True,
     ),
     "jobtap plugins in C": Difference(
         STRICT,
@@ -138,6 +141,7 @@ DIFFERENCES = {
         "`alloc-bypass.so` and `submit-hold.so`, but not `perilog.so`. So do its schedulers `sched-backfill` and "
         "`sched-fifo`.",
         lost="t2290 28-31; t2800 96-98",
+        is_common=True,
     ),
     "one backing store": Difference(
         STRICT,
@@ -182,7 +186,7 @@ DIFFERENCES = {
         lost="t0017 29,33,35; t0025 50-51; t1001 39,41-46; t1005 11,31-32; t2209 6; t2292 10; t2712 31",
     ),
     "no libpmi": Difference(
-        STRICT, "Only jobs that appear to use Open MPI get `FLUX_PMI_LIBRARY_PATH`.", lost="t3002 2-4"
+        STRICT, "Only jobs that appear to use Open MPI get `FLUX_PMI_LIBRARY_PATH`.", lost="t3002 2-4", is_common=True
     ),
     "no rc1 unless it is named": Difference(
         STRICT,
@@ -249,6 +253,7 @@ DIFFERENCES = {
         lost="t2406 25-26,28; t2603 1-5,7-13,15-27; t2606 51; t2608 "
         "2-45,48-52,55-59,62-66,69-73,76-80,83-87,92,94-97; t2609 3; t2614 13-14; t2616 25; t2624 2-25,27-30;"
         " t3001 1-2,5-7",
+        is_common=True,
     ),
     "a step may be as long as its allocation": Difference(
         LENIENT,
@@ -263,6 +268,7 @@ DIFFERENCES = {
         STRICT,
         "A job or `flux exec` that cannot enter its directory gets an empty one, which is removed when it ends.",
         "It runs in `/tmp`. In a test, jobs on real brokers also get an empty directory.",
+        is_common=True,
     ),
     "directories in /tmp have random names": Difference(
         COSMETIC, "`FLUX_JOB_TMPDIR` has a random name when it is outside the rundir."
@@ -272,7 +278,9 @@ DIFFERENCES = {
         "A fatal error in the job shell (the process that starts a job's tasks) gives exit code 1.",
         "The exit code is sometimes 143.",
     ),
-    "no debuggers": Difference(STRICT, "Debuggers cannot stop tasks at startup (`stop-tasks-in-exec`)."),
+    "no debuggers": Difference(
+        STRICT, "Debuggers cannot stop tasks at startup (`stop-tasks-in-exec`).", is_common=True
+    ),
     "an interrupted wait is no success": Difference(STRICT, "^C makes `flux submit --wait` and `flux watch` fail."),
     "a lost answer is an error": Difference(STRICT, "Commands fail if stdout cannot be written."),
     "help is in our words": Difference(
@@ -300,7 +308,7 @@ DIFFERENCES = {
         COSMETIC, "`-o mpi=spectrum` adds IBM's library to `LD_PRELOAD` only if the library is installed."
     ),
     "certificates and plugins": Difference(
-        STRICT, "`flux keygen` and some `flux config builtin` keys are missing.", lost="t0041 9"
+        STRICT, "`flux keygen` and some `flux config builtin` keys are missing.", lost="t0041 9", is_common=True
     ),
     "ssh is not needed for the own host": Difference(
         UNDETECTED,
@@ -311,7 +319,9 @@ DIFFERENCES = {
         LENIENT, "Running jobs continue if the broker module job-exec is unloaded.", "They are lost."
     ),
     "ISO dates are rejected": Difference(
-        STRICT, "Commands reject a date with a `T`, such as `2030-01-31T12:00`, which flux-core silently misreads."
+        STRICT,
+        "Commands reject a date with a `T`, such as `2030-01-31T12:00`, which flux-core silently misreads.",
+        is_common=True,
     ),
     "arguments that resemble options": Difference(
         LENIENT,
@@ -395,12 +405,15 @@ DIFFERENCES = {
         is_common=True,
     ),
     "guests cannot use an installed Flux": Difference(
-        STRICT, "In a test that runs as a guest, an installed `flux` or libflux can connect only from inside a job."
+        STRICT,
+        "In a test that runs as a guest, an installed `flux` or libflux can connect only from inside a job.",
+        is_common=True,
     ),
     "flux account knows only the site's files": Difference(
         STRICT,
         "`flux account` knows only your own user, and no jobs, priority factors or settings. Unless the site's "
         "files contain the output of `flux account list-banks`, each bank has one share and the parent `root`.",
+        is_common=True,
     ),
     "the site's scripts are dropped": Difference(
         LENIENT,
@@ -480,9 +493,12 @@ DIFFERENCES = {
         STRICT,
         "Submission plugins need the Python bindings.",
         since="0.77",
+        is_common=True,
     ),
     "ambiguous files are rejected": Difference(
-        STRICT, "Files that flux-core silently misreads, such as a script with a `-t 2 h` directive, are rejected."
+        STRICT,
+        "Files that flux-core silently misreads, such as a script with a `-t 2 h` directive, are rejected.",
+        is_common=True,
     ),
     "ignored settings": Difference(LENIENT, "The settings listed below are ignored.", "They take effect."),
     "booleans are not counts": Difference(
@@ -520,7 +536,7 @@ DIFFERENCES = {
         UNDETECTED,
         "When a batch job is cancelled or gets a signal, its steps of `flux submit` end as CANCELED (after SIGUSR1, "
         "sometimes as FAILED). After SIGINT, so does any step. After the fault `time_out`, a step's status varies.",
-        "They are FAILED after SIGUSR1, or if they run on several nodes. The status after `time_out` varies too.",
+        "Such a step ends as FAILED if it has several nodes, or after SIGUSR1. After `time_out`, its status varies.",
         is_common=True,
     ),
     "signal handlers of steps get more time": Difference(

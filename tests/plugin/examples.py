@@ -9,7 +9,7 @@ from pathlib import Path
 ROOT = Path(__file__).parent.parent.parent
 SNIPPET = re.compile(r"^\.\. code-block:: python\n\n((?:    .*\n|\n)+)", re.MULTILINE)
 OTHER_FILE = re.compile(
-    r"^\.\. code-block:: (?:ini|toml|sh)\n\n(    #!.*\n)?    # (\w+\.\w+)\n((?:    .*\n|\n)+)", re.MULTILINE
+    r"^\.\. code-block:: (?:ini|toml|sh|text)\n\n(    #!.*\n)?    [#;] (\w+\.\w+)\n((?:    .*\n|\n)+)", re.MULTILINE
 )
 
 

@@ -71,8 +71,7 @@ def test_every_limit_has_a_statement():
 
 @pytest.mark.parametrize("name", STATEMENTS)
 def test_the_manual_states_the_limit(name):
-    _, _, section = (Path(__file__).parents[2] / "docs/limits.rst").read_text(encoding="utf-8").partition("\nSizes\n")
-    page = " ".join(section.split())
+    page = " ".join((Path(__file__).parents[2] / "docs/limits.rst").read_text(encoding="utf-8").split())
     before, after = map(re.escape, STATEMENTS[name].split("{}"))
     found = re.findall(rf"{before}(\d+(?:,\d+)*)(?: ([KMG]iB))?{after}", page)
     assert [int(number.replace(",", "")) * UNITS[unit] for number, unit in found] == [getattr(limits, name)]
