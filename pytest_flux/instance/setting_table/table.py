@@ -14,9 +14,10 @@ from pytest_flux.protocol.literals import MAX_TEST_CORES, MAX_TEST_GPUS
 GROUPS = {
     "common": "common options",
     "brokers": "starting brokers",
+    "environment": "the environment and programs of tests",
     "site": "testing tools and scripts for a site",
     "failures": "failures and reports",
-    "reuse": "reusing instances",
+    "reuse": "reusing and cleaning up instances",
     "faults": "fault injection",
     "workers": "running pytest-xdist workers as Flux jobs",
 }
@@ -310,7 +311,7 @@ OF_RUN = (
         "isolate",
         Flag(),
         True,
-        "common",
+        "environment",
         "hide the enclosing and the system instance from the tests; by default, this is done for every suite that "
         "uses pytest-flux",
     ),
@@ -318,7 +319,7 @@ OF_RUN = (
         "isolate_by",
         Choice("namespace", "variables"),
         "namespace",
-        "common",
+        "environment",
         "hide a system instance with a user namespace, or only with environment variables",
     ),
     Setting(
@@ -358,21 +359,21 @@ OF_RUN = (
         "environ",
         Choice("test", "session", "no", metavar="test|session|no"),
         "test",
-        "site",
+        "environment",
         "set os.environ for the instance of each test, for one instance during the whole session, or not at all",
     ),
     Setting(
         "bindings",
         Flag(),
         False,
-        "site",
+        "environment",
         "enable `import flux` without libflux, also before an instance starts",
     ),
     Setting(
         "keep_programs",
         Flag(),
         False,
-        "site",
+        "environment",
         "do not end the programs that tests leave running outside their instances",
     ),
     Setting(
@@ -391,7 +392,7 @@ OF_RUN = (
         "sweep",
         kinds.OptionalText("all", alone="leftovers"),
         None,
-        "failures",
+        "reuse",
         "clean up after earlier runs and exit; all also removes directories saved by --flux-keep",
         has_ini=False,
     ),
