@@ -34,7 +34,10 @@ OTHER = "other commands"
 
 
 class Entry:
-    """One command: its name, its module in this package, its line in the help text, and the section of that line."""
+    """One command: its name, its module in this package, its line in the help text, and the section of that line.
+
+    ``flux help`` does not list a command without a section, such as one that only explains why it is missing.
+    """
 
     def __init__(self, name: str, module: str, summary: str, section: str = "") -> None:
         self.name = name
@@ -109,8 +112,8 @@ TABLE = (
     Entry("job-frobnicator", "programs.ingest", "try plugins that modify submitted jobs", OTHER),
     Entry("python", "programs.env", "run Python in the flux command environment", OTHER),
     Entry("lptest", "utilities", "print a ripple pattern, for testing standard I/O", OTHER),
-    Entry("keygen", "utilities", "generate a certificate (requires flux-core)", OTHER),
-    Entry("filemap", "content.archive", "deprecated: use archive", OTHER),
+    Entry("keygen", "utilities", "generate a certificate (requires flux-core)"),
+    Entry("filemap", "content.archive", "deprecated: use archive"),
     Entry("env", "programs.env", "print the flux environment, or run a command in it", OTHER),
     Entry("version", "utilities", "print versions", OTHER),
     Entry("help", "help", "show this help, or help for a command", OTHER),

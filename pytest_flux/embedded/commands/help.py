@@ -25,7 +25,7 @@ class FluxParser(OptionParser):
     def help(self) -> str:
         """Return the text of ``flux --help``."""
         lines = []
-        for section in dict.fromkeys(entry.section for entry in TABLE):
+        for section in dict.fromkeys(entry.section for entry in TABLE if entry.section):
             lines += ["", section]
             lines += [f"   {entry.name:<18} {entry.summary}" for entry in TABLE if entry.section == section]
         lines += ["", "'flux help COMMAND' shows help for a command."]

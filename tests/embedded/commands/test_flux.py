@@ -77,6 +77,12 @@ def test_every_command_has_help(name: str, capfd: pytest.CaptureFixture[str]) ->
     assert "Usage: flux" in "".join(capfd.readouterr())
 
 
+def test_help_lists_only_the_commands_that_work(capfd):
+    assert main(["help"]) == 0
+    listed = {line.split()[0] for line in capfd.readouterr().err.splitlines() if line.startswith("   ")}
+    assert {entry.name for entry in TABLE} - listed == {"filemap", "keygen"}
+
+
 def commands() -> Iterator[Command]:
     for entry in TABLE:
         command = entry.load()
