@@ -75,8 +75,9 @@ Paths and inheritance
 
 A relative path is resolved against the working directory, with these exceptions for fixtures and markers:
 
-* {source}: the path is looked up next to the test's file, then in the directories above it up to pytest's rootdir,
-  and then in the directory where pytest was started. A path in an ini file is relative to that file's directory.
+* {source}: the path is looked up next to the test's file, then in the directories above it
+  up to pytest's rootdir, and then in the directory where pytest was started. A path in an ini file is relative to
+  that file's directory.
 * {both}: the same places are tried if the path does not exist in the working directory.
 
 A marker applies to every instance that the test gets from a fixture, with one exception. If a fixture of wider scope
@@ -249,7 +250,7 @@ The embedded ``flux`` has the commands of flux-core, except for these:
 ``flux job cancel`` exists only at a site whose `flux-version <site-files.rst#the-pytest-flux-table>`_ is below 0.79.
 
 `flux clock <clock.rst#the-flux-clock-command>`_ and `flux replay <replay.rst>`_ exist only in pytest-flux.
-``flux account`` needs a site with `banks <cluster.rst#banks>`_, and has only the subcommands that read:
+``flux account`` needs a site with `banks <cluster.rst#banks>`_, and has only the subcommands that read data:
 
 {account}
 Supported services
@@ -397,7 +398,7 @@ def _versions() -> str:
     """The page with its table of features replaced. The rest of this page is edited by hand."""
     features = [each for each in vars(release_features).values() if isinstance(each, release_features.Feature)]
     rows = "".join(
-        f"   * - {each.title}\n     - {each.since}\n     - {each.otherwise}\n"
+        _item("   * - ", each.title) + _item("     - ", each.since) + _item("     - ", each.otherwise)
         for each in sorted(features, key=lambda each: parse_release(each.since))
         if parse_release(each.since) > parse_release(release_features.SUPPORT.since)
     )
@@ -448,7 +449,7 @@ def _table(rows: Iterable[tuple[str, ...]]) -> str:
 
 def _item(bullet: str, text: str) -> str:
     """A list item. ``text`` marks code with single backticks."""
-    marked = re.sub("`([^`]+)`", r"``\1``", text)
+    marked = re.sub("``?([^`]+)``?", r"``\1``", text)
     indent = " " * len(bullet)
     return textwrap.fill(marked, 118, initial_indent=bullet, subsequent_indent=indent, break_on_hyphens=False) + "\n"
 
