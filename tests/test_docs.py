@@ -122,7 +122,7 @@ def test_the_index_of_symptoms_leads_to_every_page_that_explains_some() -> None:
     }
     assert {"instances.rst", "clock-troubleshooting.rst", "flux-start.rst"} <= explaining
     index = (DOCS / "troubleshooting.rst").read_text(encoding="utf-8")
-    assert set(re.findall(r"<([\w.-]+)#[\w-]+>`__", index)) == explaining
+    assert set(re.findall(r"<([\w.-]+)#[\w-]+>`__", index)) == explaining - {"troubleshooting.rst"}
     assert "    * ``flux: command not found``\n" in index
 
 

@@ -44,11 +44,12 @@ def test_without_command(capsys: pytest.CaptureFixture[str]) -> None:
     assert shown.err.startswith("Usage: flux [OPTIONS] COMMAND ARGS\n")
 
 
-def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_lists_every_command_that_works(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--help"]) == 0
     text = capsys.readouterr().err
     for entry in TABLE:
-        assert f"\n   {entry.name:<18} {entry.summary}\n" in text
+        is_listed = f"\n   {entry.name:<18} {entry.summary}\n" in text
+        assert is_listed == (entry.name not in ("filemap", "keygen"))
     assert main(["help"]) == 0
     assert capsys.readouterr().err == text
 
@@ -75,12 +76,6 @@ def test_every_command_has_help(name: str, capfd: pytest.CaptureFixture[str]) ->
     assert "--help" in shown.err + shown.out
     assert main(["help", name]) == expected
     assert "Usage: flux" in "".join(capfd.readouterr())
-
-
-def test_help_lists_only_the_commands_that_work(capfd):
-    assert main(["help"]) == 0
-    listed = {line.split()[0] for line in capfd.readouterr().err.splitlines() if line.startswith("   ")}
-    assert {entry.name for entry in TABLE} - listed == {"filemap", "keygen"}
 
 
 def commands() -> Iterator[Command]:
