@@ -1,6 +1,7 @@
 """The classes of the package that annotations name, also through aliases and imports for type checkers."""
 
 import ast
+import collections.abc
 import functools
 import importlib
 import inspect
@@ -81,6 +82,10 @@ def _namespace(module_name):
             for node in block.body:
                 if isinstance(node, ast.ImportFrom) and node.module.startswith("pytest_flux"):
                     names.update({each.asname or each.name: _import(node.module, each.name) for each in node.names})
+                elif isinstance(node, ast.ImportFrom) and node.module == "typing_extensions":
+                    # Code for older Pythons names that package only for type checkers, so it need not be installed.
+                    standard = vars(collections.abc) | vars(typing)
+                    names.update({each.name: standard[each.name] for each in node.names})
                 else:
                     exec(f"from __future__ import annotations\n{ast.unparse(node)}", names)
     return names
