@@ -36,6 +36,7 @@ import marshal
 from pytest_flux.environment.command_link import link_commands
 from pytest_flux.launcher.brokers import Brokers
 from pytest_flux.launcher.descendants import end_descendants, end_orphans, kill_descendants, kill_marked, reap
+from pytest_flux.launcher.directories.leftovers import make_bin_for_real_brokers
 from pytest_flux.launcher.directories.rundir import (
     Rundir,
     prepare_rundir,
@@ -92,6 +93,8 @@ class Supervisor:
                 return 128 + signal.SIGTERM
             if self._engine.kind == "embedded" and not self._spec.sandbox:
                 self._link_commands(rundir.path)
+            elif self._engine.kind == "system" and rundir.token:
+                make_bin_for_real_brokers(rundir.path, self._engine.prefix(os.environ))
             brokers = Brokers(
                 self._reactor,
                 self._spec,

@@ -281,6 +281,16 @@ def test_state_that_is_kept_opens_only_by_name(rundir, option):
 
 
 @pytest.mark.slow
+@pytest.mark.slow
+@pytest.mark.parametrize("files", [{}, {"bin": None, "bin/tool": b"mine"}], ids=["nothing", "tool"])
+def test_a_file_that_a_job_has_put_into_bin_stays(rundir, engine, files):
+    with pytest_flux.start(2, broker=engine, rundir=rundir) as flux:
+        assert flux.run([rundir / "bin" / "flux", "getattr", "size"], check=True).stdout == "2\n"
+        if files:
+            flux.submit("printf mine >bin/tool", cwd=rundir).check()
+    assert content(rundir) == files
+
+
 def test_a_single_broker_leaves_the_users_bin(rundir):
     command = [*FLUX_START, f"-Srundir={rundir}", "true"]
     (rundir / "bin").mkdir()

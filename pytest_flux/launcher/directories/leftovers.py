@@ -54,6 +54,19 @@ def make_scratch(rundir: str, token: str) -> None:
         raise
 
 
+def make_bin_for_real_brokers(rundir: str, prefix: str) -> None:
+    """Create ``bin/flux`` for the Flux at ``prefix``, which is empty if it is unknown. Raises OSError.
+
+    A real broker that has to create ``bin`` removes it in the end, with all files that tests and jobs have put there.
+    """
+    try:
+        os.mkdir(f"{rundir}/{_BIN}", 0o755)
+    except FileExistsError:
+        return
+    if prefix:
+        os.symlink(f"{prefix}/bin/flux", f"{rundir}/{_BIN}/flux")
+
+
 def is_superseded(rundir: str, token: str) -> bool:
     """Whether a later session than the one with ``token`` has taken the run directory."""
     return any(each != token for each in _tokens(rundir))
