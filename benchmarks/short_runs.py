@@ -53,7 +53,10 @@ def compare(what: str, candidates: Sequence[Candidate], rounds: int) -> list[str
     # The first round warms up the caches.
     times = [[pairs.run(*each) for each in candidates] for _ in range(rounds + 1)][1:]
     theirs, *ours = map(statistics.median, zip(*times, strict=True))
-    cells = [f"{speed_page.format_seconds(each)} ({theirs / each:.3g} times as fast)" for each in ours]
+    cells = [
+        f"{speed_page.format_seconds(each)} ({speed_page.format_number(theirs / each)} times as fast)"
+        for each in ours
+    ]
     return [f"``{what}``", speed_page.format_seconds(theirs), *cells]
 
 

@@ -13,10 +13,15 @@ PAGE = Path(__file__).parent.parent / "docs" / "speed.rst"
 _END = ".. to here\n"
 
 
+def format_number(value: float) -> str:
+    """Two significant digits, because the third would be noise."""
+    rounded = float(f"{value:.2g}")
+    return f"{rounded:,.{max(0, 1 - math.floor(math.log10(rounded)))}f}"
+
+
 def format_seconds(seconds: float) -> str:
-    """Three significant digits, in seconds or milliseconds."""
-    value, unit = (seconds, "s") if seconds >= 0.9995 else (seconds * 1000, "ms")
-    return f"{value:.{max(0, 2 - math.floor(math.log10(value)))}f} {unit}"
+    """A time in seconds or milliseconds."""
+    return f"{format_number(seconds)} s" if seconds >= 0.995 else f"{format_number(seconds * 1000)} ms"
 
 
 def describe_cpu() -> str:

@@ -1,7 +1,7 @@
-"""Measure every row of the main table in ``docs/speed.rst``, and write the table.
+"""Measure the second table of ``docs/speed.rst``, and write it. ``--only`` also offers further measurements.
 
-Run as ``python -m benchmarks.table --flux FLUX --fluxion FLUX --accasim PYTHON`` on an idle machine; it takes
-10 to 20 minutes. The two sides of a row are measured one after the other or in turns, so compare them by their ratio.
+Run as ``python -m benchmarks.table --flux FLUX`` on an idle machine; it takes about five minutes. The two sides of a
+row are measured one after the other or in turns, so compare them by their ratio.
 
 The page is written after each row. If a measurement fails or hangs, its rows are left out, the others go on, and the
 exit code is 1. ``--only`` and ``--smoke`` print their rows, and leave the page alone.
@@ -39,7 +39,7 @@ from benchmarks import (
     submitting,
     unused,
 )
-from benchmarks.speed_page import format_seconds
+from benchmarks.speed_page import format_number, format_seconds
 from pytest_flux.launcher import forkserver
 
 FLUX_START = (os.path.join(os.path.dirname(sys.executable), "flux-start"), "--broker=embedded")
@@ -72,7 +72,7 @@ class Row(NamedTuple):
         """The text of each column."""
         if not self.beside:
             return [self.what, format_seconds(self.ours), "", ""]
-        ratio = f"{self.ours / self.theirs:#.3g}".rstrip(".")
+        ratio = format_number(self.ours / self.theirs)
         return [self.what, format_seconds(self.ours), f"{self.beside}: {format_seconds(self.theirs)}", ratio]
 
 
@@ -95,11 +95,9 @@ def fixture_rows(setup: Setup) -> Iterator[Row]:
 
 
 def start_rows(setup: Setup) -> Iterator[Row]:
-    """The cost of starting and stopping an instance."""
-    one, many = ("-s1", "true"), (f"-s{setup.size(256, 2)}", "true")
+    """The cost of starting and stopping a large instance."""
+    many = (f"-s{setup.size(256, 2)}", "true")
     bare = (setup.flux, "start", "-Sbroker.rc1_path=", "-Sbroker.rc3_path=")
-    ours, theirs, _ = pairs.compare([*FLUX_START, *one], [*bare, *one], setup.size(11))
-    yield Row("``flux-start -s1 true``", ours, "flux-core without services", theirs)
     ours, theirs = pairs.run([*FLUX_START, *many]), pairs.run([*bare, *many])
     yield Row(f"``flux-start {many[0]} true``", ours, "flux-core without services", theirs)
 
@@ -207,6 +205,7 @@ MEASUREMENTS = {
         *(tool_rows, preset_rows, polling_rows, site_rows, simulator_rows, replay_rows),
     )
 }
+ON_PAGE = ("unused", "fixture", "start", "job", "data", "replay")
 
 
 def describe_machine(flux: str) -> str:
@@ -230,18 +229,21 @@ def main() -> int:
     """Print each row as it is measured; 1 if a measurement has failed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--flux", required=True, help="the flux command of a bare flux-core")
-    parser.add_argument("--fluxion", required=True, help="the flux command of a Flux with Fluxion")
-    parser.add_argument("--accasim", required=True, metavar="PYTHON", help="a Python that has accasim")
+    parser.add_argument("--fluxion", default="", help="for --only site: the flux command of a Flux with Fluxion")
+    parser.add_argument("--accasim", default="", metavar="PYTHON", help="for --only simulator: a Python with accasim")
     parser.add_argument("--only", nargs="+", choices=MEASUREMENTS, help="the measurements to make")
     parser.add_argument("--smoke", action="store_true", help="use the smallest sizes, to check that everything runs")
     options = parser.parse_args()
+    for name, option in (("site", "fluxion"), ("simulator", "accasim")):
+        if name in (options.only or ()) and not getattr(options, option):
+            parser.error(f"--only {name} needs --{option}")
     setup = Setup(options.flux, options.fluxion, options.accasim, options.smoke)
     machine = describe_machine(setup.flux)
     compileall.compile_dir(pytest_flux.__path__[0], quiet=1)
     signal.signal(signal.SIGALRM, abandon)
     forkserver.keep()
     rows, failed = [], []
-    for name in options.only or MEASUREMENTS:
+    for name in options.only or ON_PAGE:
         started = time.monotonic()
         signal.alarm(LIMIT)
         try:
