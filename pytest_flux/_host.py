@@ -9,7 +9,25 @@ Every pytest run and most `flux` commands import this module, so it imports noth
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
+
+
+class Facts(NamedTuple):
+    """What follows from the options and the first environment of the program. It is the same for all tests."""
+
+    inherited_uri: str = ""
+    """The FLUX_URI with which the program has started, even if that is hidden now; '' if it is unknown."""
+    hidden_slurm_job: str | None = None
+    """The id of the enclosing Slurm job, if real brokers must not inherit its time limit."""
+    admits_guests: bool = False
+    """Whether new brokers must tell the tested code from ``flux_instance.owner``, whatever their settings."""
+    base_directory: str | None = None
+    """The parent of ``tmp_path``, if the user has chosen it."""
+
+    def hide_slurm_job(self, environ: dict[str, str]) -> None:
+        """Remove that Slurm job from ``environ``. A test may have set another one on purpose."""
+        if environ.get("SLURM_JOB_ID") == self.hidden_slurm_job:
+            environ.pop("SLURM_JOB_ID", None)
 
 
 class Host:
@@ -38,10 +56,6 @@ class Host:
     def inherited_sandbox(self) -> dict[str, Any]:
         """The values of ``sandbox`` and ``sandbox_copy`` that ``pytest_flux.start()`` inherits from a test."""
         return {}
-
-    def admits_guests(self) -> bool:
-        """Whether new brokers must tell the tested code from ``flux_instance.owner``, whatever their settings."""
-        return False
 
     def instance_started(self, instance: Any) -> None:
         """Note that a FluxInstance is running."""
@@ -84,12 +98,9 @@ class Host:
         """The name of the test that is running, for a message."""
         return "a test"
 
-    def inherited_uri(self) -> str:
-        """The FLUX_URI with which the program has started, even if that is hidden now; '' if it is unknown."""
-        return ""
-
-    def hide_slurm_job(self, environ: dict[str, str]) -> None:
-        """Remove the enclosing Slurm job from ``environ``, if real brokers must not inherit its time limit."""
+    def facts(self) -> Facts:
+        """What the host has inherited and been told."""
+        return Facts()
 
     def environ_changed(self, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
         """Note a temporary change from ``before`` to the present ``os.environ``. It lasts until ``is_over()``."""
@@ -105,10 +116,6 @@ class Host:
     def directories(self) -> tuple[list[str], list[str]]:
         """The directories of the project, which a sandbox can read, and the temporary ones, which it can write."""
         return [], []
-
-    def base_directory(self) -> str | None:
-        """The parent of ``tmp_path``, if the user has chosen it."""
-        return None
 
 
 NO_HOST = Host()

@@ -24,7 +24,7 @@ import psutil
 import pytest
 
 from pytest_flux.launcher import forkserver
-from pytest_flux.plugin.instances.run import finish_loop
+from pytest_flux.plugin.instances.run import pytest_flux_after_last_test as await_stops
 from pytest_flux.plugin.instances.sharing.command import command_of
 from pytest_flux.plugin.session.ticker import ticker
 from pytest_flux.system import unpatched
@@ -315,7 +315,7 @@ def no_leaks_of_the_session(socket_places: tuple[str, ...], request: pytest.Fixt
     command_of(request.config)
     before = take_snapshot()
     yield
-    finish_loop(request.config)
+    await_stops(request.config)
     _fail_for(find_leaks(before, socket_places), "the session")
 
 
@@ -325,7 +325,7 @@ def no_leaks(socket_places: tuple[str, ...], request: pytest.FixtureRequest) -> 
     before = take_snapshot()
     yield
     # The plugin stops instances while the next test runs; here that test would be blamed for them.
-    finish_loop(request.config)
+    await_stops(request.config)
     _fail_for(find_leaks(before, socket_places), "the test")
 
 

@@ -96,7 +96,7 @@ def complete_for_real_brokers(environ: dict[str, str], inside: Mapping[str, str]
     """Add what embedded brokers give every job: the topology, `flux`, also in login shells, and ``import flux``."""
     topology.adopt(environ, inside)
     # A job may start a nested instance.
-    _host.current().hide_slurm_job(environ)
+    _host.current().facts().hide_slurm_job(environ)
     # Only a guest on a cluster lacks the variable. Our bindings cannot sign jobs, and the nodes may lack our files.
     if _is_embedded(inside) or "FLUX_MODULE_PATH" not in inside:
         return

@@ -415,4 +415,4 @@ class JobList(list[Job]):
         """
         from pytest_flux.instance.history.summary import summarize
 
-        return summarize(self, _host.current().base_directory(), full=full)
+        return summarize(self, _host.current().facts().base_directory, full=full)

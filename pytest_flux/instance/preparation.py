@@ -107,7 +107,7 @@ def prepare(
         python_path.add_bindings(environ)
     if commands is not None:
         environ[command_link.VARIABLE] = commands
-    if _host.current().admits_guests():
+    if _host.current().facts().admits_guests:
         spec = spec._replace(admits_guests=True)
     if spec.hosts is not None and find_engine(spec.broker, environ, dry_run=True).lacks(HOST_NAMES, environ):
         spec = _with_attributes(spec, {"hostlist": spec.hosts})
@@ -159,7 +159,7 @@ def _heritable(inherited: Mapping[str, str]) -> dict[str, str]:
     # Inside follow(processes=True), this instance would share the clock of the other one.
     following.uninvite(environ)
     topology.withdraw(environ)
-    _host.current().hide_slurm_job(environ)
+    _host.current().facts().hide_slurm_job(environ)
     return environ
 
 
@@ -180,7 +180,7 @@ def _with_sandbox(settings: Settings, spec: LaunchSpec, environ: Mapping[str, st
 
     attributes = parse_attributes(spec.setattrs)
     # ``environ`` no longer names the enclosing instance.
-    uris = [_host.current().inherited_uri(), *(os.environ.get(name, "") for name in ("FLUX_URI", SYSTEM_URI))]
+    uris = [_host.current().facts().inherited_uri, *(os.environ.get(name, "") for name in ("FLUX_URI", SYSTEM_URI))]
     enclosing = [uri.removeprefix("local://") for uri in uris if uri.startswith("local:///")]
     commands = [environ.get(command_link.VARIABLE), _host.current().stand_in_directory()]
     try:

@@ -160,22 +160,19 @@ def pytest_report_header(config: pytest.Config) -> list[str]:
 def pytest_internalerror(excinfo: pytest.ExceptionInfo[BaseException]) -> None:
     """Explain the error of a plugin that cannot start a thread."""
     if isinstance(excinfo.value, RuntimeError) and activation.configs:
-        from pytest_flux.plugin.features import threads
-
-        threads.check_threads(activation.configs[-1])
+        config = activation.configs[-1]
+        activation.trigger(config, activation.INTERNAL_ERROR)
+        config.hook.pytest_flux_internal_error(config=config)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, object]:
-    """Note the Python of the session. After the last test, wait for the instances that are stopping."""
+    """Note the Python of the session, and announce the end of the tests."""
     state_of(session.config).executable = sys.executable
     try:
         return (yield)
     finally:
-        if activation.is_registered(session.config, "instances.run"):
-            from pytest_flux.plugin.instances import run
-
-            run.finish_loop(session.config)
+        session.config.hook.pytest_flux_after_last_test(config=session.config)
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
@@ -197,11 +194,8 @@ def pytest_collection() -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_pycollect_makeitem(collector: pytest.Module | pytest.Class, name: str, obj: object) -> None:
     """Check each name in a test module or class."""
-    activation.activate_if_used(collector.config)
-    if activation.is_registered(collector.config, "reports.wrong_forms"):
-        from pytest_flux.plugin.reports import wrong_forms
-
-        wrong_forms.check_name(collector, name, obj)
+    if activation.activate_if_used(collector.config):
+        collector.config.hook.pytest_flux_collect_name(collector=collector, name=name, value=obj)
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -307,10 +301,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
         result = yield
     finally:
         state.is_called = False
-    if activation.is_registered(item.config, "instances.ending"):
-        from pytest_flux.plugin.instances import ending
-
-        ending.raise_fault_errors(item)
+    item.config.hook.pytest_flux_after_call(item=item)
     return result
 
 

@@ -1,11 +1,12 @@
 """The hooks between the parts of this plugin. They are internal; ``hooks.py`` has the public ones.
 
-Add a hook only if several parts implement it, or if the caller may not import the one that does. Otherwise call the
-function, after asking ``activation.is_registered()``.
+They are the only way to call a feature. A hook does nothing, or returns None, in a run that has not registered the
+feature (``activation.py``).
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING
 
@@ -41,6 +42,18 @@ def pytest_flux_sessionstart(config: pytest.Config) -> None:
     """Act on the final options, if the run has any of ours."""
 
 
+def pytest_flux_collect_name(collector: pytest.Module | pytest.Class, name: str, value: object) -> None:
+    """The collection has found a name in a test module or class."""
+
+
+def pytest_flux_after_last_test(config: pytest.Config) -> None:
+    """No more tests will run. Errors can still affect the exit code."""
+
+
+def pytest_flux_internal_error(config: pytest.Config) -> None:
+    """Some plugin has raised a RuntimeError that ends the run. Raise UsageError if you know the cause."""
+
+
 def pytest_flux_close(config: pytest.Config) -> None:
     """The run ends, and conftests have had their last hook."""
 
@@ -70,6 +83,10 @@ def pytest_flux_after_function_fixture(request: pytest.FixtureRequest) -> None:
 
 def pytest_flux_before_call(item: pytest.Item) -> None:
     """The test function is about to run."""
+
+
+def pytest_flux_after_call(item: pytest.Item) -> None:
+    """The test function has returned. An exception fails the test."""
 
 
 def pytest_flux_after_teardown(item: pytest.Item, failed: bool) -> None:
@@ -157,6 +174,41 @@ def pytest_flux_block_ended(lifecycle: Lifecycle) -> None:
 
 def pytest_flux_no_jobs_listed(config: pytest.Config, lifecycle: Lifecycle) -> None:
     """The user's code has got an empty list from ``jobs`` or ``wait_all()``."""
+
+
+def pytest_flux_before_disconnect(lifecycle: Lifecycle) -> None:
+    """A stop or kill, in any thread, is about to close the connections to an instance. This may be repeated."""
+
+
+def pytest_flux_started_by_call(config: pytest.Config, instance: FluxInstance) -> None:
+    """A call such as ``flux_instance(size=4)`` is about to return this instance."""
+
+
+def pytest_flux_environ_changed(read_before: Callable[[], Mapping[str, str]], is_over: Callable[[], bool]) -> None:
+    """The library has changed ``os.environ`` until ``is_over()``. ``read_before()`` returns the earlier variables.
+
+    They may hold secrets, and ``pytest --debug`` writes the arguments of hooks to a file.
+    """
+
+
+@pytest.hookspec(firstresult=True)
+def pytest_flux_jobs_of_fixtures(config: pytest.Config, lifecycle: Lifecycle) -> set[int] | None:
+    """Return the ids of the jobs that belong to fixtures which outlive the current test."""
+
+
+@pytest.hookspec(firstresult=True)
+def pytest_flux_admits_guests(config: pytest.Config) -> bool | None:
+    """Return whether new brokers must tell the tested code from ``flux_instance.owner``."""
+
+
+@pytest.hookspec(firstresult=True)
+def pytest_flux_needs_replacement(config: pytest.Config) -> bool | None:
+    """Return whether later tests need our replacement for Flux's C module."""
+
+
+@pytest.hookspec(firstresult=True)
+def pytest_flux_replacement_remedy(config: pytest.Config) -> str | None:
+    """Return how the user can ask for that replacement."""
 
 
 # -- the verdict on a setup, call or teardown; the first three take no wrappers (``verdict/isolation.py``)

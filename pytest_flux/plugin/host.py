@@ -1,4 +1,4 @@
-"""The plugin's side of ``_host.py``: serve the calls of the library, or pass them on to the registered features."""
+"""The plugin's side of ``_host.py``: serve the calls of the library, or pass them on as hooks."""
 
 from __future__ import annotations
 
@@ -70,13 +70,6 @@ class SessionHost(_host.Host):
 
         return inherited_sandbox.for_start(self._config)
 
-    def admits_guests(self) -> bool:
-        if not activation.is_registered(self._config, "features.verify.hooks"):
-            return False
-        from pytest_flux.plugin.features.verify import hooks
-
-        return hooks.admits_guests(self._config)
-
     def instance_started(self, instance: FluxInstance) -> None:
         if self._is_configured:
             activation.announce_start(self._config, instance)
@@ -90,10 +83,7 @@ class SessionHost(_host.Host):
         users.announce_stop(self._config, lifecycle, is_kill=is_kill)
 
     def before_disconnect(self, lifecycle: Lifecycle) -> None:
-        if activation.is_registered(self._config, "features.bad_days.search"):
-            from pytest_flux.plugin.features.bad_days import search
-
-            search.leave_clock(self._config, lifecycle)
+        self._config.hook.pytest_flux_before_disconnect(lifecycle=lifecycle)
 
     def block_ended(self, lifecycle: Lifecycle) -> None:
         self._config.hook.pytest_flux_block_ended(lifecycle=lifecycle)
@@ -105,11 +95,7 @@ class SessionHost(_host.Host):
             self._config.hook.pytest_flux_no_jobs_listed(config=self._config, lifecycle=lifecycle)
 
     def jobs_of_fixtures(self, lifecycle: Lifecycle) -> set[int]:
-        if not activation.is_registered(self._config, "features.wide_fixtures.work"):
-            return set()
-        from pytest_flux.plugin.features.wide_fixtures import work
-
-        return work.jobs_of_fixtures(self._config, lifecycle)
+        return self._config.hook.pytest_flux_jobs_of_fixtures(config=self._config, lifecycle=lifecycle) or set()
 
     def add_finalizer(self, finalizer: Callable[[], None]) -> None:
         from pytest_flux.plugin.session import current
@@ -129,60 +115,41 @@ class SessionHost(_host.Host):
         # Messages must not name the factory, which the test has never seen.
         factory = FluxInstanceFactory(run.pool_of(self._config), self._config, name="flux_instance()")
         instance = factory(size, **given)
-        if activation.is_registered(self._config, "features.unused_instance"):
-            from pytest_flux.plugin.features import unused_instance
-
-            unused_instance.watch(self._config, instance)
+        self._config.hook.pytest_flux_started_by_call(config=self._config, instance=instance)
         return instance
 
     def current_test(self) -> str:
         item = state_of(self._config).item
         return super().current_test() if item is None else item.nodeid
 
-    def inherited_uri(self) -> str:
+    def facts(self) -> _host.Facts:
         from pytest_flux.plugin.session import users_flux
-
-        return users_flux.inherited_uri(self._config)
-
-    def hide_slurm_job(self, environ: dict[str, str]) -> None:
         from pytest_flux.plugin.settings import options
+        from pytest_flux.system.unpatched import os
 
-        # A test may have set another job on purpose.
-        is_inherited = environ.get("SLURM_JOB_ID") == state_of(self._config).slurm_job
-        if is_inherited and options.early_value(self._config, "isolate"):
-            del environ["SLURM_JOB_ID"]
+        config = self._config
+        # Resolve the option as pytest does.
+        given = getattr(config.option, "basetemp", None)
+        return _host.Facts(
+            inherited_uri=users_flux.inherited_uri(config),
+            hidden_slurm_job=state_of(config).slurm_job if options.early_value(config, "isolate") else None,
+            admits_guests=bool(config.hook.pytest_flux_admits_guests(config=config)),
+            base_directory=os.path.realpath(os.path.join(config.invocation_params.dir, given)) if given else None,
+        )
 
     def environ_changed(self, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
-        if activation.is_registered(self._config, "features.environ.dead_values"):
-            from pytest_flux.plugin.features.environ import dead_values
-
-            dead_values.record(self._config, before, is_over)
+        self._config.hook.pytest_flux_environ_changed(read_before=lambda: before, is_over=is_over)
 
     def needs_replacement(self) -> bool:
-        if activation.is_registered(self._config, "features.bindings"):
-            from pytest_flux.plugin.features import bindings
-
-            if bindings.needs_replacement(self._config):
-                return True
         # A process imports `flux` only once, so the choice also binds an outer session.
-        return self._outer.needs_replacement()
+        return self._config.hook.pytest_flux_needs_replacement(config=self._config) or self._outer.needs_replacement()
 
     def replacement_remedy(self) -> str | None:
-        if not activation.is_registered(self._config, "features.bindings"):
-            return None
-        from pytest_flux.plugin.features import bindings
-
-        return bindings.replacement_remedy(self._config)
+        remedy: str | None = self._config.hook.pytest_flux_replacement_remedy(config=self._config)
+        return remedy
 
     def directories(self) -> tuple[list[str], list[str]]:
         from pytest_flux.plugin.session import pytest_private
 
         factory = pytest_private.tmp_path_factory(self._config)
         return [str(self._config.rootpath)], [] if factory is None else [str(factory.getbasetemp())]
-
-    def base_directory(self) -> str | None:
-        from pytest_flux.system.unpatched import os
-
-        # Resolve the option as pytest does.
-        given = getattr(self._config.option, "basetemp", None)
-        return os.path.realpath(os.path.join(self._config.invocation_params.dir, given)) if given else None

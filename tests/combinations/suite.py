@@ -12,6 +12,7 @@ import scenarios
 
 import pytest_flux
 from pytest_flux.environment.login_node import instance_uri
+from pytest_flux.plugin import activation
 
 ROW, SETTINGS = ast.literal_eval(Path("row.txt").read_text())
 
@@ -54,8 +55,10 @@ def test_scenario(flux, client, tmp_path, request, turn):
         with flux.environ():
             request.getfixturevalue("bystander")()
     if ROW["scenario"] == "stall":
+        from pytest_flux.plugin.features.stuck.hooks import StuckTests
+
         # As a setting, a short timeout would also apply to the start of the bystander.
-        request.config.pluginmanager.get_plugin("flux-stuck")._watch._stall_timeout = 0.3
+        activation.find(request.config, StuckTests)._watch._stall_timeout = 0.3
     if ROW["environ"] != "outside":
         assert instance_uri(os.environ) == flux.uri
     stretch = {"follow": False, "stretch": "5s"}.get(ROW["clock"])

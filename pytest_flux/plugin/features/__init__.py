@@ -1,1 +1,1 @@
-"""Optional features. Each is a plugin of its own, which ``plugin/activation.py`` registers."""
+"""Optional features. Each has a row in ``plugin/activation.py``, and is called only through hooks."""

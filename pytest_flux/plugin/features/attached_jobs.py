@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.lifecycle import Lifecycle
     from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 
-_NAME = "flux-attached-jobs"
+_WORKER_KEY = "flux-attached-jobs"
 _TIMEOUT = 10.0
 _NOTE = "left behind by a test; to keep such jobs, pass --flux-keep-jobs to pytest"
 
@@ -87,14 +87,6 @@ def _active(flux: Flux, ids: list[int]) -> Iterator[int]:
                 yield jobid
 
 
-def plugin_of(config: pytest.Config) -> AttachedJobs:
-    """The plugin of a run. It is registered on first use."""
-    plugin: AttachedJobs | None = config.pluginmanager.get_plugin(_NAME)
-    if plugin is None:
-        config.pluginmanager.register(plugin := AttachedJobs(config), _NAME)
-    return plugin
-
-
 class AttachedJobs:
     """The plugin that hands out the marks, and cancels the jobs of those that have expired."""
 
@@ -133,11 +125,11 @@ class AttachedJobs:
     @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node: Any) -> None:  # noqa: ANN401 - of pytest-xdist
         """Let a worker's faults select the jobs of our conftests."""
-        node.workerinput[_NAME] = self._submitter.root
+        node.workerinput[_WORKER_KEY] = self._submitter.root
 
     def pytest_configure(self, config: pytest.Config) -> None:
         """In a worker, learn the controller's mark."""
-        self._submitter.of_controller = getattr(config, "workerinput", {}).get(_NAME)
+        self._submitter.of_controller = getattr(config, "workerinput", {}).get(_WORKER_KEY)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_flux_history_started(self, lifecycle: Lifecycle) -> None:

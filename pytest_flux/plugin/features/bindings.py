@@ -32,7 +32,7 @@ def pytest_flux_first_request(config: pytest.Config) -> None:
     config.stash[_HAS_SAY] = True
 
 
-def replacement_remedy(config: pytest.Config) -> str | None:
+def pytest_flux_replacement_remedy(config: pytest.Config) -> str | None:
     """Name the option, where that would help."""
     if _HAS_SAY in config.stash and not options.early_value(config, "bindings") and not _asks_for_real_flux(config):
         return "run pytest with --flux-bindings"
@@ -44,7 +44,7 @@ def _asks_for_real_flux(config: pytest.Config) -> bool:
     return bool(is_attached) or options.early_value(config, "broker") not in _ANY_MACHINE
 
 
-def needs_replacement(config: pytest.Config) -> bool:
+def pytest_flux_needs_replacement(config: pytest.Config) -> bool:
     """Decide from the option, and from the settings of the selected tests."""
     if _HAS_SAY not in config.stash or _asks_for_real_flux(config):
         return False

@@ -23,6 +23,7 @@ import pytest
 from pytest_flux import findings
 from pytest_flux.clock.following import interruption
 from pytest_flux.clock.patching.debuggers import is_in_debugger
+from pytest_flux.plugin import activation
 from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.session import current, skips
 from pytest_flux.plugin.session.state import state_of
@@ -34,7 +35,6 @@ if TYPE_CHECKING:
     from pytest_flux.instance.log import InstanceLog
     from pytest_flux.plugin.verdict.phase import Phase
 
-_NAME = "flux-fake-nodes"
 _REASON = "real brokers run only mock jobs on the fake nodes of a cluster; real tasks need broker='embedded'"
 
 _NO_BROKER = re.compile(r"job-exception: id=\S+ node failure on \S+ \(rank (\d+)\)")
@@ -49,11 +49,7 @@ def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> No
     # Whoever asks start() for real brokers gets exactly what they do.
     is_watched = instance.settings.broker == "auto" or instance.lifecycle.is_of_fixture
     if is_watched and instance.settings.has_fake_nodes and instance.lifecycle.engine() == "system":
-        plugin = config.pluginmanager.get_plugin(_NAME)
-        if plugin is None:
-            plugin = LostJobs(config)
-            config.pluginmanager.register(plugin, _NAME)
-        plugin.add(instance)
+        activation.plugin_of(config, LostJobs).add(instance)
 
 
 class LostJobs:

@@ -20,7 +20,8 @@ import pytest
 from pytest_flux.client import waiting
 from pytest_flux.instance.connections import Connections
 from pytest_flux.instance.fault_injection.journal import Selection
-from pytest_flux.plugin.features import attached_jobs
+from pytest_flux.plugin import activation
+from pytest_flux.plugin.features.attached_jobs import AttachedJobs
 from pytest_flux.plugin.session import current, definitions, pytest_private, users_flux
 from pytest_flux.plugin.settings import options
 
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 
-_NAME = "flux-job-selection"
+_WORKER_KEY = "flux-job-selection"
 _TIMEOUT = 5.0
 
 
@@ -38,14 +39,13 @@ def pytest_flux_before_conftests(config: pytest.Config) -> None:
     uri = options.early_value(config, "uri")
     if not uri and options.early_value(config, "attach"):
         uri = users_flux.enclosing_uri(config)
-    earlier: Any = config.pluginmanager.get_plugin(_NAME)
-    if earlier is not None:
+    if earlier := activation.find(config, JobSelection):
         if earlier.uri == uri:
             return
-        config.pluginmanager.unregister(earlier)
+        activation.unregister(config, JobSelection)
     if uri and not getattr(pytest_private.early_options(config), "help", False):
-        config.pluginmanager.register(JobSelection(config, uri), _NAME)
-        attached_jobs.plugin_of(config).own_jobs_in(uri)
+        activation.register(config, JobSelection(config, uri))
+        activation.plugin_of(config, AttachedJobs).own_jobs_in(uri)
 
 
 pytest_flux_sessionstart = pytest_flux_first_request = pytest_flux_before_conftests
@@ -100,11 +100,11 @@ class JobSelection:
     @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node: Any) -> None:  # noqa: ANN401 - of pytest-xdist
         """Tell a worker where the run has started."""
-        node.workerinput[_NAME] = {self.uri: self._before_run}
+        node.workerinput[_WORKER_KEY] = {self.uri: self._before_run}
 
     def pytest_configure(self, config: pytest.Config) -> None:
         """In a worker, use the controller's value."""
-        self._before_run = getattr(config, "workerinput", {}).get(_NAME, {}).get(self.uri, self._before_run)
+        self._before_run = getattr(config, "workerinput", {}).get(_WORKER_KEY, {}).get(self.uri, self._before_run)
 
     def pytest_collection_finish(self) -> None:
         """The jobs so far belong to the whole run."""

@@ -33,4 +33,4 @@ def check_threads(config: pytest.Config) -> None:
         ) from None
 
 
-pytest_flux_configure = check_threads
+pytest_flux_configure = pytest_flux_internal_error = check_threads

@@ -11,6 +11,7 @@ from __future__ import annotations
 import dis
 import math
 import sys
+from functools import partial
 from traceback import walk_stack
 
 import pytest
@@ -20,6 +21,7 @@ from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.instance import direct_children
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.settings import describe
+from pytest_flux.plugin import activation
 from pytest_flux.plugin.instances import run, users
 from pytest_flux.plugin.instances.member_uses import MemberUses, highest_jobid
 from pytest_flux.plugin.session.current import current_item
@@ -27,9 +29,9 @@ from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.system.unpatched import os
 
 
-def watch(config: pytest.Config, instance: FluxInstance) -> None:
+def pytest_flux_started_by_call(config: pytest.Config, instance: FluxInstance) -> None:
     """Watch the instance until the caller is torn down."""
-    run.pool_of(config).add_finalizer(UseWatch(config, instance).close)
+    activation.plugin_of(config, UseWatches).add(UseWatch(config, instance))
 
 
 def _is_result_discarded() -> bool:
@@ -45,7 +47,6 @@ class UseWatch:
     """Reports a new instance that is never used."""
 
     def __init__(self, config: pytest.Config, instance: FluxInstance) -> None:
-        self._config = config
         self._instance = instance
         self._uses = MemberUses(instance)
         self._is_entered = instance_uri(os.environ) == instance.uri
@@ -58,14 +59,13 @@ class UseWatch:
         if (item := current_item(config)) is not None:
             for other in users.instances_of(item).keys() - {instance}:
                 self._others[other] = MemberUses(other), highest_jobid(other)
-        config.pluginmanager.register(self)
 
     def _has_used_another(self) -> bool:
         return any(
             uses.members() or jobid < highest_jobid(other) < math.inf for other, (uses, jobid) in self._others.items()
         )
 
-    def pytest_flux_add_facts(self, phase: Phase) -> None:
+    def look(self, phase: Phase) -> None:
         """A test that has ended early may have been about to use the instance."""
         if phase.outcome == "skipped":
             self._is_over = True
@@ -83,7 +83,6 @@ class UseWatch:
 
     def close(self) -> None:
         """Report the instance if it is still unused."""
-        self._config.pluginmanager.unregister(self)
         if not self._is_entered:
             self._report(is_guess=True)
 
@@ -95,3 +94,25 @@ class UseWatch:
         fact = f"calling flux_instance() started another instance ({settings}), whose object was never used"
         remedy = "use the result of the call, or configure the fixture itself with @pytest.mark.flux(...)"
         findings.report(findings.Finding("unused-instance", fact, remedy, is_guess=is_guess))
+
+
+class UseWatches:
+    """The plugin that has a watch for each instance whose caller has not been torn down."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+        self._watches: list[UseWatch] = []
+
+    def add(self, watch: UseWatch) -> None:
+        """Keep a watch until the current test or fixture ends."""
+        self._watches.append(watch)
+        run.pool_of(self._config).add_finalizer(partial(self._close, watch))
+
+    def _close(self, watch: UseWatch) -> None:
+        self._watches.remove(watch)
+        watch.close()
+
+    def pytest_flux_add_facts(self, phase: Phase) -> None:
+        """Look at the instances, the newest first."""
+        for watch in self._watches[::-1]:
+            watch.look(phase)

@@ -96,7 +96,7 @@ def _end_fixture(request: pytest.FixtureRequest) -> None:
 # -- the call
 
 
-def raise_fault_errors(item: pytest.Item) -> None:
+def pytest_flux_after_call(item: pytest.Item) -> None:
     """After the test function has passed, raise the error of a fault or condition, unless the test has caught it."""
     for instance in users.instances_of(item, with_stopped=True):
         faults, owners = instance.lifecycle.added.faults, instance.lifecycle.added.owners

@@ -168,7 +168,7 @@ def pytest_flux_add_facts(phase: Phase) -> None:
     errors.clear()
 
 
-def finish_loop(config: pytest.Config) -> None:
+def pytest_flux_after_last_test(config: pytest.Config) -> None:
     """Wait for the instances that are stopping, because their errors must still affect the exit code."""
     if pool := pool_if_any(config):
         for late in pool.stopper.collect(everything=True):

@@ -38,6 +38,7 @@ from pytest_flux.findings import text as findings_text
 from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.log import LAUNCHER, by_writer
 from pytest_flux.instance.settings import describe
+from pytest_flux.plugin import activation
 from pytest_flux.plugin.instances import run, users
 from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 from pytest_flux.plugin.reports import summary
@@ -320,7 +321,7 @@ def pytest_flux_sessionstart(config: pytest.Config) -> None:
         raise pytest.UsageError(f"--flux-report={given}: {page.NOT_A_REPORT}")
     if not hasattr(config, "workerinput"):
         _check_place(given, os.path.dirname(path))
-    config.pluginmanager.register(Recorder(config, path), "flux-recorder")
+    activation.register(config, Recorder(config, path))
 
 
 def _check_place(given: str, directory: str) -> None:

@@ -6,10 +6,12 @@ from collections.abc import Generator
 
 import pytest
 
+from pytest_flux.plugin import activation
+
 
 def pytest_configure(config: pytest.Config) -> None:
     """Register the plugin."""
-    config.pluginmanager.register(JUnitSections(config), "flux-junit")
+    activation.register(config, JUnitSections(config))
 
 
 class JUnitSections:

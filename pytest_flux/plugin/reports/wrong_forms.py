@@ -64,7 +64,7 @@ def note_definition(caller: FrameType, argument: object, fixture: object) -> Non
         _by_argument.setdefault(argument.__name__, []).append(fixture)
 
 
-def check_name(collector: pytest.Module | pytest.Class, name: str, value: object) -> None:
+def pytest_flux_collect_name(collector: pytest.Module | pytest.Class, name: str, value: object) -> None:
     """Fail the collection if a bare decorator has turned a test into a fixture, so that it would never run."""
     has_replaced_argument = any(value is fixture for fixture in _by_argument.get(name, ()))
     if has_replaced_argument and pytest_private.is_test_name(collector, name):

@@ -11,6 +11,7 @@ from tests.findings.support import avoids, produces
 PRELUDE = """
 import asyncio, concurrent.futures, multiprocessing, os, signal, subprocess, sys, threading, time
 import pytest, pytest_flux
+from pytest_flux.plugin import activation
 from pytest_flux.system.process_table import has_exited
 
 # If a wait is not ended, this ends the run.
@@ -26,8 +27,10 @@ def running():
 
 @pytest.fixture
 def stall(pytestconfig):
+    from pytest_flux.plugin.features.stuck.hooks import StuckTests
+
     # In a marker, the timeout would also limit the preparations.
-    return lambda: setattr(pytestconfig.pluginmanager.get_plugin("flux-stuck")._watch, "_stall_timeout", 0.4)
+    return lambda: setattr(activation.find(pytestconfig, StuckTests)._watch, "_stall_timeout", 0.4)
 """
 
 

@@ -10,7 +10,7 @@ import re
 from pathlib import Path
 
 import pytest_flux
-from pytest_flux.plugin import activation, events, hooks
+from pytest_flux.plugin import events, hooks
 
 PACKAGE = Path(pytest_flux.__file__).parent
 HOOK = re.compile(r"pytest_flux_\w*")
@@ -81,12 +81,3 @@ def test_implementations_and_calls_match_their_specifications():
     assert not problems, "\n".join(problems)
     assert found["call"] == set(SPECS)
     assert found["implementation"] >= set(filter(HOOK.fullmatch, vars(events)))
-
-
-def test_direct_calls_ask_for_modules_that_can_be_registered():
-    """A misspelled name would turn its feature off without an error."""
-    known = {*activation.WHEN_ACTIVE, *activation.WITH_INSTANCES, *activation.WITH_OPTIONS}
-    sources = "".join(path.read_text(encoding="utf-8") for path in (PACKAGE / "plugin").rglob("*.py"))
-    asked = set(re.findall(r'is_registered\([\w.]+, "(.*?)"\)', sources))
-    assert asked
-    assert asked <= known

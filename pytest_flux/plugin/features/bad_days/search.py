@@ -31,6 +31,7 @@ import pytest
 from pytest_flux.client.hints import nearest
 from pytest_flux.clock.driving.patches import find_time_machine, leave
 from pytest_flux.findings.codes import OF_CALLS
+from pytest_flux.plugin import activation
 from pytest_flux.plugin.features.bad_days import attempt
 from pytest_flux.plugin.features.bad_days.attempt import Attempt
 from pytest_flux.plugin.features.planned_faults import read_marker
@@ -50,7 +51,6 @@ if TYPE_CHECKING:
     from pytest_flux.instance.settings import Settings
     from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 
-_PLUGIN = "flux-bad-days"
 _ALONE = ("uri", "attach", "shared", "keep_alive")
 """Options with which a test would not have an instance of its own."""
 
@@ -81,14 +81,7 @@ def pytest_flux_sessionstart(config: pytest.Config) -> None:
     except ImportError as error:
         raise pytest.UsageError(f"--flux-bad-days: {error}") from None
     days = BadDays(options.value_of(config, "bad_days"), _kinds(options.value_of(config, "faults")))
-    config.pluginmanager.register(days, _PLUGIN)
-
-
-def leave_clock(config: pytest.Config, lifecycle: Lifecycle) -> None:
-    """Stop following an instance that is about to be stopped or killed. Any thread may call this, and repeatedly."""
-    days = config.pluginmanager.get_plugin(_PLUGIN)
-    if days is not None:
-        days.leave_clock(lifecycle)
+    activation.register(config, days)
 
 
 def _kinds(names: str) -> list[type[Fault]]:
@@ -188,7 +181,7 @@ class BadDays:
         """Cause the faults while a fixture holds that instance."""
         return None if self._attempt is None or state_of(config).is_teardown else self._attempt.live(pooled.instance)
 
-    def leave_clock(self, lifecycle: Lifecycle) -> None:
+    def pytest_flux_before_disconnect(self, lifecycle: Lifecycle) -> None:
         """Stop following that instance before it stops."""
         if self._attempt is not None:
             self._attempt.leave_clock(lifecycle)

@@ -15,29 +15,20 @@ import pytest
 from pytest_flux.environment import environ_changes
 from pytest_flux.environment.ownership.rule import variable_of
 from pytest_flux.instance import environ_blocks
+from pytest_flux.plugin import activation
 from pytest_flux.system.unpatched import os
-
-_PLUGIN = "flux-dead-values"
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_flux_after_start(config: pytest.Config) -> None:
     """Start to record changes, before the test enters the instance."""
-    if not config.pluginmanager.has_plugin(_PLUGIN):
-        config.pluginmanager.register(DeadValues(), _PLUGIN)
-
-
-def record(config: pytest.Config, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
-    """Record a temporary change that the library has just made to ``os.environ``."""
-    values = config.pluginmanager.get_plugin(_PLUGIN)
-    if values is not None:
-        values.record(before, is_over)
+    if not activation.find(config, DeadValues):
+        activation.register(config, DeadValues())
 
 
 def keep_present(config: pytest.Config) -> None:
     """Accept the values that the end of a block has restored, even if a finished block has had them too."""
-    values = config.pluginmanager.get_plugin(_PLUGIN)
-    if values is not None:
+    if values := activation.find(config, DeadValues):
         values.spare_present()
 
 
@@ -56,8 +47,11 @@ class DeadValues:
         """Save the environment before any fixture of the test can patch it."""
         self._unpatched = dict(os.environ)
 
-    def record(self, before: Mapping[str, str], is_over: Callable[[], bool]) -> None:
+    def pytest_flux_environ_changed(
+        self, read_before: Callable[[], Mapping[str, str]], is_over: Callable[[], bool]
+    ) -> None:
         """Keep a change, except for values that the test started with: those are right when they come back."""
+        before = read_before()
         # When the new change ends, it restores these values, which the test may have set itself.
         if before != self._last_before:
             self._last_before = before

@@ -22,6 +22,7 @@ from pytest_flux.environment import dead_uri
 from pytest_flux.findings import text
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.started_by import Mark
+from pytest_flux.plugin import activation
 from pytest_flux.plugin.features.isolation import hiding
 from pytest_flux.plugin.instances import fixture_setup, run, rundirs
 from pytest_flux.plugin.instances.broker_choice import is_engine_of_hook, require_engine, settle, with_broker_path
@@ -39,7 +40,6 @@ if TYPE_CHECKING:
 
 __tracebackhide__ = is_plain
 _OPTION = "--flux-environ=session"
-_PLUGIN = "flux-session-environ"
 _NAME = "session"
 """The name of the instance in reports, and its node id in hooks."""
 
@@ -60,7 +60,7 @@ def pytest_flux_before_conftests(config: pytest.Config) -> None:
     parsed = pytest_private.early_options(config)
     if parsed.help or parsed.version or options.early_value(config, "environ") != "session":
         return
-    plugin = plugin_of(config)
+    plugin = activation.plugin_of(config, EnvironOfSession)
     with _early_options(config):
         if not is_engine_of_hook(resolve_settings.of_run(config).broker):
             rundirs.make_parent(config)
@@ -71,7 +71,7 @@ def pytest_flux_before_conftests(config: pytest.Config) -> None:
 def pytest_flux_sessionstart(config: pytest.Config) -> None:
     """Make the choice again with the final options. Raises UsageError."""
     if options.value_of(config, "environ") == "session":
-        plugin_of(config).join(run.pool_of(config))
+        activation.plugin_of(config, EnvironOfSession).join(run.pool_of(config))
 
 
 @contextmanager
@@ -85,14 +85,6 @@ def _early_options(config: pytest.Config) -> Iterator[None]:
             yield
         finally:
             resolve_settings.forget_run(config)
-
-
-def plugin_of(config: pytest.Config) -> EnvironOfSession:
-    """The plugin of a run. It is registered on first use."""
-    plugin: EnvironOfSession | None = config.pluginmanager.get_plugin(_PLUGIN)
-    if plugin is None:
-        config.pluginmanager.register(plugin := EnvironOfSession(config), _PLUGIN)
-    return plugin
 
 
 class EnvironOfSession:

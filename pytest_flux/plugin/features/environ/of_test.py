@@ -23,6 +23,7 @@ from pytest_flux.environment import dead_uri, environ_changes
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.standalone import StandaloneLifecycle
+from pytest_flux.plugin import activation
 from pytest_flux.plugin.features.environ import unread_jobs
 from pytest_flux.plugin.features.environ.implicit_block import ImplicitBlock
 from pytest_flux.plugin.instances import run, users
@@ -37,15 +38,12 @@ if TYPE_CHECKING:
     from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 
 __tracebackhide__ = True
-_PLUGIN = "flux-test-environ"
 
 
 def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> None:
     """Register the plugin, and tell it about the instance."""
     if options.value_of(config, "environ") != "no":
-        if (plugin := config.pluginmanager.get_plugin(_PLUGIN)) is None:
-            config.pluginmanager.register(plugin := EnvironOfTests(config), _PLUGIN)
-        plugin.follow_start(instance)
+        activation.plugin_of(config, EnvironOfTests).follow_start(instance)
 
 
 class _Owner(Protocol):

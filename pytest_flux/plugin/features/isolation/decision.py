@@ -12,12 +12,12 @@ from __future__ import annotations
 import pytest
 
 from pytest_flux.instance.setting_table.table import OPTIONS
+from pytest_flux.plugin import activation
+from pytest_flux.plugin.features.isolation import late_use
 from pytest_flux.plugin.session import users_flux
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import interface, options
 from pytest_flux.system.unpatched import os
-
-_LATE_USE = "flux-late-use"
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -31,14 +31,14 @@ def pytest_flux_before_conftests(config: pytest.Config, args: list[str]) -> None
         state.inherited_uri = os.environ[users_flux.INHERITED]
     if is_worker or interface.is_given_early(config, "flux_isolate"):
         _isolate(config)
-    elif users_flux.default_uri(config) and not config.pluginmanager.has_plugin(_LATE_USE):
-        from pytest_flux.plugin.features.isolation import late_use, suite_scan
+    elif users_flux.default_uri(config) and not activation.find(config, late_use.LateUse):
+        from pytest_flux.plugin.features.isolation import suite_scan
 
         has_setting = interface.is_given_early(config, *(setting.key for setting in OPTIONS.values()))
         if has_setting or (not late_use.is_scanned_by_controller(config) and suite_scan.finds_use(config, args)):
             _isolate(config)
         else:
-            config.pluginmanager.register(late_use.LateUse(config), _LATE_USE)
+            activation.register(config, late_use.LateUse(config))
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -54,6 +54,5 @@ def pytest_configure(config: pytest.Config) -> None:
 def _isolate(config: pytest.Config) -> None:
     from pytest_flux.plugin.features.isolation import hidden_flux
 
-    if config.pluginmanager.has_plugin(_LATE_USE):
-        config.pluginmanager.unregister(name=_LATE_USE)
+    activation.unregister(config, late_use.LateUse)
     hidden_flux.hide(config, with_namespace=hidden_flux.wants_namespace(config))

@@ -19,6 +19,7 @@ from pytest_flux.environment import dead_uri, enclosing_job
 from pytest_flux.environment.child_environment import entries
 from pytest_flux.instance.setting_table.table import OPTIONS
 from pytest_flux.launcher.engine import find_system_sockets
+from pytest_flux.plugin import activation
 from pytest_flux.plugin.features.isolation import hiding
 from pytest_flux.plugin.features.isolation.lifted_cover import LiftedCover
 from pytest_flux.plugin.features.isolation.removed_uri import RemovedUri
@@ -66,7 +67,7 @@ def hide(config: pytest.Config, *, with_namespace: bool) -> None:
     # A worker of pytest-xdist inherits the namespace of its controller.
     covered = _cover(config, sockets) if sockets else entries(os.environ, _COVERED)
     if covered:
-        config.pluginmanager.register(LiftedCover(config, covered), "flux-lifted-cover")
+        activation.register(config, LiftedCover(config, covered))
     names = [*enclosing_job.to_hide(os.environ), users_flux.INHERITED, _COVERED]
     values: dict[str, str | None] = dict.fromkeys(names)
     if users_flux.default_uri(config):
@@ -75,9 +76,9 @@ def hide(config: pytest.Config, *, with_namespace: bool) -> None:
         hiding.hide(config, values)
     state_of(config).is_isolated = True
     if hidden:
-        config.pluginmanager.register(HiddenFlux(config, hidden, covered if sockets else []), "flux-hidden")
+        activation.register(config, HiddenFlux(config, hidden, covered if sockets else []))
     if users_flux.system_uri(config):
-        config.pluginmanager.register(RemovedUri(config), "flux-removed-uri")
+        activation.register(config, RemovedUri(config))
 
 
 def _cover(config: pytest.Config, sockets: list[str]) -> list[str]:

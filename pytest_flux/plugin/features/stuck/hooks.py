@@ -11,6 +11,7 @@ import pytest
 from pytest_flux.clock.errors import was_moving_clock
 from pytest_flux.findings.failed_calls import clear_all
 from pytest_flux.instance.flux_instance import FluxInstance
+from pytest_flux.plugin import activation
 from pytest_flux.plugin.features.causes.errors import has_ended_wait, listed_by
 from pytest_flux.plugin.features.causes.examination import Examination
 from pytest_flux.plugin.features.causes.failed_calls import HINT, needs_hint
@@ -30,7 +31,7 @@ from pytest_flux.plugin.verdict.phase import Phase
 
 def pytest_configure(config: pytest.Config) -> None:
     """Register the plugin."""
-    config.pluginmanager.register(StuckTests(config), "flux-stuck")
+    activation.register(config, StuckTests(config))
 
 
 class StuckTests:

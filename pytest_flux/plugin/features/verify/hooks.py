@@ -18,6 +18,7 @@ from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.plugin import activation
 from pytest_flux.plugin.features.verify.judge import Judge
 from pytest_flux.plugin.features.verify.plugins import find_submission_plugins
 from pytest_flux.plugin.features.verify.service import Result, Service
@@ -50,7 +51,7 @@ def pytest_flux_before_conftests(config: pytest.Config, args: list[str]) -> Gene
         return (yield)
 
 
-def admits_guests(config: pytest.Config) -> bool:
+def pytest_flux_admits_guests(config: pytest.Config) -> bool:
     """The user is a guest at the site that a URI names."""
     # pytest fills in config.option only after it has imported the conftests.
     parsed = (config.option, pytest_private.early_options(config))
@@ -80,11 +81,11 @@ def pytest_flux_sessionstart(config: pytest.Config) -> None:
     preference.enter_context(preferring_embedded(config))
     config.add_cleanup(preference.close)
     timeout = max(settings.timeout, _LEAST_TIMEOUT)
-    service = Service(config, partial(_make_verifier, config, uri, outside_blocks(), timeout))
-    for plugin in (service, Collection(service, wants_models=uri is not None)):
-        config.pluginmanager.register(plugin)
+    make_verifier = partial(_make_verifier, config, uri, outside_blocks(), timeout)
+    service = activation.register(config, Service(config, make_verifier))
+    activation.register(config, Collection(service, wants_models=uri is not None))
     if service.verifier is not None:
-        config.pluginmanager.register(Totals(config, service.verifier))
+        activation.register(config, Totals(config, service.verifier))
 
 
 def _make_verifier(config: pytest.Config, uri: str | None, environ: dict[str, str], timeout: float) -> Verifier:
@@ -160,7 +161,7 @@ class Collection:
 
     def pytest_unconfigure(self, config: pytest.Config) -> None:
         """Stop recording."""
-        config.pluginmanager.unregister(self)
+        activation.unregister(config, Collection)
         self._recorder.close()
 
 

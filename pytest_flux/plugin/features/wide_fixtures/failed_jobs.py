@@ -17,6 +17,7 @@ from pytest_flux.client.own_requests import own_requests
 from pytest_flux.findings import Finding
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.history.details import read_details
+from pytest_flux.plugin import activation
 from pytest_flux.plugin.features.wide_fixtures import notices
 from pytest_flux.plugin.instances import users
 from pytest_flux.plugin.session import current, pytest_private
@@ -34,7 +35,7 @@ _REMEDY = "the filter covers only the test's own jobs, so call check() on those 
 
 def pytest_configure(config: pytest.Config) -> None:
     """Register the plugin."""
-    config.pluginmanager.register(FailedJobs(config))
+    activation.register(config, FailedJobs(config))
 
 
 class FailedJobs:

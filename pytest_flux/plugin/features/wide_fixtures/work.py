@@ -85,7 +85,7 @@ def pytest_flux_after_wide_fixture(request: pytest.FixtureRequest) -> None:
             work.has_changes = state.has_changed_since(work.earlier_state)
 
 
-def jobs_of_fixtures(config: pytest.Config, lifecycle: Lifecycle) -> set[int]:
+def pytest_flux_jobs_of_fixtures(config: pytest.Config, lifecycle: Lifecycle) -> set[int]:
     """The jobs that tests may still check, because their fixtures have not been torn down."""
     jobs: set[int] = set()
     for by_instance in list(by_fixture(config).values()):

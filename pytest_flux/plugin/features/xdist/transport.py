@@ -182,7 +182,7 @@ def dial(address: str, about: dict[str, Any], timeout: float) -> socket.socket:
 def node_directory(address: str) -> str:
     """The directory that the processes of one run share on a node. It may not exist yet."""
     # Include FLUX_URI: if there are several brokers on one host, each one counts as a node, with its own socket.
-    node = f"{address} {_host.current().inherited_uri() or os.environ.get('FLUX_URI', '')}"
+    node = f"{address} {_host.current().facts().inherited_uri or os.environ.get('FLUX_URI', '')}"
     return f"{tempfile.gettempdir()}/pytest-flux-{os.getuid()}-{hashlib.sha256(node.encode()).hexdigest()[:16]}"
 
 

@@ -35,6 +35,7 @@ from pytest_flux.instance.attached import attached_instance
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.history import own_jobs
 from pytest_flux.instance.settings import Settings
+from pytest_flux.plugin import activation
 from pytest_flux.plugin.features.isolation.hidden_flux import wants_namespace
 from pytest_flux.plugin.features.xdist.lost_tests import LostTests
 from pytest_flux.plugin.features.xdist.transport import ENVIRONMENT, Rendezvous
@@ -222,7 +223,7 @@ class FluxWorkers:
         self._job = Job(self._uri, self._submit(len(local)))
         self._group = group
         self._make_other, group.makegateway = group.makegateway, self._make
-        self._config.pluginmanager.register(LostTests(self._find_successor), "flux-lost-tests")
+        activation.register(self._config, LostTests(self._find_successor))
 
     def _submit(self, count: int) -> int:
         given = shlex.split(options.value_of(self._config, "workers_args"))
