@@ -28,7 +28,7 @@ class _Job(Protocol):
     def state(self) -> str: ...
 
 
-class Selection(NamedTuple):
+class NodeSelection(NamedTuple):
     """The arguments that select nodes. ``jobs`` returns the jobs of the test, in order."""
 
     nodes: Nodes | None
@@ -83,7 +83,7 @@ class Selection(NamedTuple):
         return found[0].id
 
 
-def drain(flux: Flux, selection: Selection, reason: str | None) -> None:
+def drain(flux: Flux, selection: NodeSelection, reason: str | None) -> None:
     """Stop new jobs from starting on nodes."""
     targets = selection.targets(flux, "drain")
     named(selection.describe("drain"), lambda: Resources(flux).drain(targets, reason, mode=_mode(flux, targets)))
@@ -103,7 +103,7 @@ def _mode(flux: Flux, targets: str) -> str | None:
     return None
 
 
-def undrain(flux: Flux, selection: Selection) -> None:
+def undrain(flux: Flux, selection: NodeSelection) -> None:
     """Let new jobs start on drained nodes."""
     targets = selection.targets(flux, "undrain")
     named(selection.describe("undrain"), lambda: Resources(flux).undrain(targets))

@@ -134,7 +134,7 @@ class AttachedLifecycle(Lifecycle):
             time.sleep(_INTERVAL)
         self.run.size = self.client.size
         self._enter_run(None)
-        self.added.resume_programs()
+        self.injected.resume_programs()
 
     @property
     def _may_be_starting(self) -> bool:
@@ -150,7 +150,7 @@ class AttachedLifecycle(Lifecycle):
 
         Without ``of_fixtures``, spare those that a wide fixture has added.
         """
-        if (owners := self.added.owners) is None:
+        if (owners := self.injected.owners) is None:
             return
         if of_fixtures:
             owners.release_all()

@@ -18,8 +18,8 @@ from pytest_flux.instance.connections import Connections
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.log import InstanceLog, LogText, progress, startup_error, without_shutdown
 from pytest_flux.instance.old_releases import report_recovery_risk, report_reused_database
-from pytest_flux.instance.ownership import mark
 from pytest_flux.instance.recovery import check_restored, report_damage
+from pytest_flux.instance.rundir_owner import record_owner
 from pytest_flux.launcher.broker_options import parse_attributes
 from pytest_flux.launcher.detached import DetachedSession
 from pytest_flux.launcher.directories.rundir import link_target
@@ -136,9 +136,9 @@ class BrokerRun:
     def _mark_directories(self, session: DetachedSession, *, keep: bool) -> None:
         made = self.long_rundir if self._get_settings().rundir is None else self.directory
         if made is not None:
-            mark(made, session.pid, kept=keep)
+            record_owner(made, session.pid, kept=keep)
         if session.link_target:
-            mark(os.path.dirname(self.rundir), session.pid, kept=False)
+            record_owner(os.path.dirname(self.rundir), session.pid, kept=False)
 
     def _explain(self, error: Exception, session: DetachedSession) -> str:
         """Why the instance has not started."""

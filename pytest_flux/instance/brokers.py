@@ -59,7 +59,7 @@ class Supervised(Protocol):
     def can_be_restored(self) -> bool:
         """Whether this process started the instance."""
 
-    def patience(self, timeout: Timeout | None) -> float:
+    def timeout_or_default(self, timeout: Timeout | None) -> float:
         """Return ``timeout`` in seconds, or the instance's default."""
 
 
@@ -89,7 +89,7 @@ class BrokerHandle(Hinting):
 
         uri = f"local://{self._lifecycle.run.rundir}/start"
         waiting.before_request("")
-        seconds = self._lifecycle.patience(timeout)
+        seconds = self._lifecycle.timeout_or_default(timeout)
         with waiting.real_time, Connection(uri, timeout=max(seconds, _GREETING_TIMEOUT)) as connection:
             return connection.rpc(topic, payload).get(seconds)
 
@@ -110,7 +110,7 @@ class BrokerHandle(Hinting):
     def _await_exit(self) -> int:
         """Give a broker that has received a deadly signal the instance's timeout to exit. Return :attr:`pid`."""
         exiting = self._lifecycle.run.ends.exiting.get(self.rank)
-        deadline = time.monotonic() + self._lifecycle.patience(None)
+        deadline = time.monotonic() + self._lifecycle.timeout_or_default(None)
         # Poll, because `start.wait` admits only one client for each rank, and another thread may call wait().
         while (pid := self._present_pid()) == exiting and time.monotonic() < deadline:
             time.sleep(_INTERVAL)

@@ -52,7 +52,7 @@ class _Block(environ_changes.Change):
         self.is_user_uri: Callable[[str | None], bool] | None = None
         self.has_fake_hosts = HOSTS_FILE in inside
         self._lifecycles = set() if lifecycle is None else {lifecycle}
-        self._programs = {program for each in self._lifecycles for program in each.added.programs}
+        self._programs = {program for each in self._lifecycles for program in each.injected.programs}
 
     def must_not_see(self, uri: str | None) -> bool:
         """Whether this FLUX_URI would give the code of an abandoned block more than it had."""
@@ -90,7 +90,7 @@ class _Block(environ_changes.Change):
             program.remove_from(os.environ)
         for lifecycle in self._lifecycles:
             lifecycle.update_command()
-            for program in lifecycle.added.programs:
+            for program in lifecycle.injected.programs:
                 program.add_to(os.environ)
 
 

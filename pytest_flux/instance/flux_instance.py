@@ -7,7 +7,7 @@ import errno
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import CodeType, TracebackType
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, get_args, overload
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, get_args, overload
 
 from pytest_flux import _host, bindings, findings
 from pytest_flux.client.control_connection import connect, find_spared_uri
@@ -189,7 +189,7 @@ class FluxInstance(Hinting):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         try:
-            if (faults := self.lifecycle.added.faults) is not None:
+            if (faults := self.lifecycle.injected.faults) is not None:
                 faults._end_with_run()
             self._check_and_stop(sys._getframe(1).f_code if error is None else None)
         finally:
@@ -232,10 +232,10 @@ class FluxInstance(Hinting):
         """``caller`` is None if an exception is being handled, which an error of a fault must not replace."""
         was_running = self.lifecycle.is_running
         try:
-            if caller is not None and self.lifecycle.added.faults is not None:
-                self.lifecycle.added.faults.check(caught_in=caller)
+            if caller is not None and self.lifecycle.injected.faults is not None:
+                self.lifecycle.injected.faults.check(caught_in=caller)
         finally:
-            programs = list(self.lifecycle.added.programs)
+            programs = list(self.lifecycle.injected.programs)
             try:
                 if was_running:
                     self.lifecycle.host.before_stop(self.lifecycle, is_kill=False)
@@ -436,7 +436,7 @@ class FluxInstance(Hinting):
         from pytest_flux.instance.programs.program import Program
 
         before, program = dict(os.environ), Program(self, name, function, how)
-        _host.current().environ_changed(before, lambda: program not in self.lifecycle.added.programs)
+        _host.current().environ_changed(before, lambda: program not in self.lifecycle.injected.programs)
         return program
 
     @overload
@@ -571,7 +571,7 @@ class FluxInstance(Hinting):
         timeout: Timeout | None = None,
     ) -> dict[str, Any]:
         """Send a request to ``rank`` or the nearest broker, and return the response. Raises FluxError."""
-        wait = self.lifecycle.patience(timeout)
+        wait = self.lifecycle.timeout_or_default(timeout)
         with naming_rank(topic, rank, self.size):
             return self.client.rpc(topic, payload, nodeid=rank).get(wait)
 
@@ -587,7 +587,7 @@ class FluxInstance(Hinting):
 
     def events(self, topic: str = "", timeout: Timeout | None = None) -> Events:
         """Subscribe to events whose topic starts with ``topic``, using a separate connection."""
-        seconds = self.lifecycle.patience(timeout)
+        seconds = self.lifecycle.timeout_or_default(timeout)
         return Events(connect(self.uri, time_for_response(seconds), as_owner=self._is_owner), topic, seconds)
 
     @property
@@ -603,11 +603,11 @@ class FluxInstance(Hinting):
     @property
     def faults(self) -> Faults:
         """The fault injector, as in ``flux_instance.faults.add(drain(rank=2, at="3m"))``."""
-        if self.lifecycle.added.faults is None:
+        if self.lifecycle.injected.faults is None:
             from pytest_flux.instance.fault_injection.injector import Faults
 
-            self.lifecycle.added.faults = Faults(self.owner)
-        return self.lifecycle.added.faults
+            self.lifecycle.injected.faults = Faults(self.owner)
+        return self.lifecycle.injected.faults
 
     @property
     def kvs(self) -> Kvs:
@@ -779,7 +779,7 @@ class FluxInstance(Hinting):
 
         def wait() -> None:
             with MovingClock(), own_requests():
-                wait_all(self.lifecycle.history, lambda: self.jobs, self.lifecycle.patience(timeout))
+                wait_all(self.lifecycle.history, lambda: self.jobs, self.lifecycle.timeout_or_default(timeout))
 
         try:
             if timeout is None:
@@ -787,7 +787,7 @@ class FluxInstance(Hinting):
             else:
                 wait()
         except (ConnectionError, JobTimeout) as error:
-            if history := self.lifecycle.added.fault_history:
+            if history := self.lifecycle.injected.fault_history:
                 note = f"the last fault: {history[-1][1]}"
                 if isinstance(error, JobTimeout):
                     raise JobTimeout(f"{error}\n{note}") from None
@@ -826,7 +826,9 @@ class FluxInstance(Hinting):
         Instead of ``nodes``, ``queue`` selects all nodes of a queue, and ``job`` one node of a job: its last, or the
         one with the index ``node``. ``job`` is a Job, an id, a name, or a number counting from 1.
         """
-        admin.drain(self.lifecycle.client, admin.Selection(nodes, queue, job, node, lambda: self._new_jobs), reason)
+        admin.drain(
+            self.lifecycle.client, admin.NodeSelection(nodes, queue, job, node, lambda: self._new_jobs), reason
+        )
 
     def undrain(
         self,
@@ -837,7 +839,7 @@ class FluxInstance(Hinting):
         node: int | None = None,
     ) -> None:
         """Let new jobs start on drained nodes again. Select them as for :meth:`drain`."""
-        admin.undrain(self.lifecycle.client, admin.Selection(nodes, queue, job, node, lambda: self._new_jobs))
+        admin.undrain(self.lifecycle.client, admin.NodeSelection(nodes, queue, job, node, lambda: self._new_jobs))
 
     def stop_queue(self, name: str | None = None, reason: str | None = None) -> None:
         """Stop starting the jobs of one queue, or of all queues. Submissions are still accepted."""
@@ -867,12 +869,4 @@ class FluxInstance(Hinting):
         if status not in OVERLAY_STATUS:
             raise ValueError(f"wait_status({status!r}): {nearest(status, OVERLAY_STATUS)}")
         with naming_rank("overlay.health", rank, self.size):
-            overlay_status.wait_status(self.uri, status, rank, self.lifecycle.patience(timeout))
-
-
-class Starter(Protocol):
-    """The type of ``flux_instance_factory``. Its keywords are those of Settings; it returns a running instance."""
-
-    def __call__(self, size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> FluxInstance:
-        """Start an instance."""
-        ...
+            overlay_status.wait_status(self.uri, status, rank, self.lifecycle.timeout_or_default(timeout))

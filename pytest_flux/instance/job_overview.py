@@ -39,7 +39,7 @@ def list_submitted(instance: FluxInstance, *, is_verbose: bool) -> list[str]:
     with suppress(Exception), instance.lifecycle.history.answering_within(_TIMEOUT):
         jobs = instance._new_jobs
         remaining = _with_steps(jobs)
-        stand_ins = [os.path.dirname(program.path) for program in instance.lifecycle.added.programs]
+        stand_ins = [os.path.dirname(program.path) for program in instance.lifecycle.injected.programs]
         for job in islice(remaining, most):
             parts = _describe(job, jobs[0]._current().t_submit)
             lines.append("; ".join(_shorten(part, stand_ins) for part in parts))

@@ -7,7 +7,7 @@ A test can span several runs of the brokers, and a run several tests. So each li
 is replaced instead of reset:
 
 * ``run``: the processes, files and connections, from a start to the next stop.
-* ``added``: the stand-ins and faults. A stop only pauses those of a fixture's instance.
+* ``injected``: the stand-ins and faults. A stop only pauses those of a fixture's instance.
 * ``history``: the jobs and rejections of one test in one run.
 * ``epoch``: the identity of jobs, which lasts as long as the saved state has them.
 """
@@ -27,7 +27,7 @@ from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.environment.ownership.rule import STARTED_BY
 from pytest_flux.environment.stand_ins import shell_list
 from pytest_flux.findings.log import FindingLog
-from pytest_flux.instance import restart, started_by
+from pytest_flux.instance import leftover_programs, restart
 from pytest_flux.instance.broker_run import BrokerRun
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
@@ -95,7 +95,7 @@ class Lifecycle:
         self.environ_left_at = 0.0
 
         self.run = self._make_run(output or InstanceLog())
-        self.added = StandInsAndFaults()
+        self.injected = StandInsAndFaults()
         self._highest_saved: float = 0
         self.history = self._make_history()
         self.epoch = Epoch()
@@ -108,7 +108,7 @@ class Lifecycle:
         self.before_saving: list[Callable[[], None]] = []
 
         # The source of the mark for new programs, if a test or fixture owns them.
-        self.started_by: Callable[[], started_by.Mark] | None = None
+        self.started_by: Callable[[], leftover_programs.Mark] | None = None
         # If others use the instance too: names for the running test or fixture, and for all that have not ended.
         self.owners: Callable[[], list[str]] = list
         # The jobs that faults may select by name or number; None for all.
@@ -118,7 +118,7 @@ class Lifecycle:
         return BrokerRun(lambda: self.settings, output)
 
     def _make_history(self) -> History:
-        history = History(lambda: self.client, lambda: [program.name for program in self.added.programs])
+        history = History(lambda: self.client, lambda: [program.name for program in self.injected.programs])
         history.find_sandbox = lambda: self.run.sandbox
         history.highest_saved = self._highest_saved
         history.late_stand_ins = self._late_stand_ins
@@ -129,7 +129,9 @@ class Lifecycle:
     def _late_stand_ins(self, jobid: int) -> list[str]:
         """The names and paths that had no stand-in yet when a job was submitted."""
         return [
-            name for name, program in self.added.oldest_programs().items() if jobid in program._created.earlier_jobs
+            name
+            for name, program in self.injected.oldest_programs().items()
+            if jobid in program._created.earlier_jobs
         ]
 
     # -- starting
@@ -169,10 +171,10 @@ class Lifecycle:
         if self.pid is None:
             self.begin()
         try:
-            self.run.wait_running(keep=self.keep, on_boot=self.added.resume_programs)
+            self.run.wait_running(keep=self.keep, on_boot=self.injected.resume_programs)
             if not self.run.has_started:
                 if self._is_restart:
-                    restart.settle(self.run, keeps_faults=self.added.faults is not None)
+                    restart.settle(self.run, keeps_faults=self.injected.faults is not None)
                 self._begin_epoch()
         except LaunchError as error:
             self._disconnect()
@@ -194,7 +196,7 @@ class Lifecycle:
         self._highest_saved = highest if math.isfinite(highest) else 0
         if self._has_run:
             self.epoch = Epoch(highest, self.epoch)
-            self.added.note_restart(highest)
+            self.injected.note_restart(highest)
         self._has_run = True
 
     def _has_saved_state(self) -> bool:
@@ -212,7 +214,7 @@ class Lifecycle:
             return
         self.run.has_started = True
         self.record_jobs(skip_existing=highest_jobid is None)
-        self.added.resume_faults(highest_jobid)
+        self.injected.resume_faults(highest_jobid)
 
     def record_jobs(self, *, skip_existing: bool = False) -> None:
         """Start a new history of jobs. It keeps the records of the jobs of wide fixtures."""
@@ -255,7 +257,7 @@ class Lifecycle:
         if actions and self.pid is not None and self.may_respond:
             restart.prepare_saving(self.run, actions)
         if self.started_by is None and self.pid is not None and self.is_running:
-            started_by.report_daemons(self.rundir)
+            leftover_programs.report_daemons(self.rundir)
         self.run.begin_stop(is_patient=is_patient)
 
     def await_stop(self) -> int:
@@ -281,7 +283,7 @@ class Lifecycle:
         self._disconnect()
         try:
             if self.run.is_stopping and self.is_running:
-                started_by.kill_programs(self.rundir)
+                leftover_programs.kill_programs(self.rundir)
         finally:
             self.run.kill()
         self._end_after_success()
@@ -289,7 +291,7 @@ class Lifecycle:
     def renew(self) -> None:
         """Kill the instance, and prepare to start one that replaces it."""
         self.end_faults()
-        self.added.retire_faults()
+        self.injected.retire_faults()
         self.kill()
         self.keep = self._keeps_errors
 
@@ -304,23 +306,23 @@ class Lifecycle:
         """End the stand-ins and faults, because the instance's fixture gives it up."""
         self.host.before_disconnect(self)
         self.end_faults()
-        added, self.added = self.added, StandInsAndFaults()
-        added.end()
+        injected, self.injected = self.injected, StandInsAndFaults()
+        injected.end()
 
     def end_faults(self, *, of_fixtures: bool = True) -> None:
         """End the faults and conditions of an instance that will not be restored. Their effects end with it."""
-        self.added.retire_faults()
+        self.injected.retire_faults()
 
     def forget_faults(self, *, repair: bool = False) -> None:
         """Cause no more faults. With ``repair``, also end those that still have an effect, for the next test."""
         self.run.is_reused |= repair
-        self.added.forget_faults(repair=repair)
+        self.injected.forget_faults(repair=repair)
 
     def _disconnect(self) -> None:
         """Let go of everything that needs the brokers."""
         if self.is_of_fixture:
             self.host.before_disconnect(self)
-            self.added.pause()
+            self.injected.pause()
         else:
             self.end_use()
         self.release_command()
@@ -420,7 +422,7 @@ class Lifecycle:
         """Close the connections of this thread. The next use creates a new one."""
         self.run.connections.close_own()
 
-    def patience(self, timeout: Timeout | None) -> float:
+    def timeout_or_default(self, timeout: Timeout | None) -> float:
         """The time to wait, in seconds: ``timeout`` if given, else that of the settings."""
         return self.settings.timeout if timeout is None else to_seconds(timeout)
 
@@ -474,7 +476,7 @@ class Lifecycle:
     def program_environ(self, environ: Mapping[str, str]) -> dict[str, str]:
         """Like :meth:`job_environ`, for a program outside jobs. A copy of the result also finds later stand-ins."""
         result = self.job_environ(environ)
-        if directory := self.added.listing.late_directory(self.run, *self.present_owners()[:1]):
+        if directory := self.injected.listing.late_directory(self.run, *self.present_owners()[:1]):
             child_environment.contribute(result, "late", directory)
         return result
 
@@ -494,10 +496,10 @@ class Lifecycle:
 
             complete_for_real_brokers(result, self.run.variables())
         self.history.add_to(result)
-        self.added.listing.add_to(result, self.run)
+        self.injected.listing.add_to(result, self.run)
         if owners := self.present_owners():
             result[shell_list.OWNER] = owners[0]
-        for program in self.added.programs:
+        for program in self.injected.programs:
             program.add_to(result)
         return result
 

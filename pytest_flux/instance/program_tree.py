@@ -16,7 +16,7 @@ from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.environment.ownership.process import Process, kill_each, with_descendants
 from pytest_flux.environment.ownership.rule import BESIDE, Owner
 from pytest_flux.instance.errors import ProgramStalled
-from pytest_flux.instance.started_by import end_and_report, kill_reason, report_programs
+from pytest_flux.instance.leftover_programs import end_and_report, kill_reason, report_programs
 from pytest_flux.system import pipes
 from pytest_flux.system.unpatched import os, subprocess
 

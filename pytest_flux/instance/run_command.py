@@ -19,7 +19,7 @@ from contextlib import suppress
 from pytest_flux.embedded.flux_script import install_script, program_for
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
-from pytest_flux.instance.ownership import mark
+from pytest_flux.instance.rundir_owner import record_owner
 from pytest_flux.launcher import forkserver
 from pytest_flux.launcher.directories.rundir import Rundir, remove_leftovers
 from pytest_flux.launcher.sweeper import Sweeper
@@ -77,7 +77,7 @@ class RunCommand:
         self._directories.append(directory)
         self._sweeper.remove(directory)
         forkserver.remember(directory)
-        mark(path, self._pid, kept=False)
+        record_owner(path, self._pid, kept=False)
         return path
 
     def stand_in_directory(self) -> str | None:

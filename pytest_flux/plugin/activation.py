@@ -47,7 +47,7 @@ FEATURES: dict[str, list[str]] = {
     "instances.prestart": [INSTANCE],
     "instances.run": [ACTIVE],
     "instances.standalone_programs": [INSTANCE],
-    "instances.users": [INSTANCE],
+    "instances.used_instances": [INSTANCE],
     "reports.dumping": [INSTANCE],
     "reports.engines": [ACTIVE],
     "reports.environment_diff": [ACTIVE],
@@ -68,8 +68,8 @@ FEATURES: dict[str, list[str]] = {
     "features.environ.unread_jobs": [INSTANCE],
     "features.fake_nodes": [INSTANCE],
     "features.isolation.decision": [USERS_FLUX, option("isolate")],
-    # This follows the isolation, so that it connects to the given instance before anything is hidden.
-    "features.job_selection": [option("uri"), option("attach")],
+    # After the isolation, so that its hook runs first, and connects to the given instance before anything is hidden.
+    "features.attached.job_selection": [option("uri"), option("attach")],
     "features.job_ids": [INSTANCE],
     "features.own_requests": [INSTANCE],
     "features.planned_faults": [ACTIVE],
@@ -78,7 +78,7 @@ FEATURES: dict[str, list[str]] = {
     "features.stale_handles": [INSTANCE],
     "features.stuck.hooks": [INSTANCE],
     "features.sweep": [option("sweep")],
-    "features.threads": [ACTIVE, INTERNAL_ERROR],
+    "features.thread_check": [ACTIVE, INTERNAL_ERROR],
     "features.unused_instance": [INSTANCE],
     "features.unused_marker": [ACTIVE],
     "features.verify.hooks": [option("verify")],

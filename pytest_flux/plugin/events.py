@@ -211,7 +211,7 @@ def pytest_flux_replacement_remedy(config: pytest.Config) -> str | None:
     """Return how the user can ask for that replacement."""
 
 
-# -- the verdict on a setup, call or teardown; the first three take no wrappers (``verdict/isolation.py``)
+# -- the verdict on a setup, call or teardown; the first three take no wrappers (``verdict/guarded_calls.py``)
 
 
 def pytest_flux_phase_ended(phase: Phase) -> None:

@@ -53,11 +53,11 @@ class SessionHost(_host.Host):
         """Whether all instances that may have reported a finding are pedantic, including one that is stopping."""
         from pytest_flux.embedded import pedantic
         from pytest_flux.instance import standalone
-        from pytest_flux.plugin.instances import users
+        from pytest_flux.plugin.instances import used_instances
 
         modes = {lifecycle.settings.pedantic for lifecycle in standalone.list_running()}
         if (item := state_of(self._config).item) is not None:
-            modes.update(pooled.instance.lifecycle.settings.pedantic for pooled in users.held_by(item))
+            modes.update(pooled.instance.lifecycle.settings.pedantic for pooled in used_instances.held_by(item))
         return modes == {True} or pedantic.is_enabled()
 
     def adjust_settings(self, settings: Settings) -> Settings:
@@ -78,9 +78,9 @@ class SessionHost(_host.Host):
         self._config.hook.pytest_flux_history_started(config=self._config, lifecycle=lifecycle)
 
     def before_stop(self, lifecycle: Lifecycle, *, is_kill: bool) -> None:
-        from pytest_flux.plugin.instances import users
+        from pytest_flux.plugin.instances import used_instances
 
-        users.announce_stop(self._config, lifecycle, is_kill=is_kill)
+        used_instances.announce_stop(self._config, lifecycle, is_kill=is_kill)
 
     def before_disconnect(self, lifecycle: Lifecycle) -> None:
         self._config.hook.pytest_flux_before_disconnect(lifecycle=lifecycle)

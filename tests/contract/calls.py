@@ -95,7 +95,7 @@ def undrained(w):
 
 
 def stand_ins(w):
-    w.of_call.callback(lambda: [each._finish() for each in list(w.flux.lifecycle.added.programs)])
+    w.of_call.callback(lambda: [each._finish() for each in list(w.flux.lifecycle.injected.programs)])
     return w.flux
 
 

@@ -184,7 +184,7 @@ def test_errors_say_what_to_type(flux: Flux, case: str) -> None:
 
 def test_completion_shows_what_users_may_call(flux: Flux) -> None:
     assert {"submit", "run", "kvs", "brokers", "wait_status"} < {*dir(flux)}
-    assert not {"begin", "renew", "patience", "expected_ends"} & {*dir(flux)}
+    assert not {"begin", "renew", "timeout_or_default", "expected_ends"} & {*dir(flux)}
     assert "start" in dir(pytest_flux)
 
 

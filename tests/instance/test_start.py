@@ -256,7 +256,7 @@ def test_interrupted_start_for_later_runs_leaves_nothing(tmp_path: Path, place: 
     done = run(
         f"""
 import sys
-from pytest_flux.instance.ownership import identify
+from pytest_flux.instance.rundir_owner import identify
 from pytest_flux.instance.settings import Settings
 from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
-from pytest_flux.instance.ownership import MARKER, identify
+from pytest_flux.instance.rundir_owner import MARKER, identify
 from pytest_flux.plugin.features import sweep
 from tests.findings.support import recorded
 from tests.integration import FLUX_START
@@ -163,7 +163,7 @@ def test_a_sweep_removes_a_kept_directory_only_on_request(samples, monkeypatch):
     # here, without adding a field that its version did not write.
     here = {**identify(os.getpid())._asdict(), "pid": 1 << 30, "rundir": str(kept)}
     (kept / MARKER).write_text(json.dumps({name: here.get(name, value) for name, value in marker.items()}))
-    monkeypatch.setattr("pytest_flux.instance.ownership.is_local", lambda _: True)
+    monkeypatch.setattr("pytest_flux.instance.rundir_owner.is_local", lambda _: True)
     before = contents_of(kept)
 
     assert list(sweep._sweep_directory(str(samples), kept=False)) == []

@@ -75,7 +75,7 @@ class _Lifecycle(Protocol):
     history: History
 
     @property
-    def added(self) -> _StandInsAndFaults: ...
+    def injected(self) -> _StandInsAndFaults: ...
 
     @property
     def fixture_host(self) -> Host: ...
@@ -156,7 +156,7 @@ class Program(Hinting):
         self._link: str | None = None
         self._is_offered = False
         self._originals: Originals | None = None
-        self._listing = lifecycle.added.listing
+        self._listing = lifecycle.injected.listing
         # If others use the instance too, the jobs and daemons of earlier tests may still be running.
         self._owners = lifecycle.present_owners()
         has_clock = lifecycle.settings.clock is not None
@@ -167,7 +167,7 @@ class Program(Hinting):
         except BaseException:
             self.close()
             raise
-        lifecycle.added.programs.append(self)
+        lifecycle.injected.programs.append(self)
         lifecycle.fixture_host.add_finalizer(self._finish)
 
     def _install(self) -> None:
@@ -265,8 +265,8 @@ class Program(Hinting):
         remove_from_path(environ, os.path.dirname(self.path))
 
     def _finish(self) -> None:
-        if self in self._lifecycle.added.programs:
-            self._lifecycle.added.programs.remove(self)
+        if self in self._lifecycle.injected.programs:
+            self._lifecycle.injected.programs.remove(self)
             self.close()
         self.check()
 

@@ -24,7 +24,7 @@ from pytest_flux import findings
 from pytest_flux.clock.following import interruption
 from pytest_flux.clock.patching.debuggers import is_in_debugger
 from pytest_flux.plugin import activation
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import used_instances
 from pytest_flux.plugin.session import current, skips
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.ticker import ticker
@@ -83,7 +83,7 @@ class LostJobs:
     def _with_lost_jobs(self, item: pytest.Item) -> list[FluxInstance]:
         """The instances of a test that could not run one of its jobs."""
         lost = [each for each, logs in self._logs.items() if _has_lost_job(each, logs)]
-        return [each for each in lost if each in self._new or each in users.instances_of(item)]
+        return [each for each in lost if each in self._new or each in used_instances.instances_of(item)]
 
     def _start_watch(self, item: pytest.Item) -> None:
         if self._watch is None and self._logs:

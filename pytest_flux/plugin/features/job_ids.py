@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from pytest_flux.client.own_requests import own_requests
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import used_instances
 from pytest_flux.plugin.session.current import current_item
 from pytest_flux.protocol.fluid import MAX_GENERATOR
 
@@ -55,7 +55,7 @@ def _separate(item: pytest.Item, newest: FluxInstance) -> None:
     earlier = item.stash.get(_HOLDERS, {}).items()
     holders = {number: each for number, each in earlier if each.is_of_fixture or each.is_running}
     item.stash[_HOLDERS] = holders
-    lifecycles = [each.lifecycle for each in (*users.instances_of(item), newest) if each.is_running]
+    lifecycles = [each.lifecycle for each in (*used_instances.instances_of(item), newest) if each.is_running]
     embedded = [lifecycle for lifecycle in lifecycles if lifecycle.engine() == "embedded"]
     # The brokers of another process are not ours to change.
     fixed = [lifecycle for lifecycle in embedded if lifecycle.keeps_job_ids or lifecycle.pid is None]

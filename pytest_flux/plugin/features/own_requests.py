@@ -1,4 +1,4 @@
-"""Mark the requests that features send from these hooks as ours. ``verdict/isolation.py`` does so for the verdict."""
+"""Flag the requests that features send from these hooks as ours, as ``guarded_calls.py`` does for the verdict."""
 
 from __future__ import annotations
 

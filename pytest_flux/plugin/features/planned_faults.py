@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import pytest
 
 from pytest_flux import findings
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import used_instances
 from pytest_flux.plugin.instances.sharing.roles import Role
 from pytest_flux.plugin.session import definitions
 from pytest_flux.plugin.session.tracebacks import is_plain
@@ -76,9 +76,9 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
     marked = read_marker(item)
     if marked is None or not marked.faults:
         return
-    instances = users.held_by(item, with_enclosing=False)
+    instances = used_instances.held_by(item, with_enclosing=False)
     for pooled in instances:
-        role, lifecycle = users.role_of(pooled, item), pooled.instance.lifecycle
+        role, lifecycle = used_instances.role_of(pooled, item), pooled.instance.lifecycle
         # If a secondary instance is attached or shared, it is the primary one too, which must get no fault twice.
         is_optional = role is Role.SECONDARY and lifecycle.can_be_restored and lifecycle.may_respond
         if role is not Role.PRIMARY and not is_optional:

@@ -96,9 +96,9 @@ def _check(executable: str, arguments: Sequence[str], cwd: str | None, environ: 
 
 def _copies_of(item: pytest.Item) -> list[str] | None:
     """The directories that the sandboxes of a test copy; None if it has no sandbox."""
-    from pytest_flux.plugin.instances import users
+    from pytest_flux.plugin.instances import used_instances
 
-    found = [each.settings.sandbox_copy for each in users.instances_of(item) if each.settings.sandbox]
+    found = [each.settings.sandbox_copy for each in used_instances.instances_of(item) if each.settings.sandbox]
     if _MARKED_COPIES in item.stash:
         found.append(item.stash[_MARKED_COPIES])
     if not found:

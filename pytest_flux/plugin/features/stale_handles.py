@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import pytest
 
 from pytest_flux.findings import Finding
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import used_instances
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.settings import options
@@ -73,4 +73,4 @@ def _is_stale(start: _Start, opened: float, item: pytest.Item) -> bool:
         return True
     # Tests may share an instance of start() in ways that we cannot see.
     is_shared = instance.is_running and not instance.lifecycle.is_of_fixture
-    return not is_shared and instance not in users.instances_of(item)
+    return not is_shared and instance not in used_instances.instances_of(item)

@@ -16,7 +16,7 @@ import pytest
 from pytest_flux.environment.ownership.of_instance import find_processes
 from pytest_flux.environment.ownership.process import Process, end_all
 from pytest_flux.instance import run_command
-from pytest_flux.instance.ownership import MARKER, Owner, decode_owner
+from pytest_flux.instance.rundir_owner import MARKER, Owner, decode_owner
 from pytest_flux.launcher.directories.rundir import LINK
 from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry, kept_directory
 from pytest_flux.system import process_table

@@ -22,7 +22,7 @@ from pytest_flux.instance import direct_children
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.settings import describe
 from pytest_flux.plugin import activation
-from pytest_flux.plugin.instances import run, users
+from pytest_flux.plugin.instances import run, used_instances
 from pytest_flux.plugin.instances.member_uses import MemberUses, highest_jobid
 from pytest_flux.plugin.session.current import current_item
 from pytest_flux.plugin.verdict.phase import Phase
@@ -57,7 +57,7 @@ class UseWatch:
         # The instances that the test may take for the new one. Its programs show their use only by submitting jobs.
         self._others: dict[FluxInstance, tuple[MemberUses, float]] = {}
         if (item := current_item(config)) is not None:
-            for other in users.instances_of(item).keys() - {instance}:
+            for other in used_instances.instances_of(item).keys() - {instance}:
                 self._others[other] = MemberUses(other), highest_jobid(other)
 
     def _has_used_another(self) -> bool:

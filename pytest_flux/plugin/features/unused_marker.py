@@ -13,7 +13,7 @@ import pytest
 
 from pytest_flux import findings
 from pytest_flux.instance.setting_table.table import OF_TEST
-from pytest_flux.plugin.instances import inherited_sandbox, users
+from pytest_flux.plugin.instances import inherited_sandbox, used_instances
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.settings import marker_order
 
@@ -30,7 +30,7 @@ def pytest_flux_add_facts(phase: Phase) -> None:
     if not phase.is_test_call or phase.outcome == "skipped" or not isinstance(item, pytest.Function):
         return
     names = _settings_of(item)
-    if names and not users.held_by(item, with_enclosing=False) and not _may_get_instance(item):
+    if names and not used_instances.held_by(item, with_enclosing=False) and not _may_get_instance(item):
         keywords = ", ".join(f"{name}=" for name in names)
         fact = f"the flux marker sets {keywords}, but the test requests no instance"
         findings.report(findings.Finding("marker-without-instance", fact, _REMEDY))

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.plugin.instances import judged_jobs, run, users
+from pytest_flux.plugin.instances import judged_jobs, run, used_instances
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.tracebacks import is_plain
 
@@ -36,7 +36,7 @@ __tracebackhide__ = is_plain
 
 @dataclass
 class _Uses:
-    """What one run of a test has used. Its teardown removes instances from the list in ``users.py``."""
+    """What one run of a test has used. Its teardown removes instances from the list in ``used_instances.py``."""
 
     instances: dict[FluxInstance, bool] = field(default_factory=dict)
     """For each instance, whether the next test continues with its jobs and faults."""
@@ -62,9 +62,9 @@ def _owners(config: pytest.Config) -> Iterator[tuple[Lifecycle, Owners]]:
     pool = run.pool_if_any(config)
     # stop() only disconnects from an attached instance, so its faults are still in effect.
     of_pool = [] if pool is None else [pooled.instance for pooled in pool.everything()]
-    for lifecycle in {instance.lifecycle for instance in (*users.running(config), *of_pool)}:
-        if lifecycle.added.owners is not None and (_keeps_faults(lifecycle) or not lifecycle.can_be_restored):
-            yield lifecycle, lifecycle.added.owners
+    for lifecycle in {instance.lifecycle for instance in (*used_instances.running(config), *of_pool)}:
+        if lifecycle.injected.owners is not None and (_keeps_faults(lifecycle) or not lifecycle.can_be_restored):
+            yield lifecycle, lifecycle.injected.owners
 
 
 def _keeps_faults(lifecycle: Lifecycle) -> bool:
@@ -98,8 +98,8 @@ def _end_fixture(request: pytest.FixtureRequest) -> None:
 
 def pytest_flux_after_call(item: pytest.Item) -> None:
     """After the test function has passed, raise the error of a fault or condition, unless the test has caught it."""
-    for instance in users.instances_of(item, with_stopped=True):
-        faults, owners = instance.lifecycle.added.faults, instance.lifecycle.added.owners
+    for instance in used_instances.instances_of(item, with_stopped=True):
+        faults, owners = instance.lifecycle.injected.faults, instance.lifecycle.injected.owners
         if faults is not None and owners is not None:
             # A decorator may have caught the error too. unwrap() shows each wrapper to ``stop``.
             wrappers: list[object] = []
@@ -121,10 +121,10 @@ def pytest_flux_before_call(item: pytest.Item) -> None:
 
 def pytest_flux_before_kill(item: pytest.Item, instance: FluxInstance) -> None:
     """Unlike ``stop()``, ``kill()`` raises no error of a stand-in or condition, so keep these for the verdict."""
-    added = instance.lifecycle.added
-    _uses_of(item).failed_stand_ins += [program for program in added.programs if program._errors]
-    if added.owners is not None and current.is_before_verdict(item.config):
-        added.owners.check_before_kill()
+    injected = instance.lifecycle.injected
+    _uses_of(item).failed_stand_ins += [program for program in injected.programs if program._errors]
+    if injected.owners is not None and current.is_before_verdict(item.config):
+        injected.owners.check_before_kill()
 
 
 def pytest_flux_before_orderly_stop(instance: FluxInstance, error: BaseException | None) -> None:
@@ -133,9 +133,9 @@ def pytest_flux_before_orderly_stop(instance: FluxInstance, error: BaseException
     if (
         isinstance(error, pytest.skip.Exception)
         and not lifecycle.is_of_fixture
-        and lifecycle.added.owners is not None
+        and lifecycle.injected.owners is not None
     ):
-        lifecycle.added.owners.excuse()
+        lifecycle.injected.owners.excuse()
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -143,15 +143,18 @@ def pytest_flux_add_facts(phase: Phase) -> None:
     """Note the test's instances when its own code has finished. This precedes the search for findings."""
     item = phase.item
     is_last = phase.is_test_call or (phase.when == "setup" and phase.error is not None)
-    if not is_last or not (instances := users.instances_of(item, with_stopped=True)):
+    if not is_last or not (instances := used_instances.instances_of(item, with_stopped=True)):
         return
-    renewed = [pooled.instance for pooled in users.held_by(item) if not pooled.keeps_state]
+    renewed = [pooled.instance for pooled in used_instances.held_by(item) if not pooled.keeps_state]
     uses = _uses_of(item)
     uses.instances = {instance: instance not in renewed for instance in instances}
     uses.has_raised = phase.is_test_call and phase.error is not None
     uses.has_failed = phase.failed
     for instance, continues in uses.instances.items():
-        if isinstance(phase.error, pytest.skip.Exception) and (owners := instance.lifecycle.added.owners) is not None:
+        if (
+            isinstance(phase.error, pytest.skip.Exception)
+            and (owners := instance.lifecycle.injected.owners) is not None
+        ):
             owners.excuse()
         if continues and phase.is_test_call:
             judged_jobs.note(item, instance)
@@ -160,7 +163,7 @@ def pytest_flux_add_facts(phase: Phase) -> None:
 def pytest_flux_add_evidence(phase: Phase) -> None:
     """Mark the instances of a failed test for ``--flux-keep=failed``."""
     if phase.failed:
-        for pooled in users.held_for_report(phase):
+        for pooled in used_instances.held_for_report(phase):
             pooled.failed = True
 
 
@@ -185,15 +188,15 @@ def _end_uses(item: pytest.Item) -> list[BaseException]:
     del item.stash[_USES]
     stand_ins = uses.failed_stand_ins
     for instance, continues in uses.instances.items():
-        added = instance.lifecycle.added
-        stand_ins += added.programs
+        injected = instance.lifecycle.injected
+        stand_ins += injected.programs
         if not continues:
             instance.lifecycle.end_faults(of_fixtures=False)
-        if added.owners is not None:
+        if injected.owners is not None:
             if uses.has_raised:
-                added.owners.report_pending_error(has_failed=uses.has_failed)
+                injected.owners.report_pending_error(has_failed=uses.has_failed)
             if continues:
-                added.owners.pass_on()
+                injected.owners.pass_on()
     return [error for program in stand_ins for error in program._take_errors()]
 
 

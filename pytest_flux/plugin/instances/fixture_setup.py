@@ -28,7 +28,7 @@ from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.settings import COUNTS, DEFINING, describe, non_defaults
 from pytest_flux.plugin.instances import rundirs
 from pytest_flux.plugin.instances.broker_choice import check_start, require_engine, settle
-from pytest_flux.plugin.instances.provision import DETACH, InstanceSource, Request, Run, Skip, decide
+from pytest_flux.plugin.instances.provision import DETACH, Circumstances, Demand, InstanceSource, Skip, decide
 from pytest_flux.plugin.instances.sharing.idleness import names_paths
 from pytest_flux.plugin.instances.sharing.leased import KeptLifecycle
 from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry, kept_directory
@@ -112,7 +112,7 @@ def _holding(
     config, item = pool.config, current_item(pool.config)
     settings = settle(requirements.settings, node.nodeid, config)
     settings = config.hook.pytest_flux_adjust_settings(config=config, settings=settings) or settings
-    asked = Request(
+    asked = Demand(
         is_wide=request is not None and request.scope != "function",
         is_fresh=requirements.is_fresh,
         is_harmful=requirements.is_harmful,
@@ -193,9 +193,9 @@ def _node_of(request: pytest.FixtureRequest, settings: Settings) -> resolve_sett
     return node
 
 
-def _circumstances(config: pytest.Config, *, shared: bool) -> Run:
+def _circumstances(config: pytest.Config, *, shared: bool) -> Circumstances:
     uri = attached_uri(config)
-    return Run(
+    return Circumstances(
         uri=uri,
         # The hook may create a directory for the workers, so ask it only if the answer matters.
         can_share=shared and uri is None and config.hook.pytest_flux_shared_maker(config=config) is not None,

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from pytest_flux.instance.setting_table.table import KEYWORDS
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import used_instances
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.settings import markers, paths, resolve_settings
 
@@ -25,7 +25,7 @@ def for_start(config: pytest.Config) -> dict[str, Any]:
         # The instance outlives this test, so only the markers of the fixture's own class or module apply.
         return _with_options(config, of_markers(request.node))
     item.stash[_IS_INHERITED] = True
-    for pooled in users.held_by(item):
+    for pooled in used_instances.held_by(item):
         # A call of the factory configures only its own instance.
         if pooled.keywords is None and pooled.instance.settings.sandbox:
             return {name: getattr(pooled.instance.settings, name) for name in NAMES}

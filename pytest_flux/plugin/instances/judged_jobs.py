@@ -27,7 +27,7 @@ def note(item: pytest.Item, instance: FluxInstance) -> None:
     lifecycle = instance.lifecycle
     history = lifecycle.history
     errors = filters.errors_of_any_test(item.session)
-    is_needed = filters.has_a_cause(errors) or "stand-in-bypassed" in errors or lifecycle.added.programs
+    is_needed = filters.has_a_cause(errors) or "stand-in-bypassed" in errors or lifecycle.injected.programs
     if not is_needed or not lifecycle.is_running or lifecycle.is_suspended:
         return
     judged, restarts = item.stash.setdefault(_JUDGED, {}), lifecycle.run.leader_restarts

@@ -34,7 +34,7 @@ class InstanceSource(Enum):
     """It is the user's own. The test is skipped if it turns out to have other settings."""
 
 
-class Request(NamedTuple):
+class Demand(NamedTuple):
     """What the test and the fixture ask for, apart from the settings."""
 
     is_wide: bool = False
@@ -47,7 +47,7 @@ class Request(NamedTuple):
     is_of_factory: bool = False
 
 
-class Run(NamedTuple):
+class Circumstances(NamedTuple):
     """The circumstances of the run."""
 
     uri: str | None = None
@@ -75,20 +75,20 @@ class Skip(NamedTuple):
     remedy: str
 
 
-def decide(settings: Settings, request: Request, run: Run) -> Provision | Skip:
+def decide(settings: Settings, demand: Demand, run: Circumstances) -> Provision | Skip:
     """Decide how a fixture gets an instance with these settings."""
-    if not settings.restore and request.is_wide and run.is_repeated:
+    if not settings.restore and demand.is_wide and run.is_repeated:
         reason = "restore=False keeps one instance, but each bad day needs a new instance"
         return Skip(reason, "leave out --flux-bad-days")
     if settings.sandbox and run.uri is not None:
         return Skip(f"sandbox={settings.sandbox!r} was requested, but the instance at {run.uri} has none", DETACH)
 
-    needs_own = _needs_own(settings, request, run)
-    is_for_one_test = needs_own or not request.is_wide
-    source = _external_source(settings, request, run, needs_own=needs_own)
+    needs_own = _needs_own(settings, demand, run)
+    is_for_one_test = needs_own or not demand.is_wide
+    source = _external_source(settings, demand, run, needs_own=needs_own)
     if is_for_one_test:
         return Provision(source or InstanceSource.PRIVATE, is_for_one_test=True, stays_warm=False)
-    if request.is_of_factory:
+    if demand.is_of_factory:
         return Provision(InstanceSource.NEW, is_for_one_test=False, stays_warm=False)
     source = source or InstanceSource.REUSED
     # Others use a shared or attached instance too, and a path that the user has chosen must be free after a teardown.
@@ -96,32 +96,34 @@ def decide(settings: Settings, request: Request, run: Run) -> Provision | Skip:
     return Provision(source, is_for_one_test=False, stays_warm=can_wait or not settings.restore)
 
 
-def _needs_own(settings: Settings, request: Request, run: Run) -> bool:
+def _needs_own(settings: Settings, demand: Demand, run: Circumstances) -> bool:
     """Whether the test should have an instance that no other test uses, whatever the scope of the fixture."""
-    if request.is_fresh:
+    if demand.is_fresh:
         return True
     if not settings.restore:
         return False
     # Each test gets an empty sandbox, and a clock that no other test has moved.
-    has_shared_clock = request.is_shared and settings.clock is not None and run.uri is None
+    has_shared_clock = demand.is_shared and settings.clock is not None and run.uri is None
     return bool(settings.sandbox) or has_shared_clock
 
 
-def _external_source(settings: Settings, request: Request, run: Run, *, needs_own: bool) -> InstanceSource | None:
+def _external_source(
+    settings: Settings, demand: Demand, run: Circumstances, *, needs_own: bool
+) -> InstanceSource | None:
     """The source of an instance that another process or run may have started; None if this process starts it."""
     # The factory promises a new instance, and a sandbox has the temporary directories of this process.
-    if request.is_of_factory or settings.sandbox:
+    if demand.is_of_factory or settings.sandbox:
         return None
     if run.uri is not None:
         return InstanceSource.ATTACHED
-    if request.is_shared and run.can_share and not needs_own and settings.clock is None:
+    if demand.is_shared and run.can_share and not needs_own and settings.clock is None:
         return InstanceSource.SHARED
     if not run.keeps_alive or not settings.restore:
         return None
     if not needs_own:
         return InstanceSource.KEPT
     # A private instance could not start in a directory in which the kept instance of the other tests is running.
-    if _occupies_directory(settings) and not request.is_harmful:
+    if _occupies_directory(settings) and not demand.is_harmful:
         return InstanceSource.KEPT
     return None
 

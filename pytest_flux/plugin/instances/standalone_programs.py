@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from pytest_flux.instance.leftover_programs import Mark
 from pytest_flux.instance.standalone import StandaloneLifecycle
-from pytest_flux.instance.started_by import Mark
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.settings import options
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from pytest_flux.plugin.instances import run, users
+from pytest_flux.plugin.instances import run, used_instances
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.terminal import program
 from pytest_flux.plugin.settings import options
@@ -99,7 +99,7 @@ def pytest_flux_before_orderly_stop(config: pytest.Config, instance: FluxInstanc
         return
     if not state_of(config).is_teardown:
         _forget(item, lambda made: made.instance is instance)
-    _dump_once(item, [pooled for pooled in users.held_by(item) if pooled.instance is instance])
+    _dump_once(item, [pooled for pooled in used_instances.held_by(item) if pooled.instance is instance])
     for made in item.stash.get(_MADE, []):
         if made.instance is instance:
             made.is_last = True
@@ -121,7 +121,7 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
         if phase.when == "call":
             # Dump again: the test has continued since the dump for a failed subtest.
             _forget(item, lambda made: not made.is_last)
-        _dump_once(item, users.held_for_report(phase))
+        _dump_once(item, used_instances.held_for_report(phase))
         for made in item.stash.get(_MADE, []):
             made.keep()
             evidence.add_section(Position.FILES, f"flux: dump ({made.name})", made.text)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import used_instances
 from pytest_flux.plugin.reports import header, summary
 from pytest_flux.plugin.session import definitions, pytest_private, skips
 from pytest_flux.plugin.settings import options
@@ -55,7 +55,7 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
     if remedy := skips.remedies.get(skipped or ""):
         evidence.attach("flux_remedy", remedy)
     # A test with instances of its own has not run on the one that encloses the session.
-    used = users.held_by(item, with_enclosing=False) or users.held_by(item)
+    used = used_instances.held_by(item, with_enclosing=False) or used_instances.held_by(item)
     if used or remedy or _is_flux_test(item):
         has_run = phase.when == "call" and skipped is None
         evidence.attach("flux_engines", [_kind(pooled.instance) for pooled in used] if has_run else [])

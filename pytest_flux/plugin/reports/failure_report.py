@@ -22,7 +22,7 @@ from pytest_flux.instance.log import LAUNCHER, NORMAL_BOOT, by_writer, without_b
 from pytest_flux.instance.settings import Settings
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.plugin.instances import broker_choice, users
+from pytest_flux.plugin.instances import broker_choice, used_instances
 from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 from pytest_flux.plugin.session import current, pytest_private
 from pytest_flux.plugin.session.state import state_of
@@ -68,7 +68,7 @@ def pytest_flux_before_orderly_stop(
     item = current.current_item(config)
     if item is None or not current.could_fail_test(error) or current.is_teardown(config):
         return
-    for pooled in users.held_by(item):
+    for pooled in used_instances.held_by(item):
         if pooled.instance is instance:
             with paused_timeout(config):
                 sections = list(_jobs_if_any(item, pooled, Phase(item, "call", False, error), failed=True))
@@ -111,7 +111,7 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
     item, verbose = phase.item, is_verbose(phase.item.config)
     if phase.failed and isinstance(phase.error, InstanceError) and _FAILED_BROKER in item.stash:
         evidence.add_section(Position.LOGS, "flux: broker that failed to start", item.stash[_FAILED_BROKER])
-    for pooled in users.held_for_report(phase):
+    for pooled in used_instances.held_for_report(phase):
         last_jobs = item.stash.get(_LAST_JOBS, {}).pop(pooled, None)
         if phase.is_test_call:
             # JUnit files use the properties of the test's last report, which pytest copies from the test.
@@ -177,10 +177,10 @@ def _start_of(item: pytest.Item, pooled: PooledInstance) -> float:
 
 def _faults(pooled: PooledInstance) -> Iterator[tuple[str, str]]:
     """Yield a section with the faults that were caused on purpose in an instance, if there were any."""
-    if pooled.instance.lifecycle.added.fault_history:
+    if pooled.instance.lifecycle.injected.fault_history:
         from pytest_flux.instance.fault_injection.injector import tell
 
-        yield f"flux: faults ({pooled.name})", tell(pooled.instance.lifecycle.added.fault_history)
+        yield f"flux: faults ({pooled.name})", tell(pooled.instance.lifecycle.injected.fault_history)
 
 
 def _jobs_if_any(

@@ -39,7 +39,7 @@ from pytest_flux.instance.attached import AttachedLifecycle
 from pytest_flux.instance.log import LAUNCHER, by_writer
 from pytest_flux.instance.settings import describe
 from pytest_flux.plugin import activation
-from pytest_flux.plugin.instances import run, users
+from pytest_flux.plugin.instances import run, used_instances
 from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
 from pytest_flux.plugin.reports import summary
 from pytest_flux.plugin.reports.failure_report import facts
@@ -105,7 +105,7 @@ class _Use:
         self.jobs.update({job["number"]: job for job in asked["jobs"]})
         self.stories.update(asked["stories"])
         self.faults.update(
-            {(time.timestamp(), what): None for time, what in self.instance.lifecycle.added.fault_history}
+            {(time.timestamp(), what): None for time, what in self.instance.lifecycle.injected.fault_history}
         )
 
 
@@ -167,7 +167,7 @@ class Recorder:
         item = state_of(self._config).item
         if item is None:
             return
-        for pooled in users.held_by(item):
+        for pooled in used_instances.held_by(item):
             if pooled.instance is instance:
                 use = self.use(pooled, item)
                 self._uses.remove(use)
@@ -190,7 +190,9 @@ class Recorder:
         """Add data about a test, and about instances that have ended, to the test's reports."""
         item, used = phase.item, self._finish_stopped()
         if (phase.when, phase.outcome) != ("setup", "skipped"):
-            used += [self.use(pooled, item).key for pooled in users.held_by(item) if pooled.instance.is_running]
+            used += [
+                self.use(pooled, item).key for pooled in used_instances.held_by(item) if pooled.instance.is_running
+            ]
         if phase.when == "teardown":
             for use in self._uses:
                 if use.key in used:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import used_instances
 from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry, kept_directory
 from pytest_flux.plugin.session.terminal import attach_command
 from pytest_flux.plugin.settings import options
@@ -20,7 +20,7 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
     """Name the kept directories in the report of a failed test, or else once in the summary."""
     config = phase.item.config
     listed = config.stash.setdefault(_LISTED, set())
-    for pooled in users.held_for_report(phase):
+    for pooled in used_instances.held_for_report(phase):
         directory = pooled.instance.directory or pooled.instance.kept_at
         if not (directory and pooled.instance.keep):
             continue

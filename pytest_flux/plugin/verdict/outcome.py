@@ -16,7 +16,7 @@ from pytest_flux.plugin.session import current, pytest_private, skips, traceback
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.verdict.collection import Register, register_of
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
-from pytest_flux.plugin.verdict.isolation import call_each
+from pytest_flux.plugin.verdict.guarded_calls import call_each
 from pytest_flux.plugin.verdict.phase import Phase
 from pytest_flux.protocol.escaping import escape
 

@@ -13,7 +13,7 @@ import pytest
 
 from pytest_flux.embedded.broker.clock import sleepers
 from pytest_flux.environment.ownership import process
-from pytest_flux.instance import ownership, program_tree
+from pytest_flux.instance import program_tree, rundir_owner
 from pytest_flux.instance.errors import ProgramStalled
 from pytest_flux.launcher import lifeline
 from pytest_flux.plugin.instances.sharing.registry import Record
@@ -54,7 +54,7 @@ def test_a_stall_of_run_kills_only_a_program_that_is_not_reaped(start, monkeypat
 
 def test_a_kept_front_is_signaled_only_if_its_start_time_matches(start, tmp_path, is_ours):
     program = start()
-    owner = ownership.identify(program.pid)
+    owner = rundir_owner.identify(program.pid)
     recorded = owner if is_ours else owner._replace(created=1.0, ticks="1")
     (tmp_path / "key.json").write_text(json.dumps({**recorded._asdict(), "rundir": "", "log": "", "shape": ""}))
     Record(str(tmp_path / "key")).begin_stop()

@@ -14,7 +14,7 @@ import pytest
 
 from pytest_flux.environment.ownership.process import identify
 from pytest_flux.environment.ownership.rule import STARTED_BY
-from pytest_flux.instance.started_by import Mark
+from pytest_flux.instance.leftover_programs import Mark
 from pytest_flux.plugin.features.stuck import leftovers, programs, waits
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system import process_table

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux.instance.ownership import identify, mark
+from pytest_flux.instance.rundir_owner import identify, record_owner
 from pytest_flux.plugin.features.sweep import _sweep_directory
 from pytest_flux.plugin.instances.sharing.registry import InstanceRegistry
 from tests.environment.ownership.files import make_directory
@@ -55,7 +55,7 @@ def locked(path, how):
 def test_a_shared_directory_and_a_copy_are_no_leftovers(tmp_path):
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as owner:
         for name, mode in ("flux-abandoned", 0o700), ("flux-shared", 0o770):
-            mark(str(make_directory(tmp_path / name, mode)), owner.pid, kept=False)
+            record_owner(str(make_directory(tmp_path / name, mode)), owner.pid, kept=False)
     shutil.copytree(tmp_path / "flux-abandoned", tmp_path / "flux-copy")
     list(_sweep_directory(str(tmp_path), kept=False))
     assert sorted(os.listdir(tmp_path)) == ["flux-copy", "flux-shared"]
@@ -65,7 +65,7 @@ def test_a_shared_directory_and_a_copy_are_no_leftovers(tmp_path):
 @pytest.mark.needs("user namespaces")
 def test_without_proc_a_running_owner_is_not_taken_for_dead(tmp_path):
     rundir = make_directory(tmp_path / "flux-running")
-    mark(str(rundir), os.getpid(), kept=False)
+    record_owner(str(rundir), os.getpid(), kept=False)
     without_proc = ["unshare", "-Urm", "sh", "-c", 'mount -t tmpfs tmpfs /proc && exec "$@"', "sh"]
     if subprocess.run([*without_proc, sys.executable, "-c", ""]).returncode:
         pytest.skip("this Python cannot start without /proc")

@@ -126,7 +126,7 @@ def test_virtual_time_continues_after_the_instance_expires(notices) -> None:
         with pytest.raises(ConnectionError):
             assert job.state
         assert time.time() - begin == 3600
-        assert [what for _, what in flux.lifecycle.added.fault_history] == ['expire(at="1h") begins']
+        assert [what for _, what in flux.lifecycle.injected.fault_history] == ['expire(at="1h") begins']
         for _ in range(100):
             with pytest.raises(FileNotFoundError):
                 pytest_flux.Flux(flux.uri)

@@ -23,7 +23,7 @@ def shared():
 @pytest.fixture
 def flux(shared):
     yield shared
-    for program in list(shared.lifecycle.added.programs):
+    for program in list(shared.lifecycle.injected.programs):
         program._finish()
 
 

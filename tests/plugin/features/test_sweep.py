@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 import pytest_flux
-from pytest_flux.instance.ownership import MARKER, decode_owner, identify
+from pytest_flux.instance.rundir_owner import MARKER, decode_owner, identify
 from pytest_flux.instance.settings import Settings
 from pytest_flux.plugin.features import sweep
 from pytest_flux.plugin.features.sweep import _kill_processes

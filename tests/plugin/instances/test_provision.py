@@ -6,14 +6,14 @@ import tempfile
 import pytest
 
 from pytest_flux import Settings, start
-from pytest_flux.plugin.instances.provision import Request, Run, Skip, decide
+from pytest_flux.plugin.instances.provision import Circumstances, Demand, Skip, decide
 from tests.findings.support import avoids, produces
 
 COLUMNS = {
-    "reused": ({}, Run()),
-    "shared": ({"is_shared": True}, Run(can_share=True)),
-    "kept alive": ({}, Run(keeps_alive=True)),
-    "attached": ({}, Run(uri="local:///site")),
+    "reused": ({}, Circumstances()),
+    "shared": ({"is_shared": True}, Circumstances(can_share=True)),
+    "kept alive": ({}, Circumstances(keeps_alive=True)),
+    "attached": ({}, Circumstances(uri="local:///site")),
 }
 FRESH = {"is_fresh": True}
 HARMFUL = {"is_fresh": True, "is_harmful": True}
@@ -43,7 +43,7 @@ TABLE = [
 
 
 def outcome(settings, request, run):
-    provision = decide(Settings(**settings), Request(**{"is_wide": True, **request}), run)
+    provision = decide(Settings(**settings), Demand(**{"is_wide": True, **request}), run)
     if isinstance(provision, Skip):
         return "skip"
     if provision.is_for_one_test:
@@ -60,16 +60,16 @@ def test_table(settings, asked, expected):
 @pytest.mark.parametrize(
     ("settings", "asked", "run", "expected"),
     [
-        ({}, {"is_shared": True}, Run(), "reused*"),
-        ({}, {"is_shared": True}, Run(keeps_alive=True), "kept*"),
-        ({}, {"is_shared": True}, Run(can_share=True, keeps_alive=True), "shared"),
-        ({"clock": "manual"}, {"is_shared": True}, Run(), "private1"),
-        ({"clock": "manual"}, {"is_shared": True}, Run(uri="local:///site"), "attached"),
-        ({}, {"is_of_factory": True}, Run(keeps_alive=True), "new"),
-        ({}, {"is_of_factory": True, "is_wide": False}, Run(keeps_alive=True), "private1"),
-        ({"sandbox": True}, {"is_of_factory": True}, Run(), "private1"),
-        ({"restore": False}, {}, Run(is_repeated=True), "skip"),
-        ({"restore": False}, {"is_wide": False}, Run(is_repeated=True), "private1"),
+        ({}, {"is_shared": True}, Circumstances(), "reused*"),
+        ({}, {"is_shared": True}, Circumstances(keeps_alive=True), "kept*"),
+        ({}, {"is_shared": True}, Circumstances(can_share=True, keeps_alive=True), "shared"),
+        ({"clock": "manual"}, {"is_shared": True}, Circumstances(), "private1"),
+        ({"clock": "manual"}, {"is_shared": True}, Circumstances(uri="local:///site"), "attached"),
+        ({}, {"is_of_factory": True}, Circumstances(keeps_alive=True), "new"),
+        ({}, {"is_of_factory": True, "is_wide": False}, Circumstances(keeps_alive=True), "private1"),
+        ({"sandbox": True}, {"is_of_factory": True}, Circumstances(), "private1"),
+        ({"restore": False}, {}, Circumstances(is_repeated=True), "skip"),
+        ({"restore": False}, {"is_wide": False}, Circumstances(is_repeated=True), "private1"),
     ],
     ids=str,
 )

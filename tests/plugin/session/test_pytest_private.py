@@ -20,7 +20,7 @@ UNDOCUMENTED = {
 ALLOWED = {
     ("site.py", "params"),  # the topic of a request to Fluxion
     ("interface.py", "known_args_namespace"),  # runs while the plugin is unused
-    ("isolation.py", "argnames"),  # documented for pluggy's HookImpl
+    ("guarded_calls.py", "argnames"),  # documented for pluggy's HookImpl
     *(("declarations.py", "params"), ("marker_order.py", "argnames")),  # documented keyword arguments
     ("suite_scan.py", "func"),  # of ast.Call
     ("threads.py", "func"),  # of functools.partial

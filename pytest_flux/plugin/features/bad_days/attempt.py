@@ -137,4 +137,4 @@ class Attempt:
                 listed = flux.lifecycle.client.jobs.list(["userid"], timeout=_TIMEOUT)
             jobs = sum(job["userid"] not in SIMULATED_USERIDS for job in listed) + stats["inactive_purged"]
             self.jobs = max(self.jobs, jobs)
-        self.is_hit = bool(flux.lifecycle.added.fault_history)
+        self.is_hit = bool(flux.lifecycle.injected.fault_history)

@@ -103,7 +103,7 @@ def find(
         yield Finding("clock-held", f"time cannot jump because {state['text']}", is_guess=not is_due)
     if is_due:
         yield from state.get("crawls", ())
-    stand_ins = {program.name for program in instance.lifecycle.added.programs}
+    stand_ins = {program.name for program in instance.lifecycle.injected.programs}
     for job in started(instance, some_jobs(instance), frozenset({"python-off-clock"})):
         if isinstance(job, Unknown):
             yield job

@@ -15,7 +15,7 @@ from pytest_flux.plugin.features.causes import failed_calls, remedies, search
 from pytest_flux.plugin.features.causes.jobs import mark_retry
 from pytest_flux.plugin.features.causes.search import Scene
 from pytest_flux.plugin.features.causes.unknown import OF_WAITING_JOBS
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import used_instances
 from pytest_flux.plugin.session import current
 from pytest_flux.plugin.session.timeout_pause import paused_timeout
 from pytest_flux.plugin.settings import options
@@ -51,7 +51,7 @@ class Examination:
         self._of_error: dict[tuple[int, type], list[Finding]] = {}
 
     def _concerns(self, instance: FluxInstance) -> bool:
-        return current.is_before_verdict(self.item.config) and instance in users.instances_of(self.item)
+        return current.is_before_verdict(self.item.config) and instance in used_instances.instances_of(self.item)
 
     def before_stop(self, instance: FluxInstance, started: float, error: BaseException | None) -> None:
         """Examine an instance now, as it would have been examined after the test function."""
@@ -90,14 +90,14 @@ class Examination:
         return [each for found in list(self._of_ended.values()) for each in found]
 
     def _find_bypassed(self, instances: Collection[FluxInstance], errors: frozenset[str]) -> list[Finding]:
-        if not any(instance.lifecycle.added.programs for instance in instances):
+        if not any(instance.lifecycle.injected.programs for instance in instances):
             return []
         with paused_timeout(self.item.config):
             return list(search.find_bypassed(instances, errors))
 
     def of_passed_test(self, make_scene: Callable[[], Scene]) -> list[Finding]:
         """The findings that filters can make errors, and a notice for each filter whose evidence is unknown."""
-        instances = users.instances_of(self.item)
+        instances = used_instances.instances_of(self.item)
         if not (instances or self._of_ended):
             return []
         errors = filters.errors_of(self.item)
@@ -118,7 +118,7 @@ class Examination:
     def add_failed_calls(self, phase: Phase) -> None:
         """Read the failed commands and requests of a passed test, if a filter or a report needs them."""
         config = self.item.config
-        instances = dict.fromkeys(list(self._of_ended), "instance") | users.instances_of(self.item)
+        instances = dict.fromkeys(list(self._of_ended), "instance") | used_instances.instances_of(self.item)
         if instances:
             errors = filters.errors_of(self.item) & OF_CALLS
             if errors or shows_passed_tests(config) or options.value_of(config, "report"):

@@ -16,7 +16,7 @@ from pytest_flux.findings.codes import OF_CALLS
 from pytest_flux.findings.failed_calls import C_BINDINGS, COMMAND, REQUEST, FailedCall
 from pytest_flux.findings.text import is_notice
 from pytest_flux.plugin.features.causes.unknown import Unknown, resolve
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import used_instances
 from pytest_flux.plugin.settings import resolve_settings
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.system.unpatched import os
@@ -117,7 +117,7 @@ def needs_hint(phase: Phase) -> bool:
     if (
         not phase.failed
         or _is_explained(phase)
-        or not any(_hides_errors(pooled, item) for pooled in users.held_by(item))
+        or not any(_hides_errors(pooled, item) for pooled in used_instances.held_by(item))
     ):
         return False
     return item.config.stash.setdefault(_HINTED_TEST, item) is item

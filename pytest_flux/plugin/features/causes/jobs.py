@@ -245,7 +245,7 @@ def _steps_at_limit(job: Job) -> tuple[list[Job], list[Job]]:
 
 def _was_working(instance: FluxInstance, job: Job) -> bool:
     """Whether a job that has timed out had a known run time: that of a mock job or a stand-in."""
-    callers = {call.job for program in instance.lifecycle.added.programs for call in program.calls}
+    callers = {call.job for program in instance.lifecycle.injected.programs for call in program.calls}
     return is_mock(job) or not callers.isdisjoint([job, *_steps_at_limit(job)[0]])
 
 
@@ -364,7 +364,7 @@ def _timed_wait(instance: FluxInstance, job: Job, pids: list[int]) -> str:
     """Describe the wait of a running job that a virtual clock would skip; empty if it has none."""
     if is_mock(job):
         return "a mock job that runs in real time"
-    for program in instance.lifecycle.added.programs:
+    for program in instance.lifecycle.injected.programs:
         if any(processes.runs(pid, program.path) for pid in pids):
             return f"running the stand-in for {program.name} in real time"
     return "sleeping in real time" if any(map(processes.is_long_sleep, pids)) else ""

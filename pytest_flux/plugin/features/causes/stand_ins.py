@@ -68,7 +68,7 @@ def _is_in_sandbox(instance: FluxInstance, path: str) -> bool:
 
 def find_blocked(instance: FluxInstance) -> Iterator[Finding]:
     """Name the stand-ins that are reading an input which does not end."""
-    for program in instance.lifecycle.added.programs:
+    for program in instance.lifecycle.injected.programs:
         if any(each.is_awaited for each in program._inputs):
             fact = f"the stand-in for {program.name} is waiting for the end of its stdin"
             yield Finding("awaiting-input", fact, END_THE_INPUT)
@@ -79,7 +79,7 @@ def find_bypassed(instance: FluxInstance) -> Iterator[Finding | Unknown]:
     callers = _callers(instance)
     if not callers:
         return
-    programs = instance.lifecycle.added.oldest_programs()
+    programs = instance.lifecycle.injected.oldest_programs()
     unmissed, all_callers = dict(programs), dict(callers)
     guessed: set[str] = set()
     # A bypass can fail a test that has passed, so no job is left out.
@@ -117,7 +117,7 @@ def repeats_failure(finding: Finding, others: list[Finding]) -> bool:
 def _callers(instance: FluxInstance) -> dict[str, set[Job | None]]:
     callers: dict[str, set[Job | None]] = {}
     # A later stand-in hides an earlier one of the same name.
-    for program in instance.lifecycle.added.programs:
+    for program in instance.lifecycle.injected.programs:
         callers.setdefault(program.name, set()).update(call.job for call in program.calls)
     return dict(sorted(callers.items()))
 
@@ -138,7 +138,7 @@ def _examine_miss(instance: FluxInstance, job: Job, program: Program) -> Finding
         return None
     if (not is_earlier and _was_killed(job)) or not _is_meant_for(instance, program, job):
         return None
-    if any(each._of_run.launches.includes(job) for each in instance.lifecycle.added.programs if each.name == name):
+    if any(each._of_run.launches.includes(job) for each in instance.lifecycle.injected.programs if each.name == name):
         return None
     fact = f"job {job} has finished without calling the stand-in for {name}"
     if is_earlier:
@@ -260,7 +260,7 @@ def _is_hidden(instance: FluxInstance, path: str) -> bool:
         return False
     with suppress(OSError):
         place = sandbox.locate(path)
-        is_stand_in = any(has_content_of(place, program.path) for program in instance.lifecycle.added.programs)
+        is_stand_in = any(has_content_of(place, program.path) for program in instance.lifecycle.injected.programs)
         return is_stand_in or not _is_real_program(place)
     return True
 

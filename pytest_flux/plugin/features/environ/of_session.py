@@ -21,7 +21,7 @@ from pytest_flux import _host, findings
 from pytest_flux.environment import dead_uri
 from pytest_flux.findings import text
 from pytest_flux.instance.errors import InstanceError
-from pytest_flux.instance.started_by import Mark
+from pytest_flux.instance.leftover_programs import Mark
 from pytest_flux.plugin import activation
 from pytest_flux.plugin.features.isolation import hiding
 from pytest_flux.plugin.instances import fixture_setup, run, rundirs

@@ -26,7 +26,7 @@ from pytest_flux.instance.standalone import StandaloneLifecycle
 from pytest_flux.plugin import activation
 from pytest_flux.plugin.features.environ import unread_jobs
 from pytest_flux.plugin.features.environ.implicit_block import ImplicitBlock
-from pytest_flux.plugin.instances import run, users
+from pytest_flux.plugin.instances import run, used_instances
 from pytest_flux.plugin.instances.sharing.roles import Role
 from pytest_flux.plugin.session import current, pytest_private
 from pytest_flux.plugin.session.state import state_of
@@ -120,7 +120,7 @@ class EnvironOfTests:
     def _offer_all(self) -> None:
         if (item := current.current_item(self._config)) is None:
             return
-        used = users.held_by(item, with_enclosing=False)
+        used = used_instances.held_by(item, with_enclosing=False)
         # An instance from an earlier import takes the position of the test's own, which is the newest of its name.
         positions = {pooled.fixture: position for position, pooled in enumerate(used)}
         for pooled in sorted(used, key=lambda pooled: positions[pooled.fixture]):
@@ -141,7 +141,7 @@ class EnvironOfTests:
 
     def _is_primary(self, pooled: PooledInstance) -> bool:
         item = current.current_item(self._config)
-        return item is None or users.role_of(pooled, item) is Role.PRIMARY
+        return item is None or used_instances.role_of(pooled, item) is Role.PRIMARY
 
     # -- the instances that a test starts
 
@@ -151,7 +151,7 @@ class EnvironOfTests:
         if item is None:
             return
         # A broken instance is being replaced by the pool.
-        held = [pooled.instance for pooled in users.held_by(item, with_enclosing=False) if not pooled.broken]
+        held = [pooled.instance for pooled in used_instances.held_by(item, with_enclosing=False) if not pooled.broken]
         if instance in held or (isinstance(instance.lifecycle, StandaloneLifecycle) and not instance._is_owner):
             self._follow_call(instance)
 
@@ -247,7 +247,7 @@ class EnvironOfTests:
         if item is None:
             return False
         enclosing = None if pool is None or pool.enclosing is None else pool.enclosing.instance
-        instances = [each for each in users.instances_of(item) if each is not enclosing]
+        instances = [each for each in used_instances.instances_of(item) if each is not enclosing]
         blocks = environ_changes.open_blocks()
         if blocks and not (newest := blocks[-1]).is_implicit:
             is_of_fixture = any(newest.lifecycle is each.lifecycle for each in instances)

@@ -19,7 +19,7 @@ from pytest_flux.plugin.features.causes.search import Scene, find_causes
 from pytest_flux.plugin.features.stuck import location
 from pytest_flux.plugin.features.stuck.threads import StalledThreads
 from pytest_flux.plugin.features.stuck.watch import Watch
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import used_instances
 from pytest_flux.plugin.session import current, pytest_private
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.ticker import ticker
@@ -76,12 +76,14 @@ class StuckTests:
     def _begin(self, item: pytest.Item) -> None:
         is_wide = any(request.scope != "function" for request in state_of(self._config).requests)
         self._threads.note_step(item, is_wide_fixture=is_wide)
-        if users.instances_of(item):
+        if used_instances.instances_of(item):
             self._last_user = item
-        if self._watch is None and users.running(self._config):
+        if self._watch is None and used_instances.running(self._config):
             # The fixtures report an invalid marker. An error in this hook would skip the teardown.
             with suppress(pytest.UsageError):
-                self._watch = Watch(item, partial(users.instances_of, item), resolve_settings.stall_timeout_of(item))
+                self._watch = Watch(
+                    item, partial(used_instances.instances_of, item), resolve_settings.stall_timeout_of(item)
+                )
 
     def _end(self) -> Watch | None:
         watch, self._watch = self._watch, None
@@ -120,7 +122,7 @@ class StuckTests:
             phase.listed += listed_by(phase.error)
         if phase.obstacle or state_of(self._config).is_hidden:
             return
-        if phase.failed and not phase.interruption and (item is self._last_user or users.instances_of(item)):
+        if phase.failed and not phase.interruption and (item is self._last_user or used_instances.instances_of(item)):
             phase.findings += find_causes(self._scene_of(phase), register_of(item).reported())
         if phase.is_test_call:
             examination, self._examination = self._examination_of(item), None
@@ -137,7 +139,7 @@ class StuckTests:
 
     def _scene_of(self, phase: Phase) -> Scene:
         item, error, watch = phase.item, phase.error, self._ended
-        instances = users.instances_of(item)
+        instances = used_instances.instances_of(item)
         return Scene(
             instances,
             started=0.0 if watch is None else watch.started,

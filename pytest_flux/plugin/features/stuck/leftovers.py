@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from pytest_flux.clock.following.collector import paused_collector
 from pytest_flux.environment.ownership.hung_exit import kill_if_exit_hangs
 from pytest_flux.environment.ownership.process import Process, kill_each, with_descendants
-from pytest_flux.instance.started_by import kill_reason, report_programs
+from pytest_flux.instance.leftover_programs import kill_reason, report_programs
 from pytest_flux.plugin.features.stuck import pools, waits
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.plugin.session.ticker import ticker

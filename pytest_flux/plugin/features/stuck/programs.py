@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from pytest_flux.clock.following.collector import paused_collector
 from pytest_flux.clock.inspection.descriptions import name_process
 from pytest_flux.environment.ownership.process import Process, kill_each, with_descendants
-from pytest_flux.instance.started_by import kill_reason, left_running, report_programs
+from pytest_flux.instance.leftover_programs import kill_reason, left_running, report_programs
 from pytest_flux.plugin.features.stuck import waits
 from pytest_flux.plugin.features.stuck.leftovers import Leftovers
 from pytest_flux.plugin.instances import run

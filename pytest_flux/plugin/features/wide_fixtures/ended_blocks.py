@@ -20,7 +20,7 @@ from pytest_flux.environment import dead_uri, environ_changes
 from pytest_flux.environment.login_node import SYSTEM_URI, instance_uri
 from pytest_flux.instance import environ_blocks
 from pytest_flux.instance.setting_table.table import SCOPES
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import used_instances
 from pytest_flux.plugin.session import current, users_flux
 from pytest_flux.system.unpatched import os
 
@@ -107,7 +107,7 @@ def _note_if_holder(request: pytest.FixtureRequest) -> None:
 
 
 def _instance_at(config: pytest.Config, uri: str | None) -> FluxInstance | None:
-    return next((each for each in users.running(config) if each.uri == uri), None)
+    return next((each for each in used_instances.running(config) if each.uri == uri), None)
 
 
 def _is_as_wide(holder: pytest.FixtureRequest, other: pytest.FixtureRequest) -> bool:

@@ -19,7 +19,7 @@ from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.history.details import read_details
 from pytest_flux.plugin import activation
 from pytest_flux.plugin.features.wide_fixtures import notices
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import used_instances
 from pytest_flux.plugin.session import current, pytest_private
 from pytest_flux.plugin.verdict import filters
 
@@ -53,7 +53,7 @@ class FailedJobs:
         if item is None or _CODE not in filters.errors_of_any_test(item.session):
             return
         earlier, self._earlier = self._earlier, set()
-        for instance in [each for each in users.running(self._config) if each.lifecycle.may_respond]:
+        for instance in [each for each in used_instances.running(self._config) if each.lifecycle.may_respond]:
             # A test that uses an instance which does not respond gets a notice of its own.
             with (
                 waiting.real_time,

@@ -11,7 +11,7 @@ import pytest
 from pytest_flux.findings import Finding
 from pytest_flux.instance.setting_table.table import OF_TEST
 from pytest_flux.plugin.features.wide_fixtures import notices
-from pytest_flux.plugin.instances import users
+from pytest_flux.plugin.instances import used_instances
 from pytest_flux.plugin.settings import marker_order, markers, resolve_settings
 from pytest_flux.plugin.settings.resolve_settings import FRESH
 
@@ -27,7 +27,7 @@ def pytest_flux_add_facts(phase: Phase) -> None:
     """Compare after the call, because the test may start or request further instances."""
     if not phase.is_test_call or phase.outcome == "skipped":
         return
-    used = users.held_by(phase.item, with_enclosing=False)
+    used = used_instances.held_by(phase.item, with_enclosing=False)
     callers = {pooled: pooled.request for pooled in used if pooled.request and pooled.request.scope != "function"}
     if not used or any(pooled.keywords is None or pooled not in callers for pooled in used):
         return
@@ -57,7 +57,7 @@ def _ignored(item: pytest.Item, callers: dict[PooledInstance, pytest.FixtureRequ
     for name in (name for name in marked if name not in settled):
         value, needs = variant.get(name, marked[name]), resolve_settings.of_item(item)
         normal = value if needs is None else getattr(needs.settings, name)
-        instances = [*(pooled.instance for pooled in callers), *users.instances_of(item)]
+        instances = [*(pooled.instance for pooled in callers), *used_instances.instances_of(item)]
         if not any(_has(instance, name, normal) for instance in instances):
             yield name, value
 

@@ -74,7 +74,7 @@ def _lost_jobs(request: pytest.FixtureRequest) -> Iterator[str]:
 
 def _has_lost_faults(request: pytest.FixtureRequest) -> bool:
     return any(
-        work.plan is not None and work.plan is not pooled.instance.lifecycle.added.plan
+        work.plan is not None and work.plan is not pooled.instance.lifecycle.injected.plan
         for pooled, work in by_fixture(request.config)[request].items()
     )
 

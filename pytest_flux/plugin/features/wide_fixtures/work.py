@@ -72,7 +72,7 @@ def pytest_flux_wide_fixture_ran(request: pytest.FixtureRequest) -> None:
         work = _work_of(request, pooled)
         work.jobs |= _jobs_of(pooled) - work.earlier_jobs
         if _count_faults(pooled) > work.earlier_faults:
-            work.plan = pooled.instance.lifecycle.added.plan
+            work.plan = pooled.instance.lifecycle.injected.plan
 
 
 @pytest.hookimpl(trylast=True)
@@ -131,7 +131,7 @@ def _jobs_of(pooled: PooledInstance) -> set[int]:
 
 
 def _count_faults(pooled: PooledInstance) -> int:
-    plan = pooled.instance.lifecycle.added.plan
+    plan = pooled.instance.lifecycle.injected.plan
     return 0 if plan is None else plan.unfinished
 
 

@@ -191,7 +191,7 @@ class Baseline:
     def _cancel_before_repair(self, leaks: list[str]) -> None:
         """Cancel the test's pending jobs, which would start when a fault such as a drain ends."""
         lifecycle = self._instance.lifecycle
-        if not lifecycle.added.fault_history or lifecycle.run.ends.suspended or lifecycle.run.dead_brokers():
+        if not lifecycle.injected.fault_history or lifecycle.run.ends.suspended or lifecycle.run.dead_brokers():
             return
         client, known = lifecycle.client, self.state.facts.jobs
         active = client.rpc("job-manager.list", {"max_entries": 0}, nodeid=0).get(_KILL_TIMEOUT)["jobs"]

@@ -1,4 +1,4 @@
-"""Which test or fixture a new program belongs to, and when the program must end (``instance/started_by.py``)."""
+"""Which test or fixture a new program belongs to, and when it must end (``instance/leftover_programs.py``)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pytest_flux.environment.environ_changes import assign
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.environment.ownership.rule import STARTED_BY
 from pytest_flux.environment.stand_ins.shell_list import OWNER
-from pytest_flux.instance.started_by import Mark
+from pytest_flux.instance.leftover_programs import Mark
 from pytest_flux.plugin.session.current import current_request
 from pytest_flux.plugin.settings import options
 from pytest_flux.system.unpatched import os

@@ -29,7 +29,7 @@ from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.log import InstanceLog
-from pytest_flux.instance.ownership import decode_owner, identify
+from pytest_flux.instance.rundir_owner import decode_owner, identify
 from pytest_flux.instance.settings import NAMES, Settings, describe
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, find_engine
 from pytest_flux.launcher.spec import LaunchError

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from pytest_flux.embedded.broker.modules.config_check import TableError, check_start, check_tables
-from pytest_flux.instance.flux_instance import Starter
 from pytest_flux.protocol.errors import FluxError
+from tests.starter import Starter
 
 # A line for each `flux config load`: the configuration, then the answer without "error updating ".
 RECORDED = r"""

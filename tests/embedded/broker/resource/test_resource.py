@@ -16,12 +16,13 @@ from pytest_flux.client.jobspec import from_command
 from pytest_flux.embedded.broker.resource.config import decode_config
 from pytest_flux.embedded.broker.resource.discovery import core_count, gpu_count
 from pytest_flux.embedded.broker.resource.inventory import Drains
-from pytest_flux.instance.flux_instance import FluxInstance, Starter
+from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog, encode_event, make_event
 from pytest_flux.protocol.hwloc import encode_topology
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from tests.protocol.inputs import TOPOLOGY
+from tests.starter import Starter
 
 DEADLINE = 60.0
 

@@ -11,10 +11,11 @@ import pytest
 import pytest_flux
 from pytest_flux import flux_instance
 from pytest_flux.client.jobspec import from_command, set_duration
-from pytest_flux.instance.flux_instance import FluxInstance, Starter
+from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.resource_set import ResourceSet
+from tests.starter import Starter
 
 DEADLINE = 60.0
 

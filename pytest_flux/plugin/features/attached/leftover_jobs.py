@@ -172,7 +172,7 @@ class AttachedJobs:
         """Cancel the jobs of an instance with ``restore=False``."""
         marks = self._of_steps.pop(pooled, set())
         # The faults of the instance end now, which would start the jobs that they have held back.
-        has_faults = pooled.instance.lifecycle.added.faults is not None
+        has_faults = pooled.instance.lifecycle.injected.faults is not None
         is_last = [each for each, is_held in self._used.items() if is_held] == [pooled]
         if has_faults and is_last and current.is_teardown(self._config):
             marks.add(self._of_test)

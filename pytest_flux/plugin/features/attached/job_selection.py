@@ -1,6 +1,6 @@
 """In an instance from ``--flux-uri`` or ``--flux-attach``, keep faults away from the jobs that are not the test's.
 
-A mark proves that a job is ours (``attached_jobs.py``). But the program of a wide fixture may submit during any test,
+A mark proves that a job is ours (``leftover_jobs.py``). But the program of a wide fixture may submit during any test,
 so the mark does not tell which of our jobs ``job=3`` counts.
 
 Job ids increase, so we ask for the highest one at the start of the run, of each test with an instance, and around the
@@ -21,7 +21,7 @@ from pytest_flux.client import waiting
 from pytest_flux.instance.connections import Connections
 from pytest_flux.instance.fault_injection.journal import Selection
 from pytest_flux.plugin import activation
-from pytest_flux.plugin.features.attached_jobs import AttachedJobs
+from pytest_flux.plugin.features.attached.leftover_jobs import AttachedJobs
 from pytest_flux.plugin.session import current, definitions, pytest_private, users_flux
 from pytest_flux.plugin.settings import options
 

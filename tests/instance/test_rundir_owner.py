@@ -6,7 +6,7 @@ import subprocess
 
 import psutil
 
-from pytest_flux.instance.ownership import identify
+from pytest_flux.instance.rundir_owner import identify
 
 
 def test_a_zombie_process_counts_as_exited() -> None:

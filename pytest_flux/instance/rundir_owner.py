@@ -104,7 +104,7 @@ def decode_owner(values: Mapping[str, Any]) -> Owner:
     return Owner(int(values["pid"]), float(values["created"]), *optional)
 
 
-def mark(rundir: str, pid: int, *, kept: bool) -> None:
+def record_owner(rundir: str, pid: int, *, kept: bool) -> None:
     """Write the owner of a run directory, and whether the directory is ``kept``, into a file in the directory."""
     owner = identify(pid)
     if not owner.created:
