@@ -35,6 +35,7 @@ from pytest_flux.instance.errors import (
     of_failed_program,
 )
 from pytest_flux.instance.events import Events
+from pytest_flux.instance.history.sources import JobSource
 from pytest_flux.instance.job import Job, JobList, JobTimeout
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.log import InstanceLog, LogText, tail
@@ -711,10 +712,7 @@ class FluxInstance(Hinting):
             if jobid._lifecycle in (None, self.lifecycle):
                 return jobid
         if not self._is_owner and self.uri != self.lifecycle.run.owner_uri and self._is_of_other_user(job_id(jobid)):
-            job = Job(job_id(jobid), lambda: self.client, self.settings.timeout)
-            job._epoch = self.lifecycle.epoch.of(job.id)
-            job._first_source.has_ascii_ids = self.lifecycle.history.has_ascii_ids
-            return job
+            return self._job_of_other_user(job_id(jobid))
         return self._own_job(job_id(jobid))
 
     def _is_of_other_user(self, jobid: int) -> bool:
@@ -727,13 +725,23 @@ class FluxInstance(Hinting):
             # The job does not exist, or has been purged.
             return False
 
+    def _job_of_other_user(self, jobid: int) -> Job:
+        """A job that is read with the rights of the guest."""
+        source = JobSource(lambda: self.client, has_ascii_ids=self.lifecycle.history.has_ascii_ids)
+        return Job(jobid, lambda: self.client, self.settings.timeout, source, epoch=self.lifecycle.epoch.of(jobid))
+
     def _own_job(self, jobid: int) -> Job:
         """A job that is controlled with the owner's rights, which for the user's own jobs are the user's."""
         history = self.lifecycle.history
-        job = Job(jobid, history.connect, self.settings.timeout, history)
-        job._lifecycle, job._epoch = self.lifecycle, self.lifecycle.epoch.of(jobid)
-        job._stall_watch = self._stall_watch
-        return job
+        return Job(
+            jobid,
+            history.connect,
+            self.settings.timeout,
+            history,
+            lifecycle=self.lifecycle,
+            epoch=self.lifecycle.epoch.of(jobid),
+            stall_watch=self._stall_watch,
+        )
 
     @property
     def jobs(self) -> JobList:

@@ -97,19 +97,29 @@ class Job(JobDetails):
 
     _others = OTHER_NAMES
     _polled_uri = ""
-    _stall_watch: Callable[[], StallWatch | None] | None = None
     _polled: tuple[object, JobResult | None] = None, None
-    # If the job belongs to the outermost instance: that instance, and the epoch that has given out the id.
-    _lifecycle: JobLifecycle | None = None
-    _epoch: Epoch | None = None
 
     def __init__(
-        self, jobid: int, connect: Callable[[], Flux], timeout: float, source: JobSource | None = None
+        self,
+        jobid: int,
+        connect: Callable[[], Flux],
+        timeout: float,
+        source: JobSource | None = None,
+        *,
+        enclosing: JobDetails | None = None,
+        lifecycle: JobLifecycle | None = None,
+        epoch: Epoch | None = None,
+        stall_watch: Callable[[], StallWatch | None] | None = None,
     ) -> None:
         self.id = jobid
         self._timeout = timeout
         self._first_source = source or JobSource(connect)
         self._connect = connect
+        self._enclosing = enclosing
+        # If the job belongs to the outermost instance: that instance, and the epoch that has given out the id.
+        self._lifecycle = lifecycle
+        self._epoch = epoch
+        self._stall_watch = stall_watch
 
     @property
     def _source(self) -> JobSource:
@@ -182,15 +192,18 @@ class Job(JobDetails):
 
     def _inner(self, jobid: int) -> Job:
         source = self._nested()
-        job = Job(jobid, source.connect, self._timeout, source)
-        job._enclosing = self
-        return job
+        return Job(jobid, source.connect, self._timeout, source, enclosing=self)
 
     def _sibling(self, jobid: int) -> Self:
-        job = type(self)(jobid, self._connect, self._timeout, self._first_source)
-        job._enclosing, job._lifecycle = self._enclosing, self._lifecycle
-        job._epoch = self._epoch and self._epoch.of(jobid)
-        return job
+        return type(self)(
+            jobid,
+            self._connect,
+            self._timeout,
+            self._first_source,
+            enclosing=self._enclosing,
+            lifecycle=self._lifecycle,
+            epoch=self._epoch and self._epoch.of(jobid),
+        )
 
     def _now(self) -> float:
         return own_time(self._source.connect()) or time.time()

@@ -27,6 +27,7 @@ from pytest_flux.system.unpatched import os, time
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.instance.history.kept_records import KeptRecords
+    from pytest_flux.sandbox.view import Sandbox
 
 _UNWATCHED = "PYTEST_FLUX_UNWATCHED"
 
@@ -51,8 +52,20 @@ class History(JobSource):
     Call :meth:`begin` only once: each test, and each run of the brokers, gets a new History.
     """
 
-    def __init__(self, connect: Callable[[], Flux], list_stand_ins: Callable[[], list[str]] = list) -> None:
-        super().__init__(connect)
+    def __init__(
+        self,
+        connect: Callable[[], Flux],
+        *,
+        list_stand_ins: Callable[[], list[str]] = list,
+        late_stand_ins: Callable[[int], list[str]] = lambda _jobid: [],
+        find_sandbox: Callable[[], Sandbox | None] = lambda: None,
+        watches_scripts: Callable[[], bool] = lambda: True,
+        highest_saved: float = 0,
+        leader_restarts: int = 0,
+    ) -> None:
+        super().__init__(
+            connect, find_sandbox=find_sandbox, watches_scripts=watches_scripts, late_stand_ins=late_stand_ins
+        )
         self._list_stand_ins = list_stand_ins
         # A shared instance keeps the rejections of earlier tests.
         self._earlier_rejections = 0
@@ -63,13 +76,13 @@ class History(JobSource):
         self._start: tuple[float, float] | None = None
         # The highest id in the state that the brokers have started from, if known. Times alone are not enough to
         # recognize those jobs: a virtual clock may have put them in the future.
-        self.highest_saved: float = 0
+        self.highest_saved = highest_saved
         self._environ: Mapping[str, str] = os.environ
         self._own_spools = ""
         self._listed: tuple[Flux | None, dict[int, Job]] = (None, {})
         self._kept: KeptRecords | None = None
         # Several tests share a history if their instance is not restored between them.
-        self.judged = Judged()
+        self.judged = Judged(leader_restarts=leader_restarts)
 
     def take_records(self, earlier: History, jobids: set[int]) -> None:
         """Take over the records of these jobs from the previous history, which would remove them when it closes."""

@@ -32,7 +32,7 @@ from pytest_flux.instance.broker_run import BrokerRun
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.history.epochs import Epoch
-from pytest_flux.instance.job_history import History, Judged
+from pytest_flux.instance.job_history import History
 from pytest_flux.instance.log import InstanceLog, tail
 from pytest_flux.instance.old_releases import report_unsupported
 from pytest_flux.instance.preparation import Preparation, prepare
@@ -118,13 +118,15 @@ class Lifecycle:
         return BrokerRun(lambda: self.settings, output)
 
     def _make_history(self) -> History:
-        history = History(lambda: self.client, lambda: [program.name for program in self.injected.programs])
-        history.find_sandbox = lambda: self.run.sandbox
-        history.highest_saved = self._highest_saved
-        history.late_stand_ins = self._late_stand_ins
-        history.watches_scripts = lambda: self.settings.watch_scripts
-        history.judged = Judged(leader_restarts=self.run.leader_restarts)
-        return history
+        return History(
+            lambda: self.client,
+            list_stand_ins=lambda: [program.name for program in self.injected.programs],
+            late_stand_ins=self._late_stand_ins,
+            find_sandbox=lambda: self.run.sandbox,
+            watches_scripts=lambda: self.settings.watch_scripts,
+            highest_saved=self._highest_saved,
+            leader_restarts=self.run.leader_restarts,
+        )
 
     def _late_stand_ins(self, jobid: int) -> list[str]:
         """The names and paths that had no stand-in yet when a job was submitted."""
@@ -391,31 +393,31 @@ class Lifecycle:
 
     @property
     def pid(self) -> int | None:
-        """See BrokerRun."""
+        """The front process, if this process has started the instance and must stop it; otherwise None."""
         return self.run.pid
 
     @property
     def is_running(self) -> bool:
-        """See BrokerRun."""
+        """Whether the brokers have been started and not stopped."""
         return self.run.is_running
 
     @property
     def rundir(self) -> str:
-        """See BrokerRun."""
+        """The directory of the instance's sockets."""
         return self.run.rundir
 
     @property
     def uri(self) -> str:
-        """See BrokerRun."""
+        """The FLUX_URI of the instance."""
         return self.run.uri
 
     @property
     def client(self) -> Flux:
-        """See BrokerRun."""
+        """The owner's connection to rank 0."""
         return self.run.client
 
     def engine(self) -> str | None:
-        """See BrokerRun."""
+        """The kind of broker, or None if that is unknown."""
         return self.run.engine()
 
     def close_connection(self) -> None:

@@ -62,15 +62,26 @@ _NO_JOBS = _Totals(-1, 0)
 
 
 class JobSource:
-    """The jobs of one instance. ``connect`` returns the calling thread's connection to it."""
+    """The jobs of one instance. ``connect`` returns the calling thread's connection to it.
 
-    def __init__(self, connect: Callable[[], Flux]) -> None:
+    ``late_stand_ins`` returns the names and paths whose stand-ins were created after a job was submitted.
+    """
+
+    def __init__(
+        self,
+        connect: Callable[[], Flux],
+        *,
+        has_ascii_ids: bool = False,
+        find_sandbox: Callable[[], Sandbox | None] = lambda: None,
+        watches_scripts: Callable[[], bool] = lambda: True,
+        late_stand_ins: Callable[[int], list[str]] = lambda _jobid: [],
+    ) -> None:
         self._connect_to_instance = connect
         # The shortened timeout of each thread that is in ``answering_within``.
         self._timeouts: dict[int, float | None] = {}
         # Whether the instance was not started for tests. It may then have other users, and span several hosts.
         self.is_foreign = False
-        self.has_ascii_ids = False
+        self.has_ascii_ids = has_ascii_ids
         self._purged = PurgedJobs()
         # The jobs that had been purged at the last listing. Asking the instance for them would be in vain.
         self._gone: dict[int, job_archive.Record] = {}
@@ -78,10 +89,9 @@ class JobSource:
         self._times: tuple[_Totals, dict[int, float]] = (_NO_JOBS, {})
         # The directory in which nested instances record their jobs, in case they are killed.
         self.spools: str | None = None
-        self.find_sandbox: Callable[[], Sandbox | None] = lambda: None
-        self.watches_scripts: Callable[[], bool] = lambda: True
-        # The names and paths whose stand-ins were created after a job was submitted.
-        self.late_stand_ins: Callable[[int], list[str]] = lambda _jobid: []
+        self.find_sandbox = find_sandbox
+        self.watches_scripts = watches_scripts
+        self.late_stand_ins = late_stand_ins
         self._listed_by: Flux | None = None
         # For each finished job that was examined: its output files and those of its steps, with their writers.
         self.output_files: dict[int, list[tuple[str, Any]]] = {}
@@ -223,9 +233,8 @@ class LostJobs(JobSource):
     """The jobs of ``earlier`` that a restart has lost. Other jobs may have their ids now, so it answers nothing."""
 
     def __init__(self, earlier: JobSource, *, has_statedir: bool) -> None:
-        super().__init__(self._refuse)
+        super().__init__(self._refuse, has_ascii_ids=earlier.has_ascii_ids)
         self._has_statedir = has_statedir
-        self.has_ascii_ids = earlier.has_ascii_ids
 
     def _refuse(self) -> Flux:
         advice = "to keep jobs, set statedir="
@@ -238,13 +247,15 @@ class NestedJobs(JobSource):
     """The jobs of the instance that runs, or ran, inside the job ``jobid`` of the source from ``find_parent``."""
 
     def __init__(self, find_parent: Callable[[], JobSource], jobid: int) -> None:
-        super().__init__(self._connect)
         parent = find_parent()
+        super().__init__(
+            self._connect,
+            has_ascii_ids=parent.has_ascii_ids,
+            find_sandbox=parent.find_sandbox,
+            watches_scripts=parent.watches_scripts,
+        )
         self.is_foreign = parent.is_foreign
-        self.has_ascii_ids = parent.has_ascii_ids
         self.spools = parent.spools
-        self.find_sandbox = parent.find_sandbox
-        self.watches_scripts = parent.watches_scripts
         self._find_parent = find_parent
         self._jobid = jobid
         self._uri: str | None = None
