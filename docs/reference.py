@@ -211,8 +211,6 @@ the ini file and the command line apply first, then those of the module, the cla
 
 {of_failures}
 
-{retired}
-
 Notices
 -------
 
@@ -378,13 +376,11 @@ def _findings() -> str:
     for name, code in sorted(codes.CODES.items()):
         meaning = textwrap.fill(code.meaning, 114, break_on_hyphens=False)
         entries[code.kind] += f"``{name}``\n{textwrap.indent(meaning, '    ')}\n"
-    retired = f"Filters may also name these codes, which no longer occur: {_names(codes.RETIRED)}."
     of_failures = (
         "``error:`` is rejected for the causes that are found in the exception or the variables of a failed or stuck "
         f"test: {_names(codes.OF_FAILURES)}."
     )
-    for name, text in (("retired", retired), ("of_failures", of_failures)):
-        entries[name] = textwrap.fill(text, 118, break_on_hyphens=False)
+    entries["of_failures"] = textwrap.fill(of_failures, 118, break_on_hyphens=False)
     return FINDINGS.format(**entries)
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest_flux
 from pytest_flux import bindings, faults, plugin
-from pytest_flux.findings.codes import CODES, RETIRED
+from pytest_flux.findings.codes import CODES
 from pytest_flux.launcher.flux_start import OPTIONS
 from pytest_flux.plugin import hooks
 
@@ -49,7 +49,7 @@ def classes() -> Iterator[type]:
 
 def interface() -> Iterator[tuple[str, str]]:
     """Yield the kind and name of each finding code, marker keyword, fixture, hook and option of `flux-start`."""
-    yield from (("finding", code) for code in [*CODES, *RETIRED])
+    yield from (("finding", code) for code in CODES)
     yield from (("pytest.mark.flux", name) for name in pytest_flux.MarkerKeywords.__annotations__)
     yield from (("fixture", name) for name in plugin.__all__)
     yield from (("hook", name) for name in vars(hooks) if name.startswith("pytest_flux_"))

@@ -34,23 +34,6 @@ _NOT_PORTABLE = "may not pass on a real Flux"
 PEDANTIC_OPTION = "--flux-pedantic"
 GUEST_OPTION = "--flux-role=guest"
 
-RETIRED = frozenset(
-    {
-        "arguments-not-portable",
-        "beyond-personality",
-        "config-not-portable",
-        "module-left-loaded",
-        "enclosing-instance",
-        "isolated",
-        "needs-embedded",
-        "not-isolated",
-        "program-left",
-        "table-replaced",
-        "saved-jobs-omitted",
-    }
-)
-"""The codes that no longer occur. Filters that name them stay valid, and have no effect."""
-
 
 class Code(NamedTuple):
     """``title`` heads a section of a report, which codes may share. ``meaning`` is for the manual.

@@ -2,7 +2,7 @@
 
 A process id means something only in one process table, but hosts and containers may share a TMPDIR. And the date at
 which a process started moves whenever the system clock is stepped. So we record the process table, and the start in
-clock ticks since boot. Releases up to 0.2.0 recorded only the id and the date.
+clock ticks since boot.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ MARKER = ".pytest-flux"
 class Owner(NamedTuple):
     """The front process of a session. ``created`` is its start in seconds since 1970, ``ticks`` in ticks since boot.
 
-    ``host``, ``boot`` and ``namespaces`` identify its process table. Facts that were not recorded are empty.
+    ``host``, ``boot`` and ``namespaces`` identify its process table. A kept directory may have only ``pid`` and
+    ``created``; the other facts are then empty.
     """
 
     pid: int
@@ -72,9 +73,9 @@ class Owner(NamedTuple):
         if self.host and (self.boot == here.boot or self.created > process_table.boot_time()):
             return "belongs to another container; sweep there"
         if not self.host and b"flux" in process_table.command_of(self.pid):
-            # Its date differs from the mark's, but the clock may have been stepped.
+            # Its date differs from the recorded one, but the clock may have been stepped.
             return f"may be in use by process {self.pid}"
-        # The mark names no host, or is older than our boot. Host names need not be unique.
+        # The record names no host, or is older than our boot. Host names need not be unique.
         return "" if is_local(rundir) else "may be in use on another host that shares this file system"
 
     def _shares_table(self, other: Owner) -> bool:
@@ -99,7 +100,7 @@ def identify(pid: int) -> Owner:
 
 
 def decode_owner(values: Mapping[str, Any]) -> Owner:
-    """The owner in a mark of this or an earlier release. Raises KeyError, TypeError or ValueError."""
+    """The owner that a MARKER file records. Raises KeyError, TypeError or ValueError."""
     optional = (str(values.get(name, "")) for name in Owner._fields[2:])
     return Owner(int(values["pid"]), float(values["created"]), *optional)
 

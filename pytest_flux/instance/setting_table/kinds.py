@@ -408,12 +408,12 @@ class Filters(Repeatable):
 
     def _parse_filter(self, text: str) -> str:
         from pytest_flux.client.hints import nearest
-        from pytest_flux.findings.codes import CODES, OF_FAILURES, RETIRED
+        from pytest_flux.findings.codes import CODES, OF_FAILURES
 
         action, colon, code = (part.strip() for part in text.partition(":"))
         if action not in self._ACTIONS:
             raise ValueError(f"expected ACTION or ACTION:CODE; valid actions: {', '.join(self._ACTIONS)}")
-        if colon and code not in CODES and code not in RETIRED:
+        if colon and code not in CODES:
             raise ValueError(f"unknown code {code!r}; {nearest(code, CODES)}")
         if action == "error" and code in OF_FAILURES:
             raise ValueError(f"{code!r} only explains a test that has failed or is stuck; remove error:{code}")

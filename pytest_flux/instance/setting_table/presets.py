@@ -6,7 +6,6 @@ PRESETS: dict[str, dict[str, object]] = {
         "pedantic": True,
         "stall_timeout": 60,
         "findings": (
-            "error:enclosing-instance",
             "error:endless-here-document",
             "error:missed-fault",
             "error:needs-owner",

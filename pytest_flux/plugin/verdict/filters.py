@@ -9,7 +9,7 @@ from itertools import zip_longest
 import pytest
 
 from pytest_flux.findings import Finding
-from pytest_flux.findings.codes import CAUSE, CODES, ERROR, MISTAKE, NOTICE, OF_CALLS, RETIRED
+from pytest_flux.findings.codes import CAUSE, CODES, ERROR, MISTAKE, NOTICE, OF_CALLS
 from pytest_flux.instance.setting_table.table import OPTIONS
 from pytest_flux.plugin.settings import markers, options
 
@@ -75,8 +75,6 @@ def _filters(config: pytest.Config, item: pytest.Item | None) -> tuple[str, ...]
 def _covered_by(text: str, defaults: dict[str, str]) -> Iterable[str]:
     """The codes to which a filter applies."""
     code = text.partition(":")[2]
-    if code in RETIRED:
-        return []
     if code:
         return [code]
     return [name for name, kind in defaults.items() if kind == NOTICE]

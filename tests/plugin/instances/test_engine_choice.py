@@ -189,7 +189,7 @@ def test_a_call_that_needs_the_embedded_broker_names_the_marker(run, pytester, c
         @pytest.mark.flux(broker="embedded")
         def test_marked(flux_instance): flux_instance.{call}
         """
-    result = run(source, "--flux-broker=auto", "--flux-findings=default:needs-embedded")
+    result = run(source, "--flux-broker=auto")
     result.assert_outcomes(passed=1, failed=1)
     result.stdout.fnmatch_lines(["*_ test_plain _*", 'E * add @pytest.mark.flux(broker="embedded")'])
     assert 'pass broker="embedded" to start()' in result.stdout.str()

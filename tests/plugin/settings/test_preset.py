@@ -23,7 +23,6 @@ def from_preset(config):
 def test_its_contents_never_change(configure):
     assert from_preset(configure()) == [
         "flux_embed_sites = True",
-        "flux_findings = error:enclosing-instance",
         "flux_findings = error:endless-here-document",
         "flux_findings = error:missed-fault",
         "flux_findings = error:needs-owner",

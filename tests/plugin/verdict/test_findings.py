@@ -36,7 +36,12 @@ def test_filters(run, arguments, failed, is_listed):
 
 @pytest.mark.parametrize(
     ("value", "message"),
-    [("error:job-hold", "did you mean 'job-held'?"), ("job-held", "valid actions"), ("error:", "unknown code ''")],
+    [
+        ("error:job-hold", "did you mean 'job-held'?"),
+        ("job-held", "valid actions"),
+        ("error:", "unknown code ''"),
+        ("ignore:not-isolated", "unknown code 'not-isolated'"),
+    ],
 )
 def test_an_invalid_filter(run, value, message):
     result = run("def test(): pass", "-o", f"flux_findings={value}")

@@ -31,7 +31,7 @@ def test_the_variables_of_the_job_are_hidden(cluster):
 
         def test_unused(flux_instance): pass
     """
-    result = cluster.pytest(source, "--flux-findings=error:enclosing-instance,error:not-isolated", "-n1")
+    result = cluster.pytest(source, "-n1")
     result.assert_outcomes(passed=4)
     result.stdout.no_fnmatch_line("*was hidden*")
 
