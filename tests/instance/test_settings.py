@@ -34,3 +34,9 @@ def test_conf_reaches_the_broker_unchanged() -> None:
 def test_what_cannot_be_a_configuration(conf: dict[str, Any]) -> None:
     with pytest.raises(SettingsError, match="conf"):
         Settings(conf=conf).spec()
+
+
+def test_settings_are_given_only_by_keyword() -> None:
+    """Otherwise the order of the table's rows would be part of the interface."""
+    with pytest.raises(TypeError, match="positional argument"):
+        Settings(4)

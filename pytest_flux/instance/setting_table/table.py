@@ -27,7 +27,6 @@ SCOPES = get_args(literals.Scope)
 WHICH_TESTS = Choice("no", "failed", "all", metavar="failed|all")
 
 # The fields of Settings, and keywords of markers, fixtures and start(). Read one as ``settings.NAME``.
-# Add new rows at the end, because Settings also accepts its fields by position.
 OF_INSTANCE = (
     Setting(
         "size",
