@@ -100,7 +100,7 @@ def identify(pid: int) -> Owner:
 
 
 def decode_owner(values: Mapping[str, Any]) -> Owner:
-    """The owner that a MARKER file records. Raises KeyError, TypeError or ValueError."""
+    """The owner that a marker file records. Raises KeyError, TypeError or ValueError."""
     optional = (str(values.get(name, "")) for name in Owner._fields[2:])
     return Owner(int(values["pid"]), float(values["created"]), *optional)
 

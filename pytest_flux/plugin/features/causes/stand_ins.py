@@ -266,7 +266,10 @@ def _is_hidden(instance: FluxInstance, path: str) -> bool:
 
 
 def _words_of(job: Job) -> list[str]:
-    """The words of a job's script with their variables expanded, and ``;`` before each line."""
+    """The words of a job's script with their variables expanded, and ``;`` before each line.
+
+    ``history/scripts/tokens.py`` would hide the programs in ``$(...)`` and in here-documents.
+    """
     script, words = _script_of(job), []
     # The environment takes a request of its own.
     variables = {**job.env, "PWD": job._directory} if "$" in script else {}
