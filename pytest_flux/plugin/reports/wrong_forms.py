@@ -20,7 +20,7 @@ from pytest_flux.plugin.session import pytest_private
 from pytest_flux.plugin.session.tracebacks import lacks_bindings
 from pytest_flux.plugin.verdict.evidence import Evidence, Position
 from pytest_flux.plugin.verdict.phase import Phase
-from pytest_flux.system.unpatched import subprocess
+from pytest_flux.system.unpatched import os, subprocess
 
 _ADVICE = (
     "pytest_flux.flux_instance() is not a {}, or define a fixture at the top of the module with"
@@ -84,14 +84,20 @@ def explain_collection(report: pytest.CollectReport) -> None:
     if info is None:
         return
     if any(map(lacks_bindings, chain_of(info.value))):
-        from pytest_flux.environment.bindings_remedy import install_command
-
-        way = f"--flux-bindings lets modules import it without an instance ({install_command()})"
-        report.sections.append(("flux: import flux", way))
+        report.sections.append(("flux: import flux", _way_to_import_flux()))
     # An open block means that the module has had an instance.
     if not environ_changes.open_blocks() and _lacks_instance(info.value, report.capstderr):
         report.sections.append(("flux: likely remedy", _AT_IMPORT))
     report.sections += [("flux: likely remedy", text) for text in _right_forms(info.value)]
+
+
+def _way_to_import_flux() -> str:
+    from pytest_flux.environment import bindings_remedy, python_path
+
+    way = "to import it at the top of a module, set flux_bindings = true, or pass --flux-bindings"
+    if python_path.find_library(os.environ) is None or bindings_remedy.lacking_dependencies():
+        return f"install the bindings with: {bindings_remedy.install_command()}\n{way}"
+    return way
 
 
 def _lacks_instance(error: BaseException, stderr: str) -> bool:

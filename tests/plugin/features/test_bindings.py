@@ -32,7 +32,23 @@ def test_import_at_the_top_of_a_module(run: Run) -> None:
 )
 def test_a_module_that_cannot_import_flux_is_told_how(run: Run, error: str) -> None:
     result = run(f'raise ImportError("{error}")')
-    result.stdout.fnmatch_lines([f"E   ImportError: {error}", "*flux: import flux*", "--flux-bindings lets modules*"])
+    result.stdout.fnmatch_lines(
+        [f"E   ImportError: {error}", "*flux: import flux*", "*set flux_bindings = true, or pass --flux-bindings"]
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_installed", [True, False])
+@pytest.mark.usefixtures("flux_python")
+def test_only_missing_bindings_are_to_be_installed(run: Run, is_installed: bool) -> None:
+    result = run(f"""
+        from pytest_flux.environment import python_path
+        if not {is_installed}:
+            python_path.find_library = lambda environ: None
+        raise ImportError("No module named 'flux'")
+    """)
+    result.stdout.fnmatch_lines(["to import it at the top of a module*"])
+    assert any(line.startswith("install the bindings with: ") for line in result.outlines) != is_installed
 
 
 @pytest.mark.slow
