@@ -518,6 +518,10 @@ def _become_broker(spec: LaunchSpec, engine: Engine) -> int:
     if spec.noexec:
         return 0
     write_error(copy_notice(spec, engine))
+    if engine.kind != "embedded" and (spec.setattrs or spec.broker_opts):
+        from pytest_flux.launcher.directories.named_directories import make_kept_rundir
+
+        make_kept_rundir(spec)
     environ = broker_environ(spec, engine, None, "", os.environ)
     if engine.kind == "embedded" and not spec.wrap:
         argv = [sys.executable, *argv]

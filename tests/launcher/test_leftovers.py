@@ -15,6 +15,7 @@ from pytest_flux.environment import scratch
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
 from pytest_flux.launcher import sweeper
 from pytest_flux.launcher.command import with_conf_file
+from pytest_flux.launcher.directories.leftovers import make_bin_for_real_brokers
 from pytest_flux.launcher.directories.rundir import prepare_rundir, remove_leftovers, with_short_path
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
@@ -281,7 +282,6 @@ def test_state_that_is_kept_opens_only_by_name(rundir, option):
 
 
 @pytest.mark.slow
-@pytest.mark.slow
 @pytest.mark.parametrize("files", [{}, {"bin": None, "bin/tool": b"mine"}], ids=["nothing", "tool"])
 def test_a_file_that_a_job_has_put_into_bin_stays(rundir, engine, files):
     with pytest_flux.start(2, broker=engine, rundir=rundir) as flux:
@@ -291,6 +291,15 @@ def test_a_file_that_a_job_has_put_into_bin_stays(rundir, engine, files):
     assert content(rundir) == files
 
 
+def test_the_link_to_a_flux_with_a_relative_prefix_resolves(rundir, monkeypatch):
+    monkeypatch.chdir(rundir.parent)
+    Path("prefix/bin").mkdir(parents=True)
+    Path("prefix/bin/flux").touch()
+    make_bin_for_real_brokers(str(rundir), "prefix")
+    assert (rundir / "bin" / "flux").samefile("prefix/bin/flux")
+
+
+@pytest.mark.slow
 def test_a_single_broker_leaves_the_users_bin(rundir):
     command = [*FLUX_START, f"-Srundir={rundir}", "true"]
     (rundir / "bin").mkdir()

@@ -64,7 +64,7 @@ def make_bin_for_real_brokers(rundir: str, prefix: str) -> None:
     except FileExistsError:
         return
     if prefix:
-        os.symlink(f"{prefix}/bin/flux", f"{rundir}/{_BIN}/flux")
+        os.symlink(os.path.abspath(f"{prefix}/bin/flux"), f"{rundir}/{_BIN}/flux")
 
 
 def is_superseded(rundir: str, token: str) -> bool:

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import pwd
 import stat
+from contextlib import suppress
 
 from pytest_flux.launcher.broker_options import all_attributes
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.system.directories import make_directory
 from pytest_flux.system.unpatched import os
 
 
@@ -33,6 +35,15 @@ def with_kept_directories(spec: LaunchSpec) -> LaunchSpec:
         elif cleanup not in (None, "0") and not _is_sticky(path):
             check_removable(path, f"{name}-cleanup={cleanup}")
     return spec
+
+
+def make_kept_rundir(spec: LaunchSpec) -> None:
+    """Create a missing ``rundir`` that is to be kept. flux-core 0.63 removes one that it has created in any case."""
+    attributes = all_attributes(spec)
+    if attributes.get("rundir") and attributes.get("rundir-cleanup") == "0":
+        # It exists, or the broker reports why it cannot be created.
+        with suppress(OSError):
+            make_directory(attributes["rundir"])
 
 
 def _is_sticky(path: str) -> bool:
