@@ -283,6 +283,7 @@ def test_state_that_is_kept_opens_only_by_name(rundir, option):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("files", [{}, {"bin": None, "bin/tool": b"mine"}], ids=["nothing", "tool"])
+@pytest.mark.since("0.78", "older brokers leave their database in the rundir")
 def test_a_file_that_a_job_has_put_into_bin_stays(rundir, engine, files):
     with pytest_flux.start(2, broker=engine, rundir=rundir) as flux:
         assert flux.run([rundir / "bin" / "flux", "getattr", "size"], check=True).stdout == "2\n"

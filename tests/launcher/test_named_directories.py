@@ -22,10 +22,17 @@ def flux_start(engine, directory, *words, **variables):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [("-s2", "--rundir=new"), ("-Srundir=new",)], ids=["test mode", "normal mode"])
+@pytest.mark.since("0.78", "older brokers leave their database in the rundir")
 def test_new_rundir_keeps_only_the_results(engine, short_path, options):
     done = flux_start(engine, short_path, *options, *WRITE_RESULT)
     assert done.returncode == 0, done.stderr
     assert os.listdir(short_path / "new") == ["result"]
+
+
+@pytest.mark.slow
+def test_new_rundir_is_kept_by_every_release(engine, short_path):
+    assert flux_start(engine, short_path, "-Srundir=new", *WRITE_RESULT).returncode == 0
+    assert (short_path / "new" / "result").exists()
 
 
 @pytest.mark.slow
