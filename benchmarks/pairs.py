@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import statistics
 import subprocess
 import threading
@@ -52,8 +51,3 @@ def compare(
         statistics.median(pair[1] for pair in pairs),
         statistics.median(pair[0] / pair[1] for pair in pairs),
     )
-
-
-def with_path(directory: str) -> dict[str, str]:
-    """Our environment, with a directory in front of PATH."""
-    return {**os.environ, "PATH": f"{directory}:{os.environ.get('PATH', os.defpath)}"}
