@@ -57,7 +57,7 @@ jobs:
         with:
           python-version-file: .python-version
       - name: Install from source
-        run: python -m pip install '.[bindings,clock,faults,lz4,words]' pytest-xdist
+        run: python -m pip install '.[bindings,clock,faults,words]' pytest-xdist
       - name: Flux tests are skipped, and all others pass
         run: |
           cp tests/lanes/windows_suite.py "$RUNNER_TEMP/test_suite.py"
