@@ -1,4 +1,4 @@
-"""With ``SAMPLE_SEED`` set, as in the release check, the longest tables run only in part on a real Flux."""
+"""With ``SAMPLE_SEED`` set, as in ``.ci/run release``, the longest tables run only in part."""
 
 import os
 import random

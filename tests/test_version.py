@@ -6,7 +6,7 @@ import pytest
 from packaging.version import Version
 
 import pytest_flux
-from tests.release_check.versions import ROOT, digest_of, find_problem, last_final_before, released
+from tests.release_check.versions import ROOT, digest_of, find_problem, released
 
 
 def test_a_changed_package_has_a_higher_version():
@@ -19,11 +19,6 @@ def test_changelog_has_one_section_for_each_stable_version():
     versions = {Version(each).base_version for each in (*released(), pytest_flux.__version__)}
     stable = [each for each in versions if Version(each).major >= 1]
     assert sections == sorted(stable, key=Version, reverse=True)
-
-
-@pytest.mark.parametrize(("version", "last"), [("1.0.0rc1", "0.10.0"), ("1.0.0", "0.10.0"), ("1.0.1.dev0", "1.0.0")])
-def test_the_last_release_is_a_final_one(version, last):
-    assert last_final_before(version, ["0.9.0", "0.10.0", "1.0.0rc1.dev0", "1.0.0rc1", "1.0.0"]) == last
 
 
 @pytest.mark.parametrize(

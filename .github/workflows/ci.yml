@@ -27,8 +27,8 @@ jobs:
             3.14
       - name: Packages and user namespaces
         run: sudo bash .ci/prepare-runner
-      - name: All gates on one Python, and the tests on the other
-        run: bash .ci/run ${{ matrix.python != '3.14' && matrix.python || '' }}
+      - name: All steps, or the slow tests on the other Python
+        run: bash .ci/run ${{ matrix.python == '3.15' && '3.15 slow' || '' }}
 
   coverage:
     runs-on: ubuntu-24.04

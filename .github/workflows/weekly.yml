@@ -1,4 +1,4 @@
-# The tests that .ci/run leaves out. `tox list` describes the environments.
+# The tests that `.ci/run release` leaves out. `tox list` describes the environments.
 name: weekly
 
 on:
@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        environment: [elsewhere, heavy, soak, tools, upstream]
+        environment: [heavy, tools, upstream, "lane -- elsewhere"]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
@@ -36,3 +36,43 @@ jobs:
         run: |
           python3 -m pip install tox
           tox -e ${{ matrix.environment }}
+
+  # It takes ten times as long there, so this runs only one file.
+  gvisor:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - uses: actions/setup-python@6d4fd22b20465ccc0f7354476588e8df7c9ca0e0 # v7.1.0
+        with:
+          python-version-file: .python-version
+      - name: Tests
+        run: |
+          sudo apt-get -qq update
+          sudo apt-get -qq install -y --no-install-recommends runsc
+          python3 -m venv .venv && .venv/bin/pip install -e '.[test]'
+          sudo .venv/bin/python -m tests.lanes gvisor tests/instance/test_submission.py
+
+  # With a real Flux, and all rows of the endings.
+  soak:
+    runs-on: ubuntu-24.04
+    container:
+      image: fluxrm/flux-sched:bookworm-v0.54.0
+      # Without --privileged, Docker denies bubblewrap its namespaces and mounts.
+      options: --user root --init --privileged
+    timeout-minutes: 300
+    env:
+      PYTEST_FLUX_SYSTEM: /usr/bin/flux
+      ENDINGS_SEED: ${{ github.run_id }}
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - name: Packages and user namespaces
+        run: bash .ci/prepare-runner
+      - name: Python
+        run: |
+          # The image's Python, for which its Flux is built, is too old for us.
+          python3 -m venv /opt/uv && /opt/uv/bin/pip install uv
+          /opt/uv/bin/uv venv --seed .venv
+          .venv/bin/pip install tox
+      - name: Tests
+        run: .venv/bin/tox -e soak

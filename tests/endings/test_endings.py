@@ -19,7 +19,7 @@ from tests.endings.stage import Stage
 pytestmark = pytest.mark.needs("signals of terminals")
 
 ROWS = all_pairs(os.environ.get("ENDINGS_SEED", "0"))
-REAL_ROWS = one_per_ending(ROWS) if os.environ.get(sampling.VARIABLE) else ROWS
+SOAKED = one_per_ending(ROWS) if os.environ.get(sampling.VARIABLE) else ROWS
 # Each of these rows stands for a way to go wrong.
 QUICK = Row("flux-start", "terminal-closes", "idle", "temporary")
 SLOW = [
@@ -61,15 +61,7 @@ def test_sample(row: Row, engine: str) -> None:
 @pytest.mark.slow
 @pytest.mark.soak
 @pytest.mark.since("0.88", "the table was checked only with that release")
-@pytest.mark.parametrize(
-    ("engine", "row"),
-    [
-        *(("embedded", row) for row in ROWS),
-        *(pytest.param("system", row, marks=pytest.mark.system_flux) for row in REAL_ROWS),
-    ],
-    ids=str,
-    indirect=["engine"],
-)
+@pytest.mark.parametrize("row", SOAKED, ids=str)
 def test_all_pairs(row: Row, engine: str) -> None:
     check(row, engine)
 

@@ -19,7 +19,6 @@ from pytest_flux.launcher.recovery.old_broker import find_reused_database
 from pytest_flux.launcher.recovery.recovery_risk import find_recovery_risk
 from pytest_flux.launcher.spec import LaunchSpec
 from tests.findings.support import avoids, produces, recorded
-from tests.release_check.check import StepFailed, find_installations
 from tests.shell import PYTHON
 
 
@@ -162,15 +161,6 @@ def test_host_names_and_input_work_with_every_release(engine):
     with pytest_flux.start(broker=engine, hosts="node[1-2]", personality="minimal") as flux:
         assert flux.client.getattr("hostlist") == "node[1-2]"
         assert flux.run([*ours, "exec", "-r1", "cat"], input="text", timeout=30).stdout == "text"
-
-
-def test_the_release_check_accepts_several_installations(install, monkeypatch):
-    versions = {install(version): version for version in ("0.63.0", "0.88.0")}
-    monkeypatch.setenv("PYTEST_FLUX_SYSTEM", ":".join(versions))
-    assert find_installations() == versions
-    monkeypatch.setenv("PYTEST_FLUX_SYSTEM", ":".join([*versions, "/missing/flux"]))
-    with pytest.raises(StepFailed, match="/missing/flux"):
-        find_installations()
 
 
 @avoids("database-reused")

@@ -1,10 +1,8 @@
 """``python -m tests.lanes LANE [ARGUMENT OF PYTEST]...``: run the tests as on a system that is not this one.
 
-conda       the newest Python of conda-forge, by micromamba, with all that ``pip install '.[test]'`` brings
 elsewhere   another time zone, locale, shell and terminal, long paths with spaces, one busy core, and more
 gvisor      the sandbox of cloud services, by Debian's runsc, as root; slow, so give it a few files at a time
 hardened    /tmp with noexec, /proc with hidepid=2 and subset=pid, no file locks, and no sockets in the checkout
-user        an ordinary user: root becomes `nobody`, who must be able to read the checkout and its environment
 NAME        this Python without what ``NAME.txt`` lists: oldkernel, macos-like, musl-like, conda-like
 NAME+NAME   this Python without what either lists
 
@@ -29,16 +27,6 @@ HERE = Path(__file__).parent
 IMITATED = sorted(path.stem for path in HERE.glob("*.txt"))
 
 
-def conda(directory: Path) -> list[str]:
-    """Make an environment of conda-forge with the newest Python."""
-    place = f"{directory}/conda"
-    python = f"{place}/bin/python"
-    create = [find("micromamba"), "create", "--quiet", "--yes", "--prefix", place, "--channel=conda-forge"]
-    subprocess.run([*create, "python", "pip"], check=True, stdin=subprocess.DEVNULL)
-    subprocess.run([python, "-m", "pip", "install", "--quiet", "--editable", f"{ROOT}[test]"], check=True)
-    return [python]
-
-
 def gvisor(_: Path) -> list[str]:
     """Run this Python in gVisor. It sees our files; what it writes is gone afterwards."""
     program = find("runsc")
@@ -52,7 +40,7 @@ def gvisor(_: Path) -> list[str]:
 
 def hardened(directory: Path) -> list[str]:
     """Run as an ordinary user on a locked-down machine."""
-    return harden(directory, user(directory))
+    return harden(directory, _as_ordinary_user(directory))
 
 
 def imitate(lane: str, directory: Path) -> list[str]:
@@ -62,7 +50,7 @@ def imitate(lane: str, directory: Path) -> list[str]:
     return [_share_packages(sys.executable, directory / lane, startup)]
 
 
-def user(directory: Path) -> list[str]:
+def _as_ordinary_user(directory: Path) -> list[str]:
     """Run as an ordinary user, with an empty home directory."""
     if os.geteuid() != 0:
         return [sys.executable]
@@ -97,7 +85,7 @@ def _share_packages(python: str, place: Path, *startup: str) -> str:
 
 def main(lane: str, *arguments: str) -> int:
     """Run pytest in a lane, and print its result."""
-    makers = {"conda": conda, "elsewhere": elsewhere, "gvisor": gvisor, "hardened": hardened, "user": user}
+    makers = {"elsewhere": elsewhere, "gvisor": gvisor, "hardened": hardened}
     if lane not in makers and not set(lane.split("+")) <= set(IMITATED):
         sys.exit(f"{lane}: no such lane; there are {', '.join([*makers, *IMITATED])}")
     if lane == "elsewhere":

@@ -6,7 +6,6 @@ has changed without the help of tags or history, which a shallow clone and an sd
 
 import hashlib
 import json
-import subprocess
 import sys
 import tomllib
 from pathlib import Path
@@ -21,20 +20,6 @@ RECORD = Path(__file__).with_suffix(".json")
 
 def released():
     return json.loads(RECORD.read_text(encoding="utf-8"))
-
-
-def last_final_before(version, releases):
-    """Prereleases do not count: a comparison with one would miss most changes since the version that users have."""
-    return str(max(each for each in map(Version, releases) if each < Version(version) and not each.is_prerelease))
-
-
-def last_release():
-    """The commit that recorded the highest final version below ours."""
-    releases = released()
-    version = last_final_before(pytest_flux.__version__, releases)
-    # The record has not always been in this folder.
-    command = ["git", "log", "--format=%H", "-S", releases[version], "--", f"tests/*/{RECORD.name}"]
-    return subprocess.check_output(command, cwd=ROOT, text=True).split()[-1]
 
 
 def digest_of(root):
