@@ -115,6 +115,7 @@ def test_times_are_real_without_a_clock(engine):
         eventually(lambda: len(happened(flux)) == 2 and not flux.resources["drain"], "the fault has not ended")
 
 
+@pytest.mark.system_flux
 def test_an_impossible_fault_is_rejected_before_any_effect(system_flux):
     with pytest_flux.start(broker=system_flux) as flux:
         with pytest.raises(pytest_flux.FluxError, match="needs embedded brokers"):

@@ -153,6 +153,7 @@ def test_an_instance_that_expires(engine: str) -> None:
             pytest_flux.Flux(flux.uri)
 
 
+@pytest.mark.system_flux
 def test_a_fault_for_embedded_brokers_only(system_flux: str) -> None:
     with (
         pytest_flux.start(broker=system_flux) as flux,
