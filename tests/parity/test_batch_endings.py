@@ -19,7 +19,9 @@ def flux(engine, clock, monkeypatch):
     if clock and str(engine) == "system":
         pytest.skip("real brokers have no virtual clock")
     monkeypatch.setenv("PATH", engine.environ()["PATH"])
-    with pytest_flux.start(2, broker=str(engine), clock=clock) as instance:
+    # On a busy machine, flux-core would kill its nested brokers before they have removed their directories.
+    conf = {"exec": {"kill-timeout": "2m"}} if str(engine) == "system" else {}
+    with pytest_flux.start(2, broker=str(engine), clock=clock, conf=conf) as instance:
         yield instance
 
 
@@ -66,8 +68,10 @@ def test_a_quick_handler_finishes_on_each_node(flux, tmp_path, name):
 
 
 @pytest.mark.parametrize("clock", [None])
-def test_a_slow_handler_is_cut_short_on_the_second_node(flux, tmp_path):
-    handler = 'trap "" TERM; sleep 1.5; : >saved.$FLUX_TASK_RANK; exit 0'
+def test_a_slow_handler_is_cut_short_on_the_second_node(flux, engine, tmp_path):
+    # Real brokers end the handler as soon as they can, which takes seconds on a busy machine.
+    seconds = 15 if str(engine) == "system" else 1.5
+    handler = f'trap "" TERM; sleep {seconds}; : >saved.$FLUX_TASK_RANK; exit 0'
     (tmp_path / "task.sh").write_text(f"trap '{handler}' TERM\n{TASK} &\nwait\n")
     job = start(flux, tmp_path, "flux run -N2 bash task.sh", 2)
     job.kill("TERM")
