@@ -77,6 +77,8 @@ def can_observe():
 def test_inherited_state(engine, mode, request, tmp_path):
     environ = {name: os.environ[name] for name in ("PATH", "PYTHONPATH", "HOME", "TMPDIR") if name in os.environ}
     environ |= {"SHELL": "/bin/sh", "LC_ALL": "C", "EMPTY": "", "LINES_OF_TEXT": "a=b\nc"}
+    # flux-core drops repeated directories, which makes no difference to a search.
+    environ["PATH"] = os.pathsep.join(dict.fromkeys(os.get_exec_path()))
     expected = {
         "ignored": set(),
         "blocked": set(),
