@@ -88,7 +88,7 @@ SCRIPTS = {
         flux job last '[0]'; flux job last '[0:2]' | wc -l; flux job info --base $A R | sed 's/[0-9]*\\.[0-9]*/N/g'
         flux jobs --stats-only; flux jobs -A | wc -l; flux watch -A -f failed; echo $?; flux update $A duration=1m
         flux resource eventlog -w online | wc -l; flux module stats -p namespace.primary.#versionwaiters kvs
-        flux top </dev/null; flux hostlist local | wc -l; flux jobtap list | head -1 | wc -l
+        flux top </dev/null; flux hostlist local | wc -l; flux jobtap list | sed -n 1p | wc -l
     """,
     "outcomes": """
         flux submit --wait true; echo $?
