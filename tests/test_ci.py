@@ -157,6 +157,11 @@ def test_a_mistake_is_reported_before_anything_runs(run_ci, step, variables, mes
     assert message in run.stderr
 
 
+def test_the_lanes_name_tests_that_exist():
+    paths = (ROOT / "tests/lanes/system_dependent.args").read_text(encoding="utf-8").split()
+    assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
 def test_a_tag_is_published_only_after_the_tests():
     yaml = pytest.importorskip("yaml")
     jobs = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text(encoding="utf-8"))["jobs"]
