@@ -201,7 +201,7 @@ def test_run_directory_of_the_users_is_left_empty(start: Start, private_tmpdir: 
     (rundir / "mine").write_text("")
     broker = CLIENT + (
         f"for name in ('local-0', 'tbon-0'): socket.socket(socket.AF_UNIX).bind('{rundir}/' + name)\n"
-        f"os.mkdir('{rundir}/bin'); os.symlink('/flux', '{rundir}/bin/flux')\n"
+        f"os.makedirs('{rundir}/bin', exist_ok=True); os.symlink('/flux', '{rundir}/bin/flux')\n"
     )
     ended = start("-s1", f"--test-rundir={rundir}", broker=broker, interpreter=PYTHON3).end()
     assert ended == (0, "", "")
