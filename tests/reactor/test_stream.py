@@ -39,8 +39,10 @@ class Pair:
 
     def work(self) -> None:
         """Do what there is to do now."""
-        self.reactor.call_later(0.02, self.reactor.stop)
-        self.reactor.run()
+        # Each run has at least one round, even if a busy machine lets the whole delay pass before it.
+        for _ in range(5):
+            self.reactor.call_later(0.004, self.reactor.stop)
+            self.reactor.run()
 
     def read_all(self) -> bytes:
         """What the peer gets until there is no more."""
