@@ -45,6 +45,14 @@ def wait_until(condition):
         time.sleep(0.02)
 
 
+def runs_below(process, name):
+    try:
+        return any(child.name() == name for child in process.children(recursive=True))
+    except psutil.NoSuchProcess:
+        # A child has exited meanwhile.
+        return False
+
+
 def test_files_that_were_there_stay_whatever_their_name(rundir):
     (rundir / "jobtmp-0-f2").mkdir(0o700)
     (rundir / "bin").mkdir()
@@ -254,6 +262,8 @@ def test_a_killed_instance_leaves_nothing(short_path, monkeypatch, victims, leng
         flux.run(f"flux run true && {NESTED}", check=True)
         (rundir / "bin" / "tool").write_text("mine")
         front = psutil.Process(flux.lifecycle.pid)
+        # The nested instance has a URI before it has started its program, which the list of victims would miss.
+        wait_until(lambda: runs_below(front, "sleep"))
         processes = [front, *front.children(recursive=True)][victims]
         for process in processes:
             process.suspend()
