@@ -28,7 +28,7 @@ from pytest_flux.instance.setting_table.row import Setting
 from pytest_flux.instance.setting_table.table import GROUPS, OF_INSTANCE, OF_TEST, OPTIONS
 from pytest_flux.plugin import hooks
 from pytest_flux.plugin.settings import interface
-from pytest_flux.protocol import release_features
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.release import parse_release
 
 DOCS = Path(__file__).parent
@@ -368,6 +368,7 @@ def render() -> dict[str, str]:
         "findings.rst": _findings(),
         "embedded.rst": _embedded(),
         "platforms.rst": _versions(),
+        "site-files.rst": _site_versions(),
     }
 
 
@@ -390,16 +391,26 @@ def _environment() -> str:
     return ENVIRONMENT.format(for_users="".join(entries))
 
 
+def _changes() -> list[changes.Change]:
+    rows = [each for each in vars(changes).values() if isinstance(each, changes.Change)]
+    return sorted(rows, key=lambda each: parse_release(each.since))
+
+
+def _with_rows(page: str, last_heading: str, rows: Iterable[tuple[str, ...]]) -> str:
+    """A page with the rows of one table replaced. The rest of the page is edited by hand."""
+    text = "".join(_item("     - " if column else "   * - ", cell) for row in rows for column, cell in enumerate(row))
+    start, header, rest = (DOCS / page).read_text(encoding="utf-8").partition(f"- {last_heading}\n")
+    return start + header + text + rest[rest.index("\n\n") + 1 :]
+
+
 def _versions() -> str:
-    """The page with its table of features replaced. The rest of this page is edited by hand."""
-    features = [each for each in vars(release_features).values() if isinstance(each, release_features.Feature)]
-    rows = "".join(
-        _item("   * - ", each.title) + _item("     - ", each.since) + _item("     - ", each.otherwise)
-        for each in sorted(features, key=lambda each: parse_release(each.since))
-        if parse_release(each.since) > parse_release(release_features.SUPPORT.since)
-    )
-    start, header, rest = (DOCS / "platforms.rst").read_text(encoding="utf-8").partition("- With older releases\n")
-    return start + header + rows + rest[rest.index("\n\n") + 1 :]
+    rows = [(each.title, each.since, each.installed) for each in _changes() if each.installed]
+    return _with_rows("platforms.rst", "With older releases", rows)
+
+
+def _site_versions() -> str:
+    rows = [(each.since, each.site) for each in reversed(_changes()) if each.site]
+    return _with_rows("site-files.rst", "Behavior", rows)
 
 
 def _embedded() -> str:
@@ -433,8 +444,8 @@ def _embedded() -> str:
     )
 
 
-def _releases(since: str) -> str:
-    return f" (This applies to flux-core {since} and newer.)" if since else ""
+def _releases(change: changes.Change | None) -> str:
+    return f" (This applies to flux-core {change.since} and newer.)" if change else ""
 
 
 def _table(rows: Iterable[tuple[str, ...]]) -> str:

@@ -21,6 +21,7 @@ import pytest
 import pytest_flux.bindings
 from pytest_flux.embedded.broker.resource import cgroup
 from pytest_flux.environment import user_coverage
+from pytest_flux.protocol.changes import Change
 from pytest_flux.protocol.release import parse_release
 from pytest_flux.system.optional_features import allowed_cpus
 from tests.capabilities import require
@@ -156,11 +157,16 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     flux = find_system_flux()
     if flux.path is None and item.get_closest_marker("system_flux") is not None:
         pytest.skip(flux.reason)
-    since = item.get_closest_marker("since")
-    if since is not None and item.get_closest_marker("system_flux") is not None:
-        version = system_version()
-        if parse_release(version) < parse_release(since.args[0]):
-            pytest.skip(f"needs flux-core {since.args[0]}, and this is {version}: {since.args[1]}")
+    if item.get_closest_marker("system_flux") is not None:
+        for marker in item.iter_markers("since"):
+            (change,) = marker.args
+            if not system_has(change):
+                pytest.skip(f"needs flux-core {change.since}, and this is {system_version()}: {change.title}")
+
+
+def system_has(change: Change) -> bool:
+    """Whether the release of the real Flux has a change."""
+    return change.is_in(parse_release(system_version()))
 
 
 @functools.cache

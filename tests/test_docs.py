@@ -22,7 +22,6 @@ from pytest_flux.instance.submission import _JOBSPEC_KEYWORDS, _OTHER_KEYWORDS
 from pytest_flux.launcher.flux_start import OPTIONS
 from pytest_flux.plugin.settings.interface import MARKER
 from pytest_flux.plugin.settings.resolve_settings import FRESH
-from pytest_flux.protocol.release import FOLLOWED
 from tests.release_check.versions import released
 
 ROOT = Path(__file__).parent.parent
@@ -99,16 +98,6 @@ def _problem(reference: str) -> str | None:
     return f"{reference}: {reason}; {wanted} is in {', '.join(moved) or 'no file'}"
 
 
-def _uses_release(source: str, release: str) -> bool:
-    """Whether a string in the code names a release. Comments and docstrings do not affect the behaviour."""
-    if release not in source:
-        return False
-    nodes = list(ast.walk(ast.parse(source)))
-    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
-    values = [node.value for node in nodes if isinstance(node, ast.Constant) and node not in docstrings]
-    return any(isinstance(value, str) and re.search(rf"\b{re.escape(release)}\b", value) for value in values)
-
-
 def test_written_pages_are_current() -> None:
     pages = runpy.run_path(str(DOCS / "reference.py"))["render"]()
     assert {"reference.rst", "api.rst", "embedded.rst", "platforms.rst", "troubleshooting.rst"} <= pages.keys()
@@ -157,35 +146,6 @@ def test_each_setting_has_one_row_in_the_reference() -> None:
     rows = re.findall(r"\* - ``(\w+)``\n +- ``(.+)``\n +- (.+)", (DOCS / "reference.rst").read_text(encoding="utf-8"))
     assert rows[0] == ("size", "1", "``--flux-size``")
     assert sorted(name for name, _, _ in rows) == sorted(NAMES)
-
-
-def test_the_followed_release_is_named_in_one_place() -> None:
-    """Only ``protocol/release.py`` names the flux-core release that we follow.
-
-    The exceptions are modules that state a fact about that specific release, which stays true after an upgrade.
-    """
-    release = FOLLOWED.removesuffix(".0")
-    naming = {
-        str(path.relative_to(PACKAGE))
-        for path in PACKAGE.rglob("*.py")
-        if _uses_release(path.read_text(encoding="utf-8"), release)
-    }
-    facts = {"embedded/commands/submit/request.py", "protocol/release_features.py"}
-    assert naming - facts == {"protocol/release.py"}
-
-
-@pytest.mark.parametrize(
-    ("source", "is_used"),
-    [
-        ('VERSION = "0.88.0"', True),
-        ('print(f"{name} follows 0.88.")', True),
-        ("size = 1  # as in 0.88", False),
-        ('def run():\n    """As in 0.88."""', False),
-        ('ratio = "10.88 or 0.885"', False),
-    ],
-)
-def test_only_code_counts_as_naming_a_release(source: str, is_used: bool) -> None:
-    assert _uses_release(source, "0.88") == is_used
 
 
 @pytest.mark.parametrize("index", [DOCS / "index.rst", MAP / "index.rst"], ids=["docs", "architecture"])

@@ -160,7 +160,7 @@ class ClientCore:
 
     def _next_matchtag(self) -> int:
         # Do not reuse the matchtag of a finished call before all other matchtags have been used. A service may answer
-        # a request twice, as job-manager.history.get does before flux-core 0.83. The second answer must not match
+        # a request twice, as job-manager.history.get does in older releases. The second answer must not match
         # another request.
         while True:
             self._matchtag = self._matchtag % _LAST_MATCHTAG + 1

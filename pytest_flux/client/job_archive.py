@@ -11,7 +11,6 @@ from pytest_flux.client.control_connection import connect
 from pytest_flux.client.job_follow import MAIN, OutputLog
 from pytest_flux.client.jobs import Jobs
 from pytest_flux.client.kvs import Kvs
-from pytest_flux.client.releases import require_journal
 from pytest_flux.environment import scratch
 from pytest_flux.protocol import job_archive
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -40,7 +39,6 @@ def submit_times(flux: Connection) -> dict[int, float]:
 
     This reads the job manager's journal, because job-list may not have heard of the latest jobs yet.
     """
-    require_journal(flux)
     rpc = flux.rpc("job-manager.events-journal", {"full": True, "allow": {"submit": 1}}, nodeid=0, streaming=True)
     times = {}
     try:

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.job_archive import read_key
 from pytest_flux.client.kvs import PRIMARY, Kvs
-from pytest_flux.client.releases import require_journal
 from pytest_flux.protocol import job_archive
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import encode_event
@@ -33,7 +32,6 @@ def spool_in_background(uri: str, directory: str) -> None:
     with suppress(OSError, ProtocolError), connect(uri, None) as flux:
         # This raises an error if the instance is not a job.
         flux.getattr("parent-kvs-namespace")
-        require_journal(flux)
         with open(spool_path(directory, flux.getattr("local-uri")), "x", encoding="ascii") as file:
             journal = flux.rpc("job-manager.events-journal", {"full": True}, nodeid=0, streaming=True)
             if os.fork():

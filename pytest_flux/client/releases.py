@@ -2,7 +2,7 @@
 
 Where possible, we do not ask for the broker's version, because its answers show whether it is an older release. If a
 method is unknown, :func:`ask` repeats the request under the method's other name. :func:`answers_of_job_list` stops
-reading after the only answer that an old broker sends. What cannot be hidden is in ``protocol/release_features.py``.
+reading after the only answer that an old broker sends. What cannot be hidden is in ``protocol/changes.py``.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from __future__ import annotations
 import errno
 from collections.abc import Iterator
 
-from pytest_flux.client.hints import EMBEDDED_MARKER
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.protocol.release import parse_release
@@ -20,13 +19,13 @@ if TYPE_CHECKING:
     from typing import Any
 
     from pytest_flux.client.connection import Connection, Payload, Rpc
-    from pytest_flux.protocol.release_features import Feature
+    from pytest_flux.protocol.changes import Change
 
 
 OTHER_NAMES = {
-    "event.publish": "overlay.publish",  # the name in flux-core 0.79 to 0.81
-    "module.list": "broker.lsmod",  # the name before flux-core 0.66
-    "module.remove": "broker.rmmod",  # the name before flux-core 0.66
+    "event.publish": "overlay.publish",  # the name in a few releases
+    "module.list": "broker.lsmod",  # the name before changes.MODULE_SERVICE
+    "module.remove": "broker.rmmod",  # the name before changes.MODULE_SERVICE
 }
 """The names that the same methods have in other releases."""
 
@@ -48,11 +47,11 @@ def ask(
             raise (error if second.errnum == errno.ENOSYS else second) from None
 
 
-def version_without(flux: Connection, feature: Feature) -> str:
-    """The version of a real broker that is too old for a feature; otherwise ''. Raises OSError."""
+def version_without(flux: Connection, change: Change) -> str:
+    """The version of a real broker that is too old for a change; otherwise ''. Raises OSError."""
     version: str = flux.rpc("attr.get", {"name": "version"}).get()["value"]
     # An embedded broker reports the version of the site that it models.
-    if feature.is_in(parse_release(version)) or not is_real_broker(flux):
+    if change.is_in(parse_release(version)) or not is_real_broker(flux):
         return ""
     return version
 
@@ -67,19 +66,10 @@ def is_real_broker(flux: Connection, timeout: float | None = None) -> bool:
     return False
 
 
-def require_journal(flux: Connection) -> None:
-    """Raise FluxError if the job manager's journal has the old format, which never says where its backlog ends."""
-    from pytest_flux.protocol.release_features import JOURNAL
-
-    if version := version_without(flux, JOURNAL):
-        text = f"tracking jobs needs flux-core {JOURNAL.since} or the embedded broker, and this is {version}"
-        raise FluxError(errno.ENOTSUP, f"{text}. {EMBEDDED_MARKER}")
-
-
 def answers_of_job_list(rpc: Rpc) -> Iterator[dict[str, Any]]:
     """Yield the answers to a streaming request ``job-list.list``.
 
-    Brokers before flux-core 0.82 send one answer, which has no version, and never end the stream.
+    Brokers without ``STREAMED_JOB_LIST`` send one answer, which has no version, and never end the stream.
     """
     is_first = True
     for answer in rpc:
@@ -93,7 +83,7 @@ def answers_of_job_list(rpc: Rpc) -> Iterator[dict[str, Any]]:
 def running_housekeeping(stats: dict[str, Any]) -> dict[str, Any]:
     """Return the running housekeeping, by job id, from an answer to ``job-manager.stats-get``.
 
-    Brokers before flux-core 0.64 have no housekeeping.
+    The answer of a release without housekeeping lacks the key.
     """
     running: dict[str, Any] = stats["housekeeping"]["running"] if "housekeeping" in stats else {}
     return running

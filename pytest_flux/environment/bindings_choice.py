@@ -27,8 +27,8 @@ from types import ModuleType
 
 from pytest_flux import _host
 from pytest_flux.environment import clock_socket, fake_node, login_node, site_environ
+from pytest_flux.protocol.changes import PYPI_BINDINGS
 from pytest_flux.protocol.release import parse_release
-from pytest_flux.protocol.release_features import PYPI_BINDINGS
 from pytest_flux.system.unpatched import os
 
 VARIABLE = "PYTEST_FLUX_BINDINGS"

@@ -26,7 +26,7 @@ from __future__ import annotations
 import sys
 
 from pytest_flux.environment import child_environment
-from pytest_flux.protocol.release import FOLLOWED
+from pytest_flux.protocol.changes import PYPI_DEFAULT
 from pytest_flux.system.package import PACKAGE
 from pytest_flux.system.unpatched import open, os
 
@@ -34,7 +34,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, MutableMapping
 
-FLUX_PYTHON = FOLLOWED
+FLUX_PYTHON = f"{PYPI_DEFAULT.since}.0"
 """The version of `flux-python` that ``flux-start --install-bindings`` installs by default."""
 
 DEPENDENCIES = {"yaml": "pyyaml", "ply": "ply"}

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from pytest_flux.environment import child_environment
-from pytest_flux.protocol.release import FOLLOWED
+from pytest_flux.protocol.release import FOLLOWED, parse_release
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Mapping, MutableMapping
+
+    from pytest_flux.protocol.changes import Change
 
 VERSION = "PYTEST_FLUX_SITE_VERSION"
 """The version of flux-core that commands, bindings and brokers report."""
@@ -35,6 +37,11 @@ UNLISTED_LOGIN = "login1"
 def version() -> str:
     """The version of flux-core to report."""
     return os.environ.get(VERSION) or FOLLOWED
+
+
+def has(change: Change) -> bool:
+    """Whether the site's release has a change. Without a declared version, the site has the newest release."""
+    return change.is_in(parse_release(version()))
 
 
 def names_fake_node(uri: str) -> bool:

@@ -261,7 +261,7 @@ CODES = {
     "database-reused": Code(
         NOTICE,
         "the installed Flux is too old",
-        "The ``rundir`` contains the ``content.sqlite`` of an earlier instance. flux-core before 0.78 keeps its "
+        "The ``rundir`` contains the ``content.sqlite`` of an earlier instance. An older flux-core keeps its "
         "database there, so the test may have seen old jobs and keys.",
     ),
     "job-never-ran": Code(

@@ -12,7 +12,7 @@ from pytest_flux.client.releases import version_without
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.recovery.old_broker import find_reused_database
 from pytest_flux.launcher.recovery.recovery_risk import find_recovery_risk
-from pytest_flux.protocol.release_features import SUPPORT
+from pytest_flux.protocol.changes import SUPPORT
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux

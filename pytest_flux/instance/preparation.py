@@ -22,8 +22,8 @@ from pytest_flux.launcher.broker_options import parse_attributes
 from pytest_flux.launcher.engine import find_engine, system_sockets
 from pytest_flux.launcher.plan import choose_engine, plan_state
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.protocol.changes import CONF, HOST_NAMES, MODPROBE
 from pytest_flux.protocol.idset import encode_idset
-from pytest_flux.protocol.release_features import CONF, HOST_NAMES, MODPROBE
 from pytest_flux.system.directories import KEPT_STATE, discard_tree, make_socket_directory
 from pytest_flux.system.file_locks import has_locks
 from pytest_flux.system.package import LIBEXEC

@@ -19,7 +19,7 @@ from pytest_flux.environment.temporary_rundir import MAX_RUNDIR
 from pytest_flux.launcher.broker_options import all_attributes, parse_broker_options
 from pytest_flux.launcher.named_hosts import ask_flux
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, hostnames
-from pytest_flux.protocol.release_features import GENERATED_TABLE
+from pytest_flux.protocol.changes import GENERATED_TABLE
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from pytest_flux.system.unpatched import open, os
 

@@ -104,7 +104,7 @@ def with_conf_file(spec: LaunchSpec, engine: Engine, rundir: str | None) -> Laun
     if not spec.conf or engine.kind == "embedded":
         return spec
     from pytest_flux.launcher.requirements import conf_as_tables
-    from pytest_flux.protocol.release_features import CONF
+    from pytest_flux.protocol.changes import CONF
 
     if not engine.lacks(CONF, os.environ):
         return spec

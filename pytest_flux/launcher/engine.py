@@ -16,8 +16,8 @@ from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.unpatched import open, os, time
 
 if TYPE_CHECKING:
+    from pytest_flux.protocol.changes import Change
     from pytest_flux.protocol.release import Release
-    from pytest_flux.protocol.release_features import Feature
 
 #: The embedded broker. Its directory is the FLUX_EXEC_PATH of embedded instances.
 EMBEDDED_BROKER = f"{LIBEXEC}/flux-broker"
@@ -71,9 +71,9 @@ class Engine(NamedTuple):
             _releases[command] = parse_release(words[1] if len(words) > 1 else "")
         return _releases.get(command) or parse_release(FOLLOWED)
 
-    def lacks(self, feature: Feature, environ: Mapping[str, str]) -> bool:
-        """Whether this is an installed Flux that is too old for a feature."""
-        return self.kind == "system" and not feature.is_in(self.release(environ))
+    def lacks(self, change: Change, environ: Mapping[str, str]) -> bool:
+        """Whether this is an installed Flux that is too old for a change."""
+        return self.kind == "system" and not change.is_in(self.release(environ))
 
 
 _releases: dict[str, Release] = {}

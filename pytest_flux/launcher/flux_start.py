@@ -330,11 +330,12 @@ def _warn_of_detached_target(word: str) -> None:
 
 def _warn_of_real_brokers(spec: LaunchSpec, engine: Engine) -> None:
     from pytest_flux.launcher.recovery.old_broker import find_reused_database
+    from pytest_flux.protocol.changes import NO_CALIPER
 
     if spec.caliper_profile is not None:
         report(
-            "Warning: --caliper-profile needs a flux-core older than 0.70 that was built with --enable-caliper; "
-            "otherwise, use --broker=embedded"
+            f"Warning: --caliper-profile needs a flux-core older than {NO_CALIPER.since} that was built with "
+            "--enable-caliper; otherwise, use --broker=embedded"
         )
     if spec.recovery:
         _warn_of_scripts(spec, engine)

@@ -66,7 +66,7 @@ def pinned_versions() -> list[str]:
 
 
 def _tested_version(release: str) -> str:
-    """Complete ``0.85`` to the version of the wheel. Raises LaunchError."""
+    """Complete a release to the version of the wheel. Raises LaunchError."""
     versions = pinned_versions()
     for version in reversed(versions):
         if release in (version, version.rpartition(".")[0]):

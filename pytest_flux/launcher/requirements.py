@@ -13,7 +13,7 @@ from pytest_flux.launcher.recovery.old_broker import unreadable_statedir
 from pytest_flux.launcher.role import risk_to_cluster
 from pytest_flux.launcher.scheduler import has_fluxion
 from pytest_flux.launcher.spec import LaunchError
-from pytest_flux.protocol.release_features import CONF, FAKE_NODES
+from pytest_flux.protocol.changes import CONF, FAKE_NODES
 
 if TYPE_CHECKING:
     from pytest_flux.launcher.engine import Engine

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 _SCRIPT_PATH = "FLUX_MODPROBE_PATH_APPEND"
 _DISABLED = "FLUX_MODPROBE_DISABLE"
-# Before `flux modprobe` (flux-core 0.77), Fluxion was loaded by an rc1 script that reads these.
+# Before `flux modprobe`, Fluxion was loaded by an rc1 script that reads these.
 _SWITCHES = ("FLUXION_RESOURCE_RC_NOOP", "FLUXION_QMANAGER_RC_NOOP")
 
 HOLD_REASON = "waiting for the nodes after a restart"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-FOLLOWED = "0.88.0"
+FOLLOWED = "0.92.0"
 """The release whose protocols, commands and bindings this package follows."""
 
 Release = tuple[int, int, int]
@@ -11,7 +11,7 @@ _DIGITS = "0123456789"
 
 
 def parse_release(version: str) -> Release:
-    """The release that a version belongs to: (0, 88, 0) for ``0.88.0-59-g4a5e79f56``, which is 59 commits later.
+    """The release that a version belongs to: (1, 2, 0) for ``1.2.0-59-g4a5e79f56``, which is 59 commits later.
 
     Any other text, such as the name of a private build, counts as the release that this package follows.
     """

@@ -13,6 +13,7 @@ from typing import Any
 
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.release import FOLLOWED
 
 TABLE = "pytest-flux"
 SCRIPTS = ("prolog", "epilog", "housekeeping")
@@ -36,7 +37,7 @@ def check_model(table: object, extra: tuple[str, ...] = ()) -> None:
 
 def _unmet_expectation(key: str, value: object) -> str:
     if key == "flux-version" and not re.fullmatch(r"\d{1,3}\.\d{1,3}\.\d{1,3}[!-~]{0,60}", str(value), re.ASCII):
-        return 'a version such as "0.75.0"'
+        return f'a version such as "{FOLLOWED}"'
     if key in ("ascii-only", "host-names") and not isinstance(value, bool):
         return "true or false"
     if key in SCRIPTS and not _is_finite_duration(value):

@@ -3,7 +3,7 @@
 Two packages use this module: the embedded broker for its content store, and postmortem to read that store without a
 broker.
 
-Before 0.77, flux-core keeps its only checkpoint in the table ``checkpt``, and starts empty without it. Later releases
+Older releases keep their only checkpoint in the table ``checkpt``, and start empty without it. Later releases
 move it to ``checkpt_v2`` and drop the old table. We keep both up to date, so that a database stays readable by the
 release that wrote it. That release may have run since we did, so the old table has the last word.
 """
@@ -207,7 +207,7 @@ class SqliteBacking:
             self._query("INSERT INTO checkpt_v2 (value) VALUES (?)", old[0])
 
     def add_old_table(self) -> None:
-        """From now on, also write checkpoints where flux-core before 0.77 looks for them."""
+        """From now on, also write checkpoints where a release without ``changes.NEW_CHECKPOINTS`` looks for them."""
         self._query(_CREATE_OLD)
         self._has_old_table = True
 

@@ -13,6 +13,7 @@ import pytest
 from pytest_flux.client import Flux, Rpc
 from pytest_flux.client.hosts import HostMap
 from pytest_flux.embedded.commands.programs.remote_process import EXITED, RemoteProcess, describe_command
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.errors import FluxError
 
 WAIT = 20.0
@@ -122,7 +123,7 @@ def test_large_payload(flux: Flux) -> None:
     assert answer["rank"] == 2
 
 
-@pytest.mark.since("0.68", "it grants no credits")
+@pytest.mark.since(changes.STDIN_CREDITS)
 def test_process(flux: Flux) -> None:
     process = RemoteProcess.start(flux, 1, describe_command(["cat"], cwd="/"))
     output = b""

@@ -17,13 +17,14 @@ import pytest
 
 import pytest_flux
 from pytest_flux.instance.settings import MarkerKeywords
+from pytest_flux.protocol import changes
 from tests.capabilities import require
 from tests.combinations import axes, rows
 from tests.conftest import find_system_flux
 from tests.login_node import with_system_socket
 from tests.sampling import sample
 
-WITH_FLUX = [pytest.mark.system_flux, pytest.mark.since("0.86", "fake nodes")]
+WITH_FLUX = [pytest.mark.system_flux, pytest.mark.since(changes.FAKE_NODES)]
 FILES = {
     "pytest.ini": "[pytest]\nflux_timeout = 30\nflux_stall_timeout = 40\n",
     ".coveragerc": "[run]\npatch = subprocess\n",

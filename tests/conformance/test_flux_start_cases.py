@@ -15,6 +15,7 @@ import pytest
 from _pytest.mark import ParameterSet
 
 from pytest_flux.launcher.engine import EMBEDDED_BROKER
+from pytest_flux.protocol import changes
 from tests.conformance.differences import DIFFERENCES
 from tests.login_node import skip_on_login_node
 
@@ -84,9 +85,9 @@ def run_case(case: dict[str, Any], engine: str, directory: Path) -> dict[str, An
 def parameter(case: dict[str, Any]) -> ParameterSet:
     marks = [pytest.mark.needs("working ls")] if case["id"] in ("rundir-listing", "rundir-mode") else []
     if any(word.startswith("--conf=") for word in case["args"]) and case["rc"] == 0:
-        marks.append(pytest.mark.since("0.84", "its broker has no --conf"))
+        marks.append(pytest.mark.since(changes.CONF))
     if case["id"] == "bad-shell":
-        marks.append(pytest.mark.since("0.82", "without a shell, its broker hangs, or exits with 1"))
+        marks.append(pytest.mark.since(changes.MISSING_SHELL_ERROR))
     return pytest.param(case, id=case["id"], marks=marks)
 
 

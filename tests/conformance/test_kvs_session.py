@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
+from pytest_flux.protocol import changes
 from tests.launcher.sessions import DEADLINE
 from tests.parity.instances import Engine, Running
 
@@ -105,7 +106,7 @@ def test_the_python_binding_of_a_real_flux(running: Running, system_flux: str) -
 
 
 @pytest.mark.system_flux
-@pytest.mark.since("0.77", "its statedirs have another table of checkpoints, which newer releases do not write")
+@pytest.mark.since(changes.NEW_CHECKPOINTS)
 def test_embedded_and_real_brokers_read_each_others_statedir(system_flux: str, tmp_path: Path) -> None:
     ours = Engine("embedded", os.environ.get("PATH", os.defpath))
     script = "set -e; {}; flux kvs put large=$(printf '%01000d' {}) small={}; flux kvs put -A -r log={}"

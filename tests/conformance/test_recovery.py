@@ -15,6 +15,7 @@ import pytest
 
 from pytest_flux.client import Flux
 from pytest_flux.client.kvs import Kvs
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.fluid import encode_fluid
 from tests.launcher.sessions import DEADLINE
 from tests.parity.instances import Engine, Running
@@ -111,7 +112,7 @@ def test_jobs_by_flux(opened: Opened, system_flux: str) -> None:
 
 
 @pytest.mark.system_flux
-@pytest.mark.since("0.87", "its jobs have no t_priority and t_sched")
+@pytest.mark.since(changes.STATE_TIMES)
 def test_jobs_as_json_by_flux(opened: Opened, system_flux: str) -> None:
     done = opened.run(system_flux, "jobs", "-a", "-A", "--json")
     assert json.loads(done.stdout) == json.loads((RECORDED / "jobs.json").read_text())

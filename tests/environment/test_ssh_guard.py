@@ -9,6 +9,7 @@ import pytest
 import pytest_flux
 from pytest_flux.embedded.commands.programs.ssh import hosts_in
 from pytest_flux.environment import ssh_guard
+from pytest_flux.protocol import changes
 
 REFUSAL = "is a modelled node"
 
@@ -65,7 +66,7 @@ def test_a_name_matches_with_or_without_its_domain():
         assert not ssh_guard.is_modelled(host, environ), host
 
 
-@pytest.mark.since("0.86", "fake nodes")
+@pytest.mark.since(changes.FAKE_NODES)
 def test_a_site_refuses_its_nodes_and_passes_other_hosts_on(engine, calls, site):
     with pytest_flux.start(broker=engine, cluster=site) as flux:
         for line in ("ssh n2.invalid true", "scp file n2.invalid:", "sftp n2.invalid"):

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
+from pytest_flux.protocol import changes
 from pytest_flux.system import process_table
 from tests.findings.support import avoids, code_of, produces
 from tests.system.small_disk import run_on_small_disk
@@ -137,7 +138,7 @@ def _real_flux(system_flux, monkeypatch):
 
 
 @pytest.mark.system_flux
-@pytest.mark.since("0.86", "fake nodes")
+@pytest.mark.since(changes.FAKE_NODES)
 @pytest.mark.usefixtures("_real_flux")
 def test_job_never_ran(run):
     source = """

@@ -6,14 +6,14 @@ import pytest
 
 import pytest_flux
 from pytest_flux import SettingsError
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.hwloc import encode_topology
 from pytest_flux.protocol.literals import MAX_TEST_CORES, MAX_TEST_GPUS
-from pytest_flux.protocol.release_features import SIMPLE_GPUS
 from pytest_flux.system.optional_features import allowed_cpus, use_cpus
 from tests.integration import FLUX_START, run, why_no_mpi
 from tests.shell import PYTHON
 
-NEEDS_GPUS = pytest.mark.since(SIMPLE_GPUS.since, "its sched-simple has no GPUs")
+NEEDS_GPUS = pytest.mark.since(changes.SIMPLE_GPUS)
 
 FREE = "flux resource list -s free -no '{nnodes} {ncores} {ngpus}'"
 
@@ -73,7 +73,7 @@ def test_eight_mpi_ranks_and_a_gpu_job_on_one_cpu(engine, flux_instance_factory)
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("one_cpu")
-@pytest.mark.since("0.88", "nested brokers of older releases may log that they have extra cores")
+@pytest.mark.since(changes.FULLY_TESTED)
 def test_nested_instances(engine):
     step = "flux run -n3 -o cpu-affinity=per-task true"
     with pytest_flux.start(broker=engine, cores=5, gpus=1) as flux:

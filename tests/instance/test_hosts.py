@@ -5,9 +5,10 @@ import socket
 import pytest
 
 import pytest_flux
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.hwloc import encode_topology
 
-pytestmark = [pytest.mark.slow, pytest.mark.since("0.83", "an rc script can set variables in its broker")]
+pytestmark = [pytest.mark.slow, pytest.mark.since(changes.NODE_NAMES)]
 
 HOSTS = "gpu[01-02]"
 

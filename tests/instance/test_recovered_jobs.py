@@ -11,7 +11,8 @@ import pytest
 
 import pytest_flux
 from pytest_flux.client.releases import version_without
-from pytest_flux.protocol.release_features import RECOVERY_WITHOUT_EXECUTION
+from pytest_flux.protocol import changes
+from pytest_flux.protocol.changes import RECOVERY_WITHOUT_EXECUTION
 
 pytestmark = pytest.mark.slow
 
@@ -104,7 +105,7 @@ def test_the_embedded_fluxion_denies_only_new_jobs(crashed, clock):
     assert [saved["pending"], saved["its dependent (afterany)"], saved["new"]] == ["SCHED", "SCHED", "FAILED"]
 
 
-@pytest.mark.since("0.79", "older releases cannot open this statedir, or end the running job")
+@pytest.mark.since(changes.RECOVERY_WITHOUT_EXECUTION)
 def test_the_personality_job_leaves_saved_jobs_alone(engine, crashed):
     before = saved_statuses(crashed)
     with pytest_flux.start(broker=engine, recovery=crashed, personality="job") as flux:

@@ -8,6 +8,7 @@ import pytest
 import pytest_flux
 from pytest_flux.launcher.cluster import cluster_config, with_cluster
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.protocol import changes
 from tests.embedded.pedantic.printed import find_reports
 
 BANK = {"bank": "lab", "default_bank": "lab", "max_running_jobs": 5, "max_active_jobs": 7, "queues": ""}
@@ -72,7 +73,7 @@ def test_resources_beside_the_configuration_are_used(site):
     assert notes() == ()
 
 
-@pytest.mark.since("0.86", "fake nodes")
+@pytest.mark.since(changes.FAKE_NODES)
 def test_notes_reach_the_log(site, engine):
     (site / "banks.txt").touch()
     (site / "conf.d/version.toml").write_text('pytest-flux.flux-version = "0.75.0"')
@@ -119,7 +120,7 @@ def test_large_files_are_rejected_before_they_are_parsed(site, start, piece, cou
         notes("large")
 
 
-@pytest.mark.since("0.86", "fake nodes")
+@pytest.mark.since(changes.FAKE_NODES)
 def test_no_note_about_a_version_that_the_site_does_not_declare(site, engine):
     with pytest_flux.start(cluster=site, broker=engine) as flux:
         assert "their own version" not in flux.log

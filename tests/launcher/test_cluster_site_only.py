@@ -9,6 +9,7 @@ from pytest_flux.embedded.broker.resource.config import decode_config
 from pytest_flux.launcher.cluster import cluster_config, with_cluster
 from pytest_flux.launcher.cluster.excluded import without_excluded_nodes
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.site_model import SCRIPTS
 
 NODES = """
@@ -39,7 +40,7 @@ def run_two_jobs(flux):
         flux.submit_mock(0.001, nodes=1, exclusive=True).check()
 
 
-@pytest.mark.since("0.86", "fake nodes")
+@pytest.mark.since(changes.FAKE_NODES)
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_an_installed_script_of_the_site_does_not_run(engine, tmp_path, name):
     with pytest_flux.start(broker=engine, cluster=site_with_script(tmp_path, name)) as flux:
@@ -48,7 +49,7 @@ def test_an_installed_script_of_the_site_does_not_run(engine, tmp_path, name):
 
 
 @pytest.mark.slow
-@pytest.mark.since("0.86", "fake nodes")
+@pytest.mark.since(changes.FAKE_NODES)
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_a_script_in_conf_runs(engine, tmp_path, name):
     conf = {"job-manager": {name: {"command": ["touch", str(tmp_path / "requested")]}}}
@@ -103,7 +104,7 @@ def test_real_brokers_get_no_excluded_node_without_a_broker(
     assert {rank for rank, node in decoded.resources.nodes.items() if node.gpus} == with_gpu
 
 
-@pytest.mark.since("0.86", "fake nodes")
+@pytest.mark.since(changes.FAKE_NODES)
 def test_jobs_avoid_excluded_nodes(engine, tmp_path):
     with pytest_flux.start(broker=engine, cluster=site_with(tmp_path, "login[1-2]")) as flux:
         assert flux.run("flux resource info").stdout.startswith("4 Nodes")

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import pytest
 
 import pytest_flux
+from pytest_flux.protocol import changes
 from tests.login_node import skip_on_login_node
 
 ROOT = Path(pytest_flux.__file__).parent.parent
@@ -150,7 +151,7 @@ def test_enough_recordings_are_replayed() -> None:
     ids=lambda args: " ".join(map(os.fsdecode, args)).encode("ascii", "backslashreplace").decode(),
 )
 @pytest.mark.system_flux
-@pytest.mark.since("0.84", "its options and their abbreviations are others")
+@pytest.mark.since(changes.CONF)
 def test_output_matches_the_real_flux_start(args: list[str | bytes], place: Place, system_flux: str) -> None:
     """Exit code and output match those of the installed ``flux start``, for arguments that have no recording."""
     environ = {"PATH": f"{os.path.dirname(system_flux)}:/usr/bin:/bin", "TMPDIR": str(place.temporary)}

@@ -14,6 +14,7 @@ import pytest_flux
 from pytest_flux.launcher.bootstrap_config import with_generated_table
 from pytest_flux.launcher.engine import Engine, find_engine
 from pytest_flux.launcher.spec import LaunchSpec
+from pytest_flux.protocol import changes
 from tests.launcher.sessions import DEADLINE, Session, Start
 
 LEADER, HINT = "--test-start-mode=leader", "--setattr=broker.quorum=1"
@@ -32,7 +33,7 @@ with pytest_flux.Connection(os.environ["FLUX_URI"]) as flux:
     flux.rpc("resource.monitor-waitup", {"up": 2}).get()
 """
 
-needs_table = pytest.mark.since("0.84", "older brokers get no generated table")
+needs_table = pytest.mark.since(changes.GENERATED_TABLE)
 
 
 @pytest.fixture

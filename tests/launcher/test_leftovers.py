@@ -19,6 +19,7 @@ from pytest_flux.launcher.directories.leftovers import make_bin_for_real_brokers
 from pytest_flux.launcher.directories.rundir import prepare_rundir, remove_leftovers, with_short_path
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.protocol import changes
 from pytest_flux.reactor.listener import listen
 from pytest_flux.system.unpatched import fcntl
 from tests.launcher.rundirs import claimed, content, fill
@@ -213,7 +214,7 @@ def test_a_dry_run_writes_no_configuration(rundir, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.since("0.78", "older brokers leave their database in the rundir")
+@pytest.mark.since(changes.TEMPORARY_STATEDIR)
 @pytest.mark.parametrize("settings", [{"personality": "job"}, {"cores": 3}], ids=str)
 def test_the_files_of_the_user_are_neither_used_nor_changed(engine, rundir, settings):
     fill(rundir)
@@ -293,7 +294,7 @@ def test_state_that_is_kept_opens_only_by_name(rundir, option):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("files", [{}, {"bin": None, "bin/tool": b"mine"}], ids=["nothing", "tool"])
-@pytest.mark.since("0.78", "older brokers leave their database in the rundir")
+@pytest.mark.since(changes.TEMPORARY_STATEDIR)
 def test_a_file_that_a_job_has_put_into_bin_stays(rundir, engine, files):
     with pytest_flux.start(2, broker=engine, rundir=rundir) as flux:
         assert flux.run([rundir / "bin" / "flux", "getattr", "size"], check=True).stdout == "2\n"

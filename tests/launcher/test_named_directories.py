@@ -10,6 +10,7 @@ import pytest_flux
 from pytest_flux.launcher import sweeper
 from pytest_flux.launcher.directories.rundir import prepare_rundir
 from pytest_flux.launcher.spec import LaunchSpec
+from pytest_flux.protocol import changes
 
 WRITE_RESULT = ("flux", "run", "sh", "-c", "echo 42 >new/result")
 
@@ -22,7 +23,7 @@ def flux_start(engine, directory, *words, **variables):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [("-s2", "--rundir=new"), ("-Srundir=new",)], ids=["test mode", "normal mode"])
-@pytest.mark.since("0.78", "older brokers leave their database in the rundir")
+@pytest.mark.since(changes.TEMPORARY_STATEDIR)
 def test_new_rundir_keeps_only_the_results(engine, short_path, options):
     done = flux_start(engine, short_path, *options, *WRITE_RESULT)
     assert done.returncode == 0, done.stderr

@@ -7,6 +7,7 @@ import pytest
 import pytest_flux
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.scheduler import HOLD_REASON, has_fluxion
+from pytest_flux.protocol import changes
 from tests.integration import FLUX_START
 from tests.launcher.sessions import DEADLINE
 
@@ -37,7 +38,7 @@ def is_started(flux, name):
 
 
 @pytest.mark.system_flux
-@pytest.mark.since("0.79", "the queues are held by a task of flux modprobe")
+@pytest.mark.since(changes.RECOVERY_WITHOUT_EXECUTION)
 class TestInstalledFluxion:
     def test_a_recovery_and_a_restart_keep_a_pending_job(self, fluxion, tmp_path):
         output(fluxion, "-s2", f"-Sstatedir={tmp_path}", PENDING.format(2, ""))
@@ -49,7 +50,7 @@ class TestInstalledFluxion:
         assert restarted.startswith("COMPLETED\n")
         assert "sched-fluxion-qmanager" in restarted
 
-    @pytest.mark.since("0.84", "conf=")
+    @pytest.mark.since(changes.CONF)
     @pytest.mark.parametrize("personality", ["full", "job"])
     def test_a_stopped_queue_stays_stopped(self, fluxion, tmp_path, personality):
         settings = {"statedir": tmp_path, "conf": QUEUES, "personality": personality, "scheduler": "fluxion"}

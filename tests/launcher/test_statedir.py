@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from pytest_flux.launcher.directories.statedir import remove_untold_statedir, temporary_statedir
+from pytest_flux.protocol import changes
 from pytest_flux.reactor.listener import listen
 from pytest_flux.system.sockets import accept
 from tests.launcher.attribute_broker import Broker
@@ -174,7 +175,7 @@ def short_place(private_tmpdir: str, monkeypatch: pytest.MonkeyPatch) -> Iterato
 
 
 @pytest.mark.system_flux
-@pytest.mark.since("0.78", "its temporary state is in the run directory")
+@pytest.mark.since(changes.TEMPORARY_STATEDIR)
 @pytest.mark.parametrize("victim", ["front", "supervisor"])
 def test_statedir_goes_when_a_part_is_killed(start: Start, system_flux: str, short_place: Path, victim: str) -> None:
     session = start_real(start, system_flux, short_place)
@@ -184,7 +185,7 @@ def test_statedir_goes_when_a_part_is_killed(start: Start, system_flux: str, sho
 
 
 @pytest.mark.system_flux
-@pytest.mark.since("0.78", "its temporary state is in the run directory")
+@pytest.mark.since(changes.TEMPORARY_STATEDIR)
 def test_signal_that_a_broker_is_too_young_to_take_is_repeated(
     start: Start, system_flux: str, short_place: Path
 ) -> None:

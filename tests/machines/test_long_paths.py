@@ -15,6 +15,7 @@ import pytest_flux
 from pytest_flux.environment.site_environ import HOSTS_FILE, RUNDIR_PREFIX
 from pytest_flux.environment.temporary_rundir import MAX_RUNDIR, make_temporary_directory, temporary_parent
 from pytest_flux.plugin.features import sweep
+from pytest_flux.protocol import changes
 from pytest_flux.reactor.listener import listen
 
 FLUX_START = (sys.executable, "-m", "pytest_flux.launcher.flux_start")
@@ -34,7 +35,7 @@ def link_parent(uri):
     return Path(uri.removeprefix("local://")).parent.parent
 
 
-@pytest.mark.since("0.78", "older brokers leave their database in the rundir")
+@pytest.mark.since(changes.TEMPORARY_STATEDIR)
 def test_a_long_rundir_contains_the_sockets(engine, rundir):
     with pytest_flux.start(broker=engine, size=2, rundir=rundir) as flux:
         assert flux.rundir == str(rundir)

@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 
 from pytest_flux.client import Flux
+from pytest_flux.protocol import changes
 from tests.parity.instances import Engine, Running
 
-AS_FOLLOWED = pytest.mark.since("0.88", "embedded brokers log and answer as that release does")
+AS_FOLLOWED = pytest.mark.since(changes.NEWEST)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -10,6 +10,7 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.idset import decode_idset
 
 LENIENT = "lenient"
@@ -34,8 +35,8 @@ class Difference(NamedTuple):
     that differ. ``lost`` lists, by file and number, the tests of flux-core's suite that fail for this reason; a test
     that fails because an earlier one did is listed with that one. The tests of ``t4000`` are numbered differently in
     each run, so they are listed as test 1 of the script in ``t/issues/`` that they run: ``t4182``, ``t4379`` and
-    ``t4583``. ``since`` and ``until`` are the first and last flux-core releases that differ, if not all supported
-    releases do. The manual lists a difference first if it ``is_common``, so that an ordinary test may meet it.
+    ``t4583``. If only some releases of flux-core differ, they are those ``since`` or ``before`` a
+    change. The manual lists a difference first if it ``is_common``, so that an ordinary test may meet it.
     """
 
     kind: str
@@ -44,8 +45,8 @@ class Difference(NamedTuple):
     system_only: tuple[str, ...] = ()
     varying: tuple[str, ...] = ()
     lost: str = ""
-    since: str = ""
-    until: str = ""
+    since: changes.Change | None = None
+    before: changes.Change | None = None
     is_common: bool = False
 
     def lost_tests(self) -> list[tuple[str, int]]:
@@ -293,7 +294,9 @@ DIFFERENCES = {
         lost="t0033 4; t2617 24",
     ),
     "filemap": Difference(STRICT, "The deprecated `flux filemap` is missing."),
-    "no values below values": Difference(STRICT, "`flux config set a.b.c` fails if `a.b` is a string.", since="0.82"),
+    "no values below values": Difference(
+        STRICT, "`flux config set a.b.c` fails if `a.b` is a string.", since=changes.VALUES_BELOW_VALUES
+    ),
     "units of cron": Difference(STRICT, "`flux cron` rejects malformed arguments."),
     "byte order marks are rejected": Difference(
         STRICT,
@@ -327,7 +330,7 @@ DIFFERENCES = {
         LENIENT,
         "`flux run app --task 1` works with any `flux-version`.",
         "An older release, unless it runs on a recent Python, rejects `--task` as an ambiguous abbreviation.",
-        until="0.86",
+        before=changes.NO_ABBREVIATIONS,
     ),
     "local URIs work across nodes": Difference(
         LENIENT,
@@ -374,7 +377,7 @@ DIFFERENCES = {
         "After the disk has been full, syncing the KVS fails until a restart. On flux-core, it fails or hangs.",
     ),
     "traced one by one": Difference(
-        COSMETIC, "`overlay.trace` reports an event once per child.", "Once.", since="0.65"
+        COSMETIC, "`overlay.trace` reports an event once per child.", "Once.", since=changes.SINGLE_EVENT_TRACES
     ),
     "numbers are bounded": Difference(STRICT, "Huge values, such as 2^31 tasks, are rejected."),
     "a bad table is named before anything is loaded": Difference(
@@ -477,7 +480,7 @@ DIFFERENCES = {
         STRICT,
         "`fake-resources.amend-r` cannot add nonstandard keys to the instance's resource set (R).",
         lost="t6010 14-15",
-        since="0.86",
+        since=changes.FAKE_NODES,
     ),
     "failed prologs name their host": Difference(
         COSMETIC, "The exception of a failed prolog or epilog always names a host.", "Only if it runs per rank."
@@ -487,12 +490,12 @@ DIFFERENCES = {
         "Fake nodes run real tasks, without CPU affinity. Large stand-in jobs and nested instances have only one "
         "process.",
         "They run only mock jobs.",
-        since="0.86",
+        since=changes.FAKE_NODES,
     ),
     "submission plugins": Difference(
         STRICT,
         "Submission plugins need the Python bindings.",
-        since="0.77",
+        since=changes.SUBMISSION_PLUGINS,
         is_common=True,
     ),
     "ambiguous files are rejected": Difference(
@@ -606,7 +609,7 @@ DIFFERENCES = {
         INTENDED,
         "In a recovery, a job that was running is FAILED, and its dependents are released or fail.",
         "Under pytest-flux, which leaves out `job-exec`, the job stays in RUN, and its dependents stay in DEPEND.",
-        since="0.79",
+        since=changes.RECOVERY_WITHOUT_EXECUTION,
     ),
     "jobs are scheduled at once": Difference(RACE, "A job has R as soon as it is submitted."),
     "eventlogs are committed at once": Difference(

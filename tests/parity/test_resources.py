@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 import pytest_flux
+from pytest_flux.protocol import changes
 from tests.parity.instances import Engine, eventually
 
 CONF = {"fake-resources": {"nnodes": 1, "cores-per-node": 2}}
@@ -88,7 +89,7 @@ def test_exclusive_job_on_a_node_with_too_few_cores_runs_only_if_the_node_is_fre
 
 
 @pytest.mark.slow
-@pytest.mark.since("0.89", "it is the first with virtual queues")
+@pytest.mark.since(changes.VIRTUAL_QUEUES)
 def test_a_virtual_queue_is_shown_with_its_parent(engine: Engine) -> None:
     queues = {"batch": {"policy": {"limits": {"duration": "1h"}}}, "urgent": {"parent": "batch"}}
     conf = {**CONF, "queues": queues, "pytest-flux": {"flux-version": "0.89.0"}}

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import MAX_ID, decode_idset, decode_ranges, encode_idset, encode_ranges
 
@@ -138,7 +139,7 @@ for text in json.load(sys.stdin):
 
 
 @pytest.mark.system_flux
-@pytest.mark.since("0.84", "its decoder aborts at 2147483648")
+@pytest.mark.since(changes.LARGE_IDS)
 def test_flux_agrees(system_flux: str) -> None:
     # C does not see what follows a NUL, and flux-core lets 4294967297 wrap around
     texts = [text for text, _ in REFUSED if "\0" not in text and "4294967297" not in text]

@@ -15,8 +15,10 @@ from typing import Any
 
 from pytest_flux.client.handle import present_time
 from pytest_flux.client.jobspec import MOCK_COMMAND, parse_mock, set_mock
-from pytest_flux.embedded.pedantic.site_version import accepts_abbreviations, lacks
+from pytest_flux.environment import site_environ
+from pytest_flux.environment.site_options import lacks
 from pytest_flux.findings.rejection_log import record_command
+from pytest_flux.protocol import changes
 from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.unpatched import os
 
@@ -48,7 +50,7 @@ def main(name: str) -> None:
         command = getattr(import_module(f"flux.cli.{name}"), _CLASSES[name])(f"flux {name}")
         if name not in ("alloc", "batch"):
             _add_mock_option(command)
-        if accepts_abbreviations():
+        if not site_environ.has(changes.NO_ABBREVIATIONS):
             _allow_abbreviations(command.parser)
         _run_and_record(name, command)
 

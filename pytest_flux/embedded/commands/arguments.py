@@ -1,7 +1,7 @@
 """Command lines of commands that are Python programs in Flux: argparse's rules and messages, without argparse.
 
 Mistakes end with exit code 2, ``--help`` prints to stdout, and errors are logged as ``flux-NAME: ERROR: TEXT``.
-Options can be abbreviated only at a site that declares an older release (``embedded/pedantic/site_version.py``).
+Options can be abbreviated only at a site that declares an older release.
 
 Why not argparse itself: importing it and creating one parser takes 1.4 times as long as starting Python, and tools
 run `flux submit` and `flux jobs` in loops. Its messages also change between Python versions. The option tables are
@@ -15,8 +15,10 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from pytest_flux.client import Flux
+from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
-from pytest_flux.embedded.pedantic import site_version
+from pytest_flux.environment import site_environ, site_options
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 
@@ -48,7 +50,7 @@ class ArgumentParser(OptionParser):
         super().__init__(program, table, usage, width=32, permute=permute)
         self._rewrites = rewrites or {}
         self._by_name = {option.name: option for option in self.table if option.name}
-        self._abbreviates = site_version.accepts_abbreviations()
+        self._abbreviates = not site_environ.has(changes.NO_ABBREVIATIONS)
 
     def parse(self, argv: Sequence[str]) -> Options:
         """Read a command line. Raises OptionExit."""
@@ -93,8 +95,8 @@ class ArgumentParser(OptionParser):
         if not given.startswith("--") or given == "--":
             return []
         names = [f"--{name}" for name, option in self._by_name.items() if not option.exact]
-        if self.program in site_version.PROGRAMS:
-            names = [name for name in names if not site_version.lacks(name)]
+        if self.program in site_options.PROGRAMS:
+            names = [name for name in names if not site_options.lacks(name)]
         return [given] if given in names else [name for name in names if name.startswith(given)]
 
     def _check_arguments(self, words: Sequence[str]) -> None:
@@ -105,7 +107,8 @@ class ArgumentParser(OptionParser):
             if word == "--":
                 break
             if len(self._meanings(word)) > 1:
-                site_version.report_ambiguous_argument(word)
+                # Pedantic mode does not fail, because argparse ignores such a word if the site has a recent Python.
+                pedantic.mention("arguments that resemble options", word=word, version=site_environ.version())
 
     def _option_of(self, word: str) -> Option | None:
         """Return the option that a word consists of; None if the word also contains the option's argument."""
@@ -140,10 +143,10 @@ class ArgumentParser(OptionParser):
         if option.name == "help":
             sys.stdout.write(self.help())
             raise OptionExit(0, "")
-        if self.program in site_version.PROGRAMS:
+        if self.program in site_options.PROGRAMS:
             scheme = (value or "").partition(":")[0]
             try:
-                site_version.check_features((f"--{option.name}", f"--{option.name}={scheme}"))
+                site_options.check((f"--{option.name}", f"--{option.name}={scheme}"))
             except FluxError as error:
                 raise self.usage_error(reason(error)) from None
         if option.name in self._rewrites:
@@ -180,7 +183,7 @@ class ArgumentParser(OptionParser):
         refusal = self.unrecognized(what)
         given = what.partition("=")[0]
         if meant := [name for name in self._meanings(what) if not self._by_name[name[2:]].hidden]:
-            release = site_version.FIRST_WITHOUT_ABBREVIATIONS
+            release = changes.NO_ABBREVIATIONS.since
             refusal.text += f"{given} is {' or '.join(meant)}: flux-core {release} and newer reject abbreviations\n"
         return refusal
 

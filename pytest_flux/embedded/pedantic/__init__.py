@@ -6,7 +6,6 @@ default, all of them give a notice, and the operation continues. The races are i
 
 * ``leniencies``: the catalogue of messages. ``ignored``: the settings and jobspecs that are checked.
 * ``reporter``: how a report reaches a broker, which makes a finding of it.
-* ``site_version``: the command lines and behaviour of the release that a site declares.
 
 As with the ``warnings`` module, the state is per process, because the call sites are spread over all subsystems and
 each process is one broker or one command. Every broker imports this file, so it imports the others on demand.

@@ -10,7 +10,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from pytest_flux.client.releases import require_journal
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import CLEANUP, NEW, next_state
@@ -68,7 +67,6 @@ class Journal:
     """
 
     def __init__(self, client: Flux, selection: Selection | None = None, *, count_purged: bool) -> None:
-        require_journal(client)
         self._selection = selection
         self.has_events = self.has_real_events = False
         self._client = client

@@ -26,7 +26,6 @@ from pytest_flux.client.job_archive import (
     submit_times,
 )
 from pytest_flux.client.own_requests import own_requests
-from pytest_flux.client.releases import require_journal
 from pytest_flux.client.uri import local_uri
 from pytest_flux.instance.history.purged import PurgedFile, PurgedJobs
 from pytest_flux.protocol import job_archive, job_spool
@@ -332,8 +331,6 @@ class NestedJobs(JobSource):
             records = self._parent.ask(self._jobid, self._saved_jobs)
             if records is None:
                 self.require_records()
-                if not isinstance(self._parent, NestedJobs):
-                    require_journal(self._parent.connect())
                 if self._was_lost_with_parent():
                     raise FluxError(errno.ENODATA, _LOST.format(f58(self._jobid)))
                 if not self._was_ended_during_start():

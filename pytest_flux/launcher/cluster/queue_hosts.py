@@ -11,6 +11,7 @@ from pytest_flux.launcher.cluster.mistakes import check, error_at
 from pytest_flux.launcher.cluster.nodes import entries_of, placeholder
 from pytest_flux.launcher.counts import read_sources
 from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.config_tables import membership_property, queues_by_property
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_host_ranges, encode_hostlist, expand
@@ -24,8 +25,6 @@ from pytest_flux.protocol.site_model import TABLE
 if TYPE_CHECKING:
     from pytest_flux.launcher.cluster.files import Site
     from pytest_flux.launcher.spec import LaunchSpec
-
-_LAST_WITHOUT_HOSTS = (0, 88)
 
 
 def with_queue_properties(site: Site, config: dict[str, Any]) -> dict[str, Any]:
@@ -76,10 +75,10 @@ def _without(entry: dict[str, Any], properties: set[str]) -> dict[str, Any]:
 
 
 def _check_queue(name: str, table: dict[str, Any], version: str) -> None:
-    if parse_release(version)[:2] <= _LAST_WITHOUT_HOSTS:
+    if not changes.QUEUE_HOSTS.is_in(parse_release(version)):
         raise ProtocolError(
             f"1 object item(s) left unpacked: hosts; flux-core {version} lacks this key: use 'requires', or set "
-            f"{TABLE}.flux-version to the site's version if that is 0.89 or newer"
+            f"{TABLE}.flux-version to the site's version if that is {changes.QUEUE_HOSTS.since} or newer"
         )
     for key in ("requires", "parent"):
         if key in table:

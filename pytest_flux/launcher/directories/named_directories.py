@@ -38,7 +38,7 @@ def with_kept_directories(spec: LaunchSpec) -> LaunchSpec:
 
 
 def make_kept_rundir(spec: LaunchSpec) -> None:
-    """Create a missing ``rundir`` that is to be kept. flux-core 0.63 removes one that it has created in any case."""
+    """Create a missing ``rundir`` that is to be kept. Without ``changes.KEPT_RUNDIR``, a broker removes its own."""
     attributes = all_attributes(spec)
     if attributes.get("rundir") and attributes.get("rundir-cleanup") == "0":
         # It exists, or the broker reports why it cannot be created.

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.findings import Finding
 from pytest_flux.launcher.broker_options import parse_attributes
-from pytest_flux.protocol.release_features import NEW_CHECKPOINTS, TEMPORARY_STATEDIR
+from pytest_flux.protocol.changes import NEW_CHECKPOINTS, TEMPORARY_STATEDIR
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir
 from pytest_flux.system.unpatched import os
 

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from pytest_flux.findings import Finding
-from pytest_flux.protocol.release_features import RECOVERY_WITHOUT_EXECUTION, RECOVERY_WITHOUT_SCRIPTS
+from pytest_flux.protocol.changes import RECOVERY_WITHOUT_EXECUTION, RECOVERY_WITHOUT_SCRIPTS
 
 if TYPE_CHECKING:
     from pytest_flux.launcher.engine import Engine

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
+from pytest_flux.protocol import changes
 from tests.embedded.broker.running import start
 from tests.launcher.sessions import DEADLINE
 
@@ -69,7 +70,7 @@ def test_crontabs_are_loaded(tmp_path: Path) -> None:
     assert done.returncode == 1
 
 
-@pytest.mark.since("0.81", "earlier brokers lack broker.uuid")
+@pytest.mark.since(changes.BROKER_UUID)
 def test_attributes_and_usage_of_a_broker(engine: str) -> None:
     with pytest_flux.start(size=1, broker=engine, conf={"tbon": {"interface-hint": "lo"}}) as instance:
         assert instance.client.getattr("tbon.interface-hint") == "lo"

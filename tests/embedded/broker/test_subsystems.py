@@ -9,6 +9,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.embedded.broker.subsystems import FIRST_BEAT
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.eventlog import decode_eventlog
 from tests.embedded.broker.running import start
 from tests.findings.support import recorded
@@ -71,7 +72,7 @@ def test_a_configured_heartbeat_starts_at_once() -> None:
         assert instance.rpc("heartbeat.stats-get")["count"] > 0
 
 
-@pytest.mark.since("0.66", "earlier brokers lack module.remove")
+@pytest.mark.since(changes.MODULE_SERVICE)
 def test_kvs_without_merging(engine: str) -> None:
     with pytest_flux.start(size=1, broker=engine, personality="kvs") as instance:
         instance.rpc("module.remove", {"name": "kvs"})

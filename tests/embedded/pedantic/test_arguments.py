@@ -5,6 +5,7 @@ import json
 import pytest
 
 import pytest_flux
+from pytest_flux.protocol import changes
 from tests.findings.support import recorded
 
 pytestmark = pytest.mark.slow
@@ -41,7 +42,7 @@ def _script(tmp_path, monkeypatch):
     (tmp_path / "job.sh").write_text("#!/bin/sh\ntrue\n")
 
 
-@pytest.mark.since("0.88", "other releases may read these differently")
+@pytest.mark.since(changes.NEWEST)
 def test_both_brokers_agree(engine):
     with pytest_flux.start(broker=engine) as flux:
         for words, expected in BATCHES.items():

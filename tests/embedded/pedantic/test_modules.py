@@ -5,6 +5,7 @@ from contextlib import nullcontext
 import pytest
 
 import pytest_flux
+from pytest_flux.protocol import changes
 from tests.findings.support import recorded
 
 IDLE = """
@@ -54,7 +55,7 @@ def module(flux_python, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.since("0.84", "modules in Python")
+@pytest.mark.since(changes.PYTHON_MODULES)
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_a_module_that_stays_loaded_fails_its_broker(engine, module, is_removed):
     failure = pytest.raises(pytest_flux.InstanceError, match=r"(?s)rank 0 with exit code 1.*idle")
@@ -63,7 +64,7 @@ def test_a_module_that_stays_loaded_fails_its_broker(engine, module, is_removed)
 
 
 @pytest.mark.slow
-@pytest.mark.since("0.84", "schedulers in Python")
+@pytest.mark.since(changes.PYTHON_MODULES)
 def test_a_scheduler_may_stay_loaded(engine, module):
     module.write_text(SCHEDULER)
     with recorded() as found, pytest_flux.start(broker=engine, scheduler="simple") as flux:

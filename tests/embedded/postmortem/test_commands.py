@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from pytest_flux.instance.standalone import start
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.release import parse_release
 from tests.conftest import system_version
 from tests.embedded.postmortem.instances import RECORDED, shell
@@ -292,7 +293,7 @@ def test_fsck_moves_whole_jobs(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.system_flux
-@pytest.mark.since("0.80", "it does not restore keys that are not ASCII")
+@pytest.mark.since(changes.NON_ASCII_DUMPS)
 def test_each_engine_reads_the_saved_state_of_the_other(system_flux: str, tmp_path: Path) -> None:
     state = tmp_path / "state"
     state.mkdir(mode=0o700)

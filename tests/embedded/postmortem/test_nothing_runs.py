@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 import pytest_flux
+from pytest_flux.protocol import changes
 
 FAKE = {"fake-resources": {"nnodes": 2, "cores-per-node": 1}}
 
@@ -26,7 +27,7 @@ def dump(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.since("0.86", "fake nodes")
+@pytest.mark.since(changes.FAKE_NODES)
 def test_no_job_script_or_cron_entry_runs(engine, dump, tmp_path):
     (tmp_path / "cron").mkdir()
     (tmp_path / "cron" / "tab").write_text(f"* * * * * touch {tmp_path}/ran-cron\n")

@@ -29,6 +29,7 @@ from pytest_flux.faults import (
 )
 from pytest_flux.instance.fault_injection.base import OfJob
 from pytest_flux.instance.flux_instance import FluxInstance
+from pytest_flux.protocol import changes
 from tests.parity.instances import eventually
 
 PIPES: Any = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
@@ -89,7 +90,7 @@ def test_a_job_that_is_held(engine: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.since("0.70", "flux job wait-event keeps its lines until it ends")
+@pytest.mark.since(changes.UNBUFFERED_EVENTS)
 def test_clients_that_lose_their_connection(engine: str) -> None:
     with pytest_flux.start(2, broker=engine) as flux, pytest_flux.Flux(flux.uri) as tested:
         job = flux.submit(["sleep", "inf"])

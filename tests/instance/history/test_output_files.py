@@ -11,6 +11,7 @@ import pytest
 import pytest_flux
 from pytest_flux import _host
 from pytest_flux.instance.history.output_files import expand
+from pytest_flux.protocol import changes
 
 BOTH = "echo out$FLUX_TASK_RANK; echo err$FLUX_TASK_RANK >&2"
 
@@ -22,7 +23,7 @@ def noticed(monkeypatch):
     return texts
 
 
-@pytest.mark.since("0.71", "its shell writes no file for each task or node")
+@pytest.mark.since(changes.OUTPUT_FOR_EACH_TASK)
 def test_files_of_each_task_and_node_are_read(engine, tmp_path, noticed):
     with pytest_flux.start(2, broker=engine) as flux:
         (tmp_path / "t2").write_text("of an earlier job")

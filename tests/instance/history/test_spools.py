@@ -63,7 +63,6 @@ def flux(monkeypatch):
     flux.rpc.return_value = [{"id": 1, "jobspec": {}, "events": events[:1]}, {"id": 1, "R": {}, "events": events[1:]}]
     signed = sign_none(json.dumps({"attributes": {}}).encode(), 0)
     monkeypatch.setattr(follower, "connect", lambda *_: flux)
-    monkeypatch.setattr(follower, "require_journal", mock.Mock())
     monkeypatch.setattr(follower, "Kvs", lambda *_: SimpleNamespace(get_text=lambda _: signed))
     monkeypatch.setattr(follower, "read_key", mock.Mock(side_effect=read_output))
     monkeypatch.setattr(follower, "os", SimpleNamespace(fork=lambda: 0, closerange=mock.Mock()))

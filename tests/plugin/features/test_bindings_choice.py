@@ -12,6 +12,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux import bindings
+from pytest_flux.protocol import changes
 
 IMPORT = "import flux, flux.job\n"
 HEAD = """
@@ -130,7 +131,7 @@ SUITES = {
 
 
 @pytest.mark.slow
-@pytest.mark.since(bindings.OLDEST, "older Python files do not work with the replacement")
+@pytest.mark.since(changes.PYPI_BINDINGS)
 @pytest.mark.parametrize("suite", SUITES)
 def test_choice_of_pytest(run, suite):
     source, arguments = SUITES[suite]
@@ -145,7 +146,7 @@ def test_an_attached_run_keeps_the_c_module(run, pytester):
 
 
 @pytest.mark.slow
-@pytest.mark.since(bindings.OLDEST, "the remedy for older bindings is another")
+@pytest.mark.since(changes.PYPI_BINDINGS)
 def test_a_test_that_the_c_module_cannot_serve_names_the_option(run):
     result = run(IMPORT + CLOCK + GUEST + CARELESS + UNRELATED + plain("c"), "--tb=short", "-rN")
     result.assert_outcomes(failed=4, passed=3)
@@ -154,7 +155,7 @@ def test_a_test_that_the_c_module_cannot_serve_names_the_option(run):
 
 
 @pytest.mark.slow
-@pytest.mark.since(bindings.OLDEST, "older Python files do not work with the replacement")
+@pytest.mark.since(changes.PYPI_BINDINGS)
 @pytest.mark.parametrize(
     ("settings", "expected"),
     [({"broker": "embedded"}, "c"), ({"clock": "manual"}, "ours"), ({"role": "guest"}, "ours")],
@@ -197,7 +198,7 @@ def test_follow_ignores_a_library_without_a_namespace(monkeypatch):
             assert instance.submit_mock("2h").wait().status == "COMPLETED"
 
 
-@pytest.mark.since(bindings.OLDEST, "older Python files do not work with the replacement")
+@pytest.mark.since(changes.PYPI_BINDINGS)
 def test_the_replacement_borrows_the_words_of_the_c_module(run, loadable):
     if loadable == "imitation":
         pytest.skip("only a real C module has the list of words")

@@ -5,9 +5,10 @@ import re
 
 import pytest
 
+from pytest_flux.protocol import changes
 from tests.findings.support import avoids, produces
 
-pytestmark = [pytest.mark.slow, pytest.mark.system_flux, pytest.mark.since("0.86", "fake nodes")]
+pytestmark = [pytest.mark.slow, pytest.mark.system_flux, pytest.mark.since(changes.FAKE_NODES)]
 REAL_SITES = ("--flux-broker=auto", "-oflux_embed_sites=false")
 
 

@@ -7,6 +7,7 @@ import pytest
 import pytest_flux
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.scheduler import has_fluxion
+from pytest_flux.protocol import changes
 
 MODULE = """
 from flux.brokermod import BrokerModule
@@ -91,7 +92,7 @@ def test_fluxion_is_required_of_a_real_flux(run, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.since("0.84", "it loads no modules in Python")
+@pytest.mark.since(changes.PYTHON_MODULES)
 def test_modules_of_a_shared_instance(run, engine, pytester, flux_python):
     pytester.makepyfile(leftover=MODULE)
     source = """
@@ -175,7 +176,7 @@ def test_real_broker_is_not_restarted_after_pmi(system_flux):
 
 
 @pytest.mark.system_flux
-@pytest.mark.since("0.88", "it has the module sched-fifo")
+@pytest.mark.since(changes.FIFO_SCHEDULER)
 def test_embedded_instance_finds_installed_modules_by_name(system_flux, monkeypatch):
     monkeypatch.setenv("PATH", system_flux.rpartition("/")[0], prepend=":")
     with pytest_flux.start(broker="embedded") as flux:

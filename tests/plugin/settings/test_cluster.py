@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
+from pytest_flux.protocol import changes
 from tests.launcher.sites import SITE
 from tests.plugin.conftest import Run
 
@@ -16,7 +17,7 @@ HAS_SITE = """
 def test_site(flux_instance):
     assert flux_instance.rpc("resource.status")["R"]["execution"]["nodelist"] == ["debug[1-2],gpu[1-100]"]
 """
-SINCE = pytest.mark.since("0.86", "it has no [fake-resources]")
+SINCE = pytest.mark.since(changes.FAKE_NODES)
 
 
 @SINCE
@@ -104,7 +105,7 @@ def test_lost_fake_node_is_no_reason_to_skip(pytester: pytest.Pytester, run_pyte
 
 
 @pytest.mark.slow
-@pytest.mark.since("0.86", "fake nodes")
+@pytest.mark.since(changes.FAKE_NODES)
 def test_site_with_several_brokers(engine, tmp_path):
     (tmp_path / "site.toml").write_text('[[resource.config]]\nhosts = "node[1-3]"\ncores = "0"\n')
     with pytest_flux.start(2, broker="auto", cluster=tmp_path / "site.toml") as flux:

@@ -9,7 +9,8 @@ import errno
 from collections.abc import Mapping
 from typing import Any
 
-from pytest_flux.embedded.pedantic import site_version
+from pytest_flux.environment import site_environ
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.json_value import value_at
 
@@ -26,9 +27,10 @@ def check_tables(config: Mapping[str, Any], before: Mapping[str, Any]) -> None:
 
 def _check_queues(queues: Mapping[str, object]) -> None:
     for name, table in queues.items():
-        if isinstance(table, dict) and "parent" in table and site_version.predates("0.89"):
-            text = f"queues.{name}.parent defines a virtual queue, which flux-core rejects before 0.89"
-            raise FluxError(errno.EINVAL, f"{text}; if your site is newer, set pytest-flux.flux-version")
+        if isinstance(table, dict) and "parent" in table and not site_environ.has(changes.VIRTUAL_QUEUES):
+            since = changes.VIRTUAL_QUEUES.since
+            text = f"queues.{name}.parent defines a virtual queue, which flux-core rejects before {since}"
+            raise FluxError(errno.EINVAL, f"{text}; if your site is newer, change pytest-flux.flux-version")
 
 
 def _check_resources(entries: object) -> None:

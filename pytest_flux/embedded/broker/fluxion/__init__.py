@@ -1,4 +1,4 @@
-"""A scheduler that makes the same decisions as Fluxion (flux-sched 0.54), for ``scheduler="fluxion"``.
+"""A scheduler that makes the same decisions as Fluxion, for ``scheduler="fluxion"``.
 
 It reproduces what a tool can observe: the order in which jobs start, their nodes, cores and GPUs, their expiration
 and annotations, and the reasons for rejections. It has no resource graph; a cluster is a flat list of nodes.

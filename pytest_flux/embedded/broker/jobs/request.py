@@ -8,8 +8,9 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from pytest_flux.embedded.broker.jobs.resource_pool import Need, Wanted
-from pytest_flux.embedded.pedantic import site_version
+from pytest_flux.environment import site_environ
 from pytest_flux.findings.pitfalls import explain
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.constraint import Matcher, Node, compile_constraint
 from pytest_flux.protocol.jobspec import all_resources, jobspec_counts, system_attributes
 from pytest_flux.protocol.limits import MAX_CONSTRAINT_VALUES
@@ -53,7 +54,7 @@ def make_request(jobspec: dict[str, Any], *, exclusive_types: tuple[str, ...] = 
 
 
 def _is_property(host: str) -> bool:
-    if site_version.predates("0.84"):
+    if not site_environ.has(changes.NO_HOST_PROPERTIES):
         return True
     explain(f"a constraint has the host name {host} as a property, which no node has; write host:{host}")
     return False

@@ -31,10 +31,10 @@ from pytest_flux.embedded.broker.core.service import Request
 from pytest_flux.embedded.broker.overlay.peers import Pending
 from pytest_flux.environment.bindings_remedy import install_command
 from pytest_flux.environment.python_path import NO_FLUX
+from pytest_flux.protocol.changes import PYTHON_MODULES
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import REQUEST, ROLE_OWNER, Message, encode_json, random_uuid
 from pytest_flux.protocol.release import parse_release
-from pytest_flux.protocol.release_features import PYTHON_MODULES
 from pytest_flux.protocol.stdlog import LOG_CRIT, LOG_DEBUG, LOG_ERR
 from pytest_flux.reactor.program import Program, find_program, spawn
 from pytest_flux.system.package import LIBEXEC

@@ -20,7 +20,7 @@ _BATCH = 100
 
 
 def _converted(events: list[Event], hosts: Sequence[str]) -> list[Event]:
-    """Convert events from flux-core before 0.62 to the present form. Return the same list if it has no such events.
+    """Convert events of the form before ``changes.RESOURCE_EVENTS``. Return the same list if it has no such events.
 
     In the old form, each start logged `resource-init` with all drained ranks, and drains did not contain host names
     (flux-core's resource/upgrade.c). Ranks that the instance no longer has are dropped.

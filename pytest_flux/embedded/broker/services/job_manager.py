@@ -303,8 +303,7 @@ class JobManagerService(Service):
     def queue_list(self, request: Request) -> Answer:
         """→ ``{queues: [name], conf}``. ``queues`` is missing if there is only the anonymous queue.
 
-        flux-core 0.88.0 does not have ``conf`` yet. But PyPI's `flux-python` 0.88.0 was built later: its
-        ``flux.queue`` requests ``conf``, and fails if it is missing.
+        A site with an older release gets ``conf`` too, because ``flux.queue`` of PyPI's `flux-python` needs it.
         """
         queues = self._manager.queues
         return {"queues": queues.names, "conf": queues.settings}

@@ -171,7 +171,7 @@ def raise_exception(options: Options, context: Context) -> int:
 
 
 def cancel(options: Options, context: Context) -> int:
-    """Cancel jobs, at a site with a release before 0.79."""
+    """Cancel jobs, at a site whose release still has this command."""
     return _raise(options, context, "cancel", 0, "cancel")
 
 

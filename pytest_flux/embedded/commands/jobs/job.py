@@ -6,7 +6,8 @@ import sys
 
 from pytest_flux.embedded.commands import Entry, find_entry
 from pytest_flux.embedded.commands.command import Command, Context, explain, print_error, run_command
-from pytest_flux.embedded.pedantic import site_version
+from pytest_flux.environment import site_environ
+from pytest_flux.protocol import changes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -46,8 +47,8 @@ def job(options: Options, context: Context) -> int:
     """Run a subcommand."""
     name, *words = options.arguments or [""]
     entry = find_entry(name, TABLE)
-    if name == "cancel" and not site_version.predates("0.79"):
-        explain("`flux job cancel` was removed in flux-core 0.79; use `flux cancel`")
+    if name == "cancel" and site_environ.has(changes.NO_JOB_CANCEL):
+        explain(f"`flux job cancel` was removed in flux-core {changes.NO_JOB_CANCEL.since}; use `flux cancel`")
     elif entry is not None:
         return run_command(entry.load(), words)
     if name.startswith("-") and name not in ("-h", "--help"):

@@ -17,7 +17,7 @@ from pytest_flux.embedded.commands.format import Format, find_format
 from pytest_flux.embedded.commands.jobs.job_record import JobRecord
 from pytest_flux.embedded.commands.jobs.query import FILTERS, Query, count_pending, count_running, fetch, query_of
 from pytest_flux.embedded.commands.lost_broker import overlook_lost_broker
-from pytest_flux.embedded.pedantic.site_version import check_features
+from pytest_flux.environment import site_options
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.json_value import dumps
@@ -255,7 +255,7 @@ class _Listing:
             raise ValueError(f"Error in user format: {error}") from None
         if options.get("sort"):
             self._format.set_sort_keys(options.get("sort") or "")
-        check_features(f"{{{field}}}" for field in self._format.fields)
+        site_options.check(f"{{{field}}}" for field in self._format.fields)
         fields = list(self._format.fields)
         if self._color:
             fields += ["result", "annotations"]

@@ -1,6 +1,6 @@
 """The buffering of a job's piped input by `flux job attach`.
 
-Since 0.87, flux-core sends input from a pipe only when it has 128 KiB or the pipe is closed, so a program that waits
+flux-core sends input from a pipe only when it has 128 KiB or the pipe is closed, so a program that waits
 for the job's answer to a line hangs. Our command does the same, and records a cause for the report.
 """
 
@@ -11,7 +11,8 @@ import stat
 from collections.abc import Callable
 
 from pytest_flux.embedded.commands.command import explain
-from pytest_flux.embedded.pedantic import site_version
+from pytest_flux.environment import site_environ
+from pytest_flux.protocol import changes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -30,7 +31,7 @@ def is_buffered() -> bool:
         mode = os.fstat(_STDIN).st_mode
     except OSError:
         return False
-    return (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)) and site_version.buffers_input()
+    return (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)) and site_environ.has(changes.BUFFERED_INPUT)
 
 
 class PipedInput:

@@ -23,7 +23,8 @@ from pytest_flux.embedded.commands.event_format import OPTIONS as FORMAT_OPTIONS
 from pytest_flux.embedded.commands.event_format import EventFormatter
 from pytest_flux.embedded.commands.jobs.common import parse_id
 from pytest_flux.embedded.commands.timeouts import wait_for_response
-from pytest_flux.embedded.pedantic import site_version
+from pytest_flux.environment import site_environ
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import f58
@@ -169,9 +170,10 @@ def eventlog(options: Options, context: Context) -> int:
         waiting = _Wait(options, context, name, _LAST_EVENTS.get(_path(options)))
         waiting.verbose, waiting.flags = True, WAIT_FOR_CREATION
         status = waiting.run()
-        if _path(options) != MAIN and site_version.predates("0.89"):
+        if _path(options) != MAIN and not site_environ.has(changes.FOLLOWED_EVENTLOGS_END):
+            since = changes.FOLLOWED_EVENTLOGS_END.since
             explain(
-                f"before flux-core 0.89, `flux job eventlog --follow -p {options.get('path')}` always exits with 1"
+                f"before flux-core {since}, `flux job eventlog --follow -p {options.get('path')}` always exits with 1"
             )
             raise CommandError("event 'clean' never received")
         return status

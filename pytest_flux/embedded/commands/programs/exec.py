@@ -24,13 +24,13 @@ from pytest_flux.embedded.commands.programs.remote_process import (
 )
 from pytest_flux.embedded.commands.stdio import MAX_READ, Stdin, outlive_readers, write_to
 from pytest_flux.environment.fake_node import node_environ
+from pytest_flux.protocol.changes import STDIN_CREDITS
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.protocol.options import Option, parse_integer
-from pytest_flux.protocol.release_features import STDIN_CREDITS
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.rexec import FLAG_WAITABLE
 from pytest_flux.protocol.wait_status import exit_code, signal_text

@@ -114,7 +114,7 @@ class RemoteProcess:
         return self._flux.rpc(f"{self._service}.kill", {"pid": self.pid, "signum": signum}, nodeid=self.rank)
 
     def _send_input(self, io: dict[str, Any]) -> None:
-        # Brokers before flux-core 0.64 find the process by its pid.
+        # Brokers without changes.PROCESS_MATCHTAGS find the process by its pid.
         request = {"matchtag": self.rpc.matchtag, "pid": self.pid, "io": io}
         self._flux.post(f"{self._service}.write", request, self.rank)
 

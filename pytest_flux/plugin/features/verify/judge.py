@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from pytest_flux.client.releases import ask
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.settings import Settings
+from pytest_flux.protocol.changes import VERIFY
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import FLAG_NOVALIDATE, FLAG_WAITABLE, URGENCY_DEFAULT, URGENCY_MAX, URGENCY_MIN
 from pytest_flux.protocol.jobspec import system_attributes
 from pytest_flux.protocol.message import ROLE_OWNER, ROLE_USER
 from pytest_flux.protocol.release import FOLLOWED, parse_release
-from pytest_flux.protocol.release_features import VERIFY
 from pytest_flux.protocol.resource_set import ResourceSet, children_text, resources_from_config
 from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
 from pytest_flux.system.unpatched import open, os
@@ -208,7 +208,7 @@ class Judge:
 
     def _answer(self, submission: Submission, jobid: int) -> Answer:
         entry = self._wait(jobid, "alloc", "exception")
-        # Up to flux-core 0.87, the job manager learns that job-exec is gone only when a start request fails, and a
+        # An older job manager learns that job-exec is gone only when a start request fails, and a
         # job that is canceled before then never ends. After this round trip, that failure is ahead of our request.
         self._flux.rpc("job-manager.getinfo").get()
         system = system_attributes(self._remove(jobid))

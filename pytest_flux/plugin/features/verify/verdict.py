@@ -9,8 +9,8 @@ from typing import NamedTuple
 from pytest_flux.plugin.features.verify.judge import ALLOCATED, REJECTED, Answer
 from pytest_flux.plugin.features.verify.site import Site
 from pytest_flux.plugin.features.verify.submissions import Submission
+from pytest_flux.protocol.changes import SIMPLE_GPUS
 from pytest_flux.protocol.release import FOLLOWED, Release, parse_release
-from pytest_flux.protocol.release_features import SIMPLE_GPUS
 from pytest_flux.protocol.resource_set import ResourceSet
 
 _LONGEST_REQUEST = 2000

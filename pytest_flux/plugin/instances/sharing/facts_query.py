@@ -161,8 +161,8 @@ _QUESTIONS: dict[str, dict[str, Any]] = {
 def _is_of_a_service(command: str) -> bool:
     """Whether an installed Flux has started this process for itself: a job shell, a module, or a job validator.
 
-    Before 0.88, Flux's list of processes has only the first word of each command. For the helpers that is `flux`, so
-    the command `flux` counts as a helper, too.
+    In older releases, the list of processes has only the first word of each command. For the helpers that is `flux`,
+    so the command `flux` counts as a helper, too.
     """
     return (
         command == "flux"

@@ -11,12 +11,13 @@ from pytest_flux.client import Flux
 from pytest_flux.client.jobspec import from_command
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.scheduler import has_fluxion
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER, RESOURCE
 
 NODES = {"fake-resources": {"nnodes": 3, "cores-per-node": 4, "gpus-per-node": 2}}
 UNSATISFIABLE = 'alloc denied due to type="unsatisfiable"'
 
-pytestmark = pytest.mark.since("0.88", "these are the decisions of flux-sched 0.54")
+pytestmark = pytest.mark.since(changes.NEWEST)
 
 
 @pytest.fixture

@@ -10,6 +10,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from pytest_flux.protocol import changes
+
 FLUX = (sys.executable, "-m", "pytest_flux.embedded.commands.flux")
 WAIT = 30.0
 
@@ -163,7 +165,7 @@ def test_exec_of_much(uri: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.since("0.88", "rexec.attach is new")
+@pytest.mark.since(changes.EXEC_ATTACH)
 def test_background(uri: str) -> None:
     script = "echo started; read line; exit 5"
     assert ours(uri, "exec", "--bg", "--waitable", "--label=clitest", "-r1", "sh", "-c", script).code == 0
@@ -172,7 +174,7 @@ def test_background(uri: str) -> None:
     assert ours(uri, "sproc", "ps", "-r1").out == "      PID ST LABEL        COMMAND\n"
 
 
-@pytest.mark.since("0.80", "it has no rexec.wait")
+@pytest.mark.since(changes.WAITABLE_PROCESSES)
 @pytest.mark.slow
 def test_processes_in_the_background(uri: str) -> None:
     for signum, code in (("9", 137), ("15", 143)):
@@ -206,7 +208,7 @@ def both(system_flux: str) -> Iterator[tuple[str, str]]:
 
 @pytest.mark.slow
 @pytest.mark.system_flux
-@pytest.mark.since("0.88", "our commands are as in that release")
+@pytest.mark.since(changes.NEWEST)
 @pytest.mark.parametrize(
     "line",
     [

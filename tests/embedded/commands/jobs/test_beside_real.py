@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from pytest_flux.protocol import changes
 from tests.embedded.commands.jobs.commands import Commands, Result
 
-pytestmark = [pytest.mark.system_flux, pytest.mark.since("0.88", "our commands are as in that release")]
+pytestmark = [pytest.mark.system_flux, pytest.mark.since(changes.NEWEST)]
 
 CASES = """
 jobs -a

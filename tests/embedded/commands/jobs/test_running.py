@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from pytest_flux.embedded.commands.programs.proxy import _hang_up
+from pytest_flux.protocol import changes
 from tests.embedded.commands.jobs.commands import WAIT, Commands
 from tests.parity.differences import differs
 
@@ -299,7 +300,7 @@ def test_batch(flux: Commands) -> None:
     assert flux("jobs", "-no", "{name}", job).out == "named\n"
 
 
-@pytest.mark.since("0.80", "it logs no commands that succeed")
+@pytest.mark.since(changes.LOGGED_COMMANDS)
 @pytest.mark.slow
 def test_a_batch_instance_runs_the_cleanup_commands_of_flux_core_in_order(flux: Commands) -> None:
     lines = ("#!/bin/sh", "# flux: -N1 --broker-opts=-v", "# flux: --output=out", "flux submit sleep 1000", "")
@@ -404,7 +405,7 @@ def test_uri_of_a_process(flux: Commands) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.since("0.72", "it has no resource.journal")
+@pytest.mark.since(changes.RESOURCE_JOURNAL)
 def test_resource_eventlog_waits_for_an_event_filters_by_rank_and_times_out(flux: Commands) -> None:
     assert flux("resource", "drain", "2", "broken").code == 0
     assert flux("resource", "undrain", "2").code == 0

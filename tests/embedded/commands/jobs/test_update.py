@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from pytest_flux.protocol import changes
 from tests.embedded.commands.jobs.commands import Commands
 
 
@@ -27,7 +28,7 @@ def _duration(flux: Commands, job: str) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.since("0.84", "it lists a running job with its first duration")
+@pytest.mark.since(changes.LISTED_DURATION)
 def test_durations(flux: Commands, job: str) -> None:
     for words, result in (("+10s", "110.0"), ("200", "200.0"), ("-1m", "140.0"), ("inf", "0.0"), ("1h", "3600.0")):
         told = flux("update", "-v", "--wait", job, f"duration={words}")

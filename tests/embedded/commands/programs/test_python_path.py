@@ -16,6 +16,7 @@ from pytest_flux.environment import python_path
 from pytest_flux.launcher.command import broker_environ
 from pytest_flux.launcher.engine import Engine
 from pytest_flux.launcher.spec import LaunchSpec
+from pytest_flux.protocol import changes
 
 OURS = bindings.directory()
 WHICH = "import _flux._core as core, flux; print(core.__file__, flux.Flux().attr_get('size'))"
@@ -106,7 +107,7 @@ def test_real_bindings_later_on_pythonpath_use_their_own_c_module(instance: Flux
 
 
 @pytest.mark.system_flux
-@pytest.mark.since("0.71", "all its commands add to PYTHONPATH")
+@pytest.mark.since(changes.PLAIN_PYTHON_PATH)
 def test_a_nested_real_instance_gets_only_the_users_pythonpath(instance: FluxInstance, system_flux: str) -> None:
     environ = {**instance.env, "PATH": f"{os.path.dirname(system_flux)}:{instance.env['PATH']}"}
     command = [

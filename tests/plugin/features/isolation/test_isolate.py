@@ -6,6 +6,8 @@ import socket
 
 import pytest
 
+from pytest_flux.protocol import changes
+
 pytestmark = pytest.mark.slow
 in_allocation = pytest.mark.parametrize("place", ["allocation"])
 
@@ -132,7 +134,7 @@ def test_the_dead_address_names_the_remedies(cluster):
 
 
 @pytest.mark.system_flux
-@pytest.mark.since("0.83", "earlier releases ignore Slurm's time limit")
+@pytest.mark.since(changes.SLURM_LIMIT)
 @pytest.mark.parametrize("isolate", [True, False])
 def test_real_brokers_do_not_ask_slurm(pytester, run_pytest, system_flux, monkeypatch, isolate):
     squeue = pytester.mkdir("bin") / "squeue"
@@ -153,7 +155,7 @@ def test_real_brokers_do_not_ask_slurm(pytester, run_pytest, system_flux, monkey
 
 
 @pytest.mark.system_flux
-@pytest.mark.since("0.86", "--flux-verify needs fake nodes")
+@pytest.mark.since(changes.FAKE_NODES)
 @pytest.mark.parametrize(("engine", "users_broker"), [("system", "system")], indirect=["engine"])
 def test_verification(engine, cluster):
     source = """

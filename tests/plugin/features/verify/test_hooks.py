@@ -10,12 +10,13 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
+from pytest_flux.protocol import changes
+from pytest_flux.protocol.changes import SIMPLE_GPUS
 from pytest_flux.protocol.release import parse_release
-from pytest_flux.protocol.release_features import SIMPLE_GPUS, VERIFY
 from tests.conftest import system_version
 
-pytestmark = pytest.mark.since(VERIFY.since, "it cannot be a judge")
-NEEDS_GPUS = pytest.mark.since(SIMPLE_GPUS.since, "its sched-simple has no GPUs")
+pytestmark = pytest.mark.since(changes.VERIFY)
+NEEDS_GPUS = pytest.mark.since(changes.SIMPLE_GPUS)
 
 SITE = """
 policy.jobspec.defaults.system = {queue = "cpu", duration = "30m"}
@@ -110,7 +111,7 @@ def test_it(flux_instance, monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.since("0.81", "its validator does not check host constraints")
+@pytest.mark.since(changes.VALIDATED_HOSTS)
 def test_hosts_are_those_of_the_allocation(verify):
     inside = "flux run --requires=host:cpu2 true; flux run --requires=host:cpu3 true"
     result = verify(module(f"flux alloc -N1 --requires=host:cpu2 sh -c '{inside}'"))

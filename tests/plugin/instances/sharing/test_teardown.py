@@ -6,6 +6,7 @@
 import pytest
 
 import pytest_flux
+from pytest_flux.protocol import changes
 
 HELPERS = """
         import os, subprocess, sys, pytest, pytest_flux
@@ -73,7 +74,7 @@ def test_programs_of_wider_fixtures_and_of_the_interpreter_survive_a_test(run):
 
 
 @pytest.mark.slow
-@pytest.mark.since("0.68", "its `flux exec` waits for daemons, which inherit stray descriptors")
+@pytest.mark.since(changes.CLOSED_DESCRIPTORS)
 def test_only_idle_instances_stop_in_the_background(run, engine):
     source = """
         from pytest_flux.plugin.instances.sharing.idleness import is_idle

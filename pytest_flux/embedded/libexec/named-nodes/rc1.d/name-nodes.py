@@ -16,7 +16,7 @@ from flux.resource import ResourceSet
 
 def _settings(context: Any) -> dict[str, Any]:  # noqa: ANN401 - Flux has no types
     """The launcher's settings; empty for a nested instance, which may have inherited them."""
-    # Before 0.83, name_topology cannot work, and so a test that reloads the resource module would drain its nodes.
+    # Without setenv, name_topology cannot work, and so a test that reloads the resource module would drain its nodes.
     if not hasattr(context, "setenv"):
         return {}
     settings: dict[str, Any] = json.loads(os.environ.get("PYTEST_FLUX_NAMED_NODES", "{}"))

@@ -11,8 +11,8 @@ import pytest
 import pytest_flux
 from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.commands.flux import main
-from pytest_flux.embedded.pedantic.site_version import ADDED, FIRST_WITHOUT_ABBREVIATIONS
 from pytest_flux.environment import site_environ
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from tests.embedded.pedantic.printed import find_reports
 
@@ -80,11 +80,12 @@ def test_an_ambiguous_argument_is_only_reported(flux, monkeypatch, version, comm
     ],
 )
 def test_later_features(flux, command, feature):
-    message = f"{feature} needs flux-core {ADDED[feature]}, but the site has 0.78.0"
+    since = changes.COMMAND_LINE[feature].since
+    message = f"{feature} needs flux-core {since}, but the site has 0.78.0"
     code, output, _ = flux("0.78.0", command)
     assert code != 0
     assert message in output
-    assert flux(f"{ADDED[feature]}.0", command)[0] == 0
+    assert flux(f"{since}.0", command)[0] == 0
 
 
 def old_site():
@@ -154,6 +155,6 @@ def test_the_table_matches_the_tags():
         assert known <= features, release
         added |= dict.fromkeys(features - known, release)
         known = features
-    assert added == ADDED
+    assert added == {spelling: change.since for spelling, change in changes.COMMAND_LINE.items()}
     strict = [release for release in releases if "allow_abbrev" in _source(release, f"{_PACKAGE}/cli")]
-    assert strict[0] == FIRST_WITHOUT_ABBREVIATIONS
+    assert strict[0] == changes.NO_ABBREVIATIONS.since

@@ -1,0 +1,179 @@
+"""The changes between releases of flux-core that pytest-flux knows about: one row for each.
+
+Code and tests name a row, never a release, and ask :meth:`Change.is_in` about the release that they mean:
+
+* the site's, which embedded brokers and commands imitate: ``environment/site_environ.py:has``;
+* that of an installed Flux: ``launcher/engine.py:Engine.lacks`` before the start, and
+  ``client/releases.py:version_without`` afterwards.
+
+If a broker's answers show the difference, prefer to look at them, as ``client/releases.py`` does.
+"""
+
+from __future__ import annotations
+
+from pytest_flux.protocol.release import FOLLOWED, Release, parse_release
+
+
+class Change:
+    """A feature or behavior that flux-core has had ``since`` a release.
+
+    The other arguments are for the manual. ``title`` says what is new. ``installed`` says what happens with an older
+    installed Flux, and lists the row in ``docs/platforms.rst``. ``site`` says what a site that declares an older
+    release gets, and lists the row in ``docs/site-files.rst``. Rows with neither are for messages and tests.
+    """
+
+    def __init__(self, since: str, title: str, *, installed: str = "", site: str = "") -> None:
+        self.since = since
+        self.title = title
+        self.installed = installed
+        self.site = site
+
+    def is_in(self, release: Release) -> bool:
+        """Whether a release has this change."""
+        return release >= parse_release(self.since)
+
+
+RESOURCE_EVENTS = Change("0.62", "The resource eventlog has its present form")
+SUPPORT = Change("0.63", "Support by pytest-flux")
+
+PROCESS_MATCHTAGS = Change("0.64", "``rexec.write`` finds a process by its matchtag instead of its pid")
+KEPT_RUNDIR = Change("0.64", "A broker keeps a ``rundir`` that it has created on request")
+SINGLE_EVENT_TRACES = Change("0.65", "``overlay.trace`` reports each event once")
+MODULE_SERVICE = Change("0.66", "``module.list`` and ``module.remove``")
+HOST_NAMES = Change(
+    "0.68",
+    "``--test-hosts`` sets the attribute ``hostlist``",
+    installed="Also pass ``-Shostlist``; the setting ``hosts=`` does that for you",
+)
+STDIN_CREDITS = Change(
+    "0.68", "Flow control for the input of ``flux exec``", installed="Large input may overflow a buffer"
+)
+CLOSED_DESCRIPTORS = Change("0.68", "The programs of ``flux exec`` inherit no stray descriptors")
+VERIFY = Change("0.69", "``--flux-verify``", installed="No request is checked")
+NO_CALIPER = Change("0.70", "Brokers can no longer be built with Caliper")
+UNBUFFERED_EVENTS = Change("0.70", "``flux job wait-event`` prints each line immediately")
+OUTPUT_FOR_EACH_TASK = Change("0.71", "The shell can write an output file for each task or node")
+PLAIN_PYTHON_PATH = Change("0.71", "Not every command adds to ``PYTHONPATH``")
+RESOURCE_JOURNAL = Change("0.72", "``resource.journal``")
+SUBMISSION_PLUGINS = Change("0.77", "Plugins for the submission commands")
+MODPROBE = Change(
+    "0.77", "``flux modprobe``", installed="A startup script loads the broker modules that ``personality=`` selects"
+)
+NEW_CHECKPOINTS = Change(
+    "0.77", "Starting from a statedir of a newer release", installed="Needs the embedded broker, or a dump"
+)
+TEMPORARY_STATEDIR = Change(
+    "0.78",
+    "Starting empty in a reused run directory",
+    installed="Earlier jobs and keys return, and a warning says so",
+)
+# Two earlier releases have `flux modprobe`, but their rc1 does not use it by default.
+RECOVERY_WITHOUT_EXECUTION = Change(
+    "0.79", "Recovery without ``job-exec`` and ``cron``", installed="Cron entries may run, and a warning says so"
+)
+NO_JOB_CANCEL = Change("0.79", "``flux job cancel`` is removed", site="``flux job cancel`` exists.")
+REMOVING_ATTRIBUTES = Change(
+    "0.80",
+    "Removing an attribute that a test has added",
+    installed="The instance cannot be reused, so the next test gets a new one",
+)
+NON_ASCII_DUMPS = Change("0.80", "Restoring a dump with non-ASCII keys", installed="``flux restore`` fails")
+WAITABLE_PROCESSES = Change("0.80", "``rexec.wait``")
+LOGGED_COMMANDS = Change("0.80", "The broker logs the commands that succeed")
+BROKER_UUID = Change("0.81", "The attribute ``broker.uuid``")
+VALIDATED_HOSTS = Change("0.81", "The validator checks constraints on hosts")
+PYPI_BINDINGS = Change(
+    "0.82", "``import flux`` from PyPI's ``flux-python``", installed="Use the bindings of the installed Flux"
+)
+STREAMED_JOB_LIST = Change("0.82", "``job-list.list`` streams its answers")
+MISSING_SHELL_ERROR = Change("0.82", "A broker that cannot run the user's shell fails with its exit code")
+VALUES_BELOW_VALUES = Change("0.82", "``flux config set`` replaces a value that is in the way of a key")
+SLURM_LIMIT = Change("0.83", "Inheriting the time limit of a Slurm job", installed="The instance has no time limit")
+NODE_NAMES = Change("0.83", "``hosts=`` names the nodes", installed="The resource set has the name of your machine")
+CONF = Change(
+    "0.84",
+    "``conf=`` and ``--conf``",
+    installed="The values are passed to Flux in a file. Combining them with other configuration files or with "
+    "recovery needs the embedded broker",
+)
+RECOVERY_WITHOUT_SCRIPTS = Change(
+    CONF.since,
+    "Recovery without the site's ``[job-manager]`` table",
+    installed="The scripts in that table may run, and a warning says so",
+)
+# Older brokers cannot add --conf to a directory of files.
+GENERATED_TABLE = Change(
+    CONF.since,
+    "A generated ``[bootstrap]`` table for ``--test-start-mode=leader``",
+    installed="Rank 0 waits for all ranks, unless you pass your own table",
+)
+PYTHON_MODULES = Change("0.84", "Broker modules in Python", installed="Use the embedded broker")
+SIMPLE_GPUS = Change(
+    "0.84", "GPUs with sched-simple", installed="Such jobs are denied; ``--flux-verify`` does not check GPUs"
+)
+NO_HOST_PROPERTIES = Change("0.84", "A host's name is not a property", site="``--requires=NAME`` selects a host.")
+LISTED_DURATION = Change("0.84", "A running job is listed with its updated duration")
+LARGE_IDS = Change("0.84", "The decoder of idsets rejects huge ids instead of aborting")
+FAKE_NODES = Change("0.86", "Fake nodes, as with ``cluster=``", installed="The test needs the embedded broker")
+STATE_TIMES = Change(
+    "0.87",
+    "Timestamps of the PRIORITY and SCHED states in reports",
+    installed="A pending job is shown in state DEPEND",
+)
+NO_ABBREVIATIONS = Change(
+    "0.87",
+    "The Python commands reject abbreviated options",
+    site="Options can be abbreviated, as in ``flux batch --time=30``.",
+)
+BUFFERED_INPUT = Change(
+    "0.87", "``flux job attach`` holds back input from a pipe", site="Piped input reaches a job line by line."
+)
+EXEC_ATTACH = Change("0.88", "``flux exec --attach``", installed="The option is rejected")
+FIFO_SCHEDULER = Change("0.88", "The module ``sched-fifo``")
+FULLY_TESTED = Change("0.88", "The oldest release on which our longer tests are checked")
+
+# Jobs and their shells.
+
+# Queues, resources and the job manager.
+VIRTUAL_QUEUES = Change(
+    "0.89",
+    'Virtual queues (``queues.NAME.parent``), ``exec.method = "bgexec"``',
+    installed="Use the embedded broker",
+    site="Virtual queues (``queues.NAME.parent``) are rejected.",
+)
+QUEUE_HOSTS = Change("0.91", "``queues.NAME.hosts``", site="``queues.NAME.hosts`` is rejected.")
+
+# Commands and bindings.
+PYPI_DEFAULT = Change("0.88", "The ``flux-python`` that ``flux-start --install-bindings`` installs by default")
+FOLLOWED_EVENTLOGS_END = Change(
+    "0.89",
+    "``flux job eventlog --follow`` ends normally on any eventlog",
+    site="``flux job eventlog --follow -p exec`` exits with 1.",
+)
+
+# Starting and connecting.
+
+NEWEST = Change(FOLLOWED, "The wording and layout that embedded brokers and commands imitate")
+
+COMMAND_LINE = {
+    spelling: Change(since, f"``{spelling}``")
+    for spelling, since in {
+        "--dependency=afterexcept": "0.71",
+        "--add-brokers": "0.75",
+        "--dependency=singleton": "0.75",
+        "--width": "0.79",
+        "--list-plugins": "0.84",
+        "--dependency=afterstart": "0.85",
+        "--resources-json": "0.85",
+        "--resources-shape": "0.85",
+        "--broker-opt": "0.87",
+        "--dry": "0.87",
+        "--require": "0.87",
+        "{t_priority}": "0.87",
+        "{t_sched}": "0.87",
+    }.items()
+}
+"""The new options, dependency schemes and format fields of the submission commands and `flux jobs`.
+
+None has been removed. ``tests/embedded/commands/test_site_options.py`` compares them with flux-core's tags.
+"""
