@@ -1,12 +1,14 @@
 """Fail a test whose plain commands submit jobs to a new instance, while it reads the jobs of the one it has left.
 
-Such a test has taken ``flux_instance(size=4)`` for a setting, and an assertion on an empty list of jobs would pass.
+Such a test has taken ``flux_instance(size=4)`` for a setting, and an assertion on an empty list of jobs or
+rejections would pass.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import pytest
@@ -28,9 +30,16 @@ _CONNECTING = frozenset({"env", "environ", "client", "rpc", "events", "handle"})
 """Through these members, the test can submit or read jobs without our noticing."""
 
 _REMEDY = (
-    "read the jobs from the result of the call that starts the instance; to configure the fixture itself, use "
+    "read them from the result of the call that starts the instance; to configure the fixture itself, use "
     "@pytest.mark.flux(...); to stay in the earlier instance, start the new one inside its environ()"
 )
+
+
+def _count_rejections(instance: FluxInstance) -> int:
+    """Zero if they are not recorded."""
+    with suppress(OSError):
+        return len(instance.lifecycle.history.rejections() or ())
+    return 0
 
 
 class _Move:
@@ -42,19 +51,25 @@ class _Move:
         self._uses = MemberUses(instance)
         self._uses_of_left = [MemberUses(each) for each in left]
         self._highest = highest_jobid(instance)
-        self.has_jobs = False
+        self._rejections = _count_rejections(instance)
+        self.revealed_by: set[str] = set()
+        """The members of ``instance`` that would show what plain commands have submitted."""
 
     def _is_read(self) -> bool:
         return not self._uses.members().isdisjoint(_WITH_JOBS | _CONNECTING)
 
     def look_for_jobs(self) -> None:
         """Ask the instance while it still runs."""
-        if not (self.has_jobs or self._is_read()):
-            self.has_jobs = self._highest < highest_jobid(self.instance) < math.inf
+        if self.revealed_by == _LISTING or self._is_read():
+            return
+        if self._highest < highest_jobid(self.instance) < math.inf:
+            self.revealed_by |= _LISTING
+        elif self._rejections < _count_rejections(self.instance):
+            self.revealed_by.add("rejections")
 
     def is_mistake(self) -> bool:
-        """Whether the test has read only the jobs of an instance that it had left."""
-        return self.has_jobs and not self._is_read() and any(uses.members() & _LISTING for uses in self._uses_of_left)
+        """Whether the test has read only the jobs or rejections of an instance that it had left."""
+        return not self._is_read() and any(uses.members() & self.revealed_by for uses in self._uses_of_left)
 
     def is_continued_by(self, other: FluxInstance) -> bool:
         """Whether another instance has the jobs too, because it starts from their state directory."""
@@ -84,7 +99,7 @@ def pytest_flux_before_orderly_stop(config: pytest.Config, instance: FluxInstanc
         for move in moves:
             if move.instance is instance:
                 move.look_for_jobs()
-        moves[:] = [move for move in moves if move.has_jobs or move.instance is not instance]
+        moves[:] = [move for move in moves if move.revealed_by or move.instance is not instance]
 
 
 def pytest_flux_before_kill(item: pytest.Item, instance: FluxInstance) -> None:
@@ -102,9 +117,10 @@ def pytest_flux_add_facts(phase: Phase) -> None:
             move.look_for_jobs()
         if move.is_mistake():
             moves.remove(move)
+            subject = "jobs" if "jobs" in move.revealed_by else "rejections"
             fact = (
                 f"plain commands have submitted jobs to the instance that was started last "
-                f"({describe(move.instance.settings)}), but the test reads only the jobs of an earlier one"
+                f"({describe(move.instance.settings)}), but the test reads only the {subject} of an earlier one"
             )
             findings.report(findings.Finding("unread-jobs", fact, _REMEDY))
     if phase.when == "teardown":
