@@ -40,6 +40,7 @@ _OPTIONS_OF_INSTANCES = {
     "mpi": "none",
     "output.stdout.path": "flux-{{id}}.out",
     "per-resource.type": "node",
+    "pmi": "simple",
 }
 """The shell options that `flux batch` and `flux alloc` add."""
 
