@@ -78,11 +78,15 @@ def _is_ours(path: str) -> bool:
     return stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid() and not status.st_mode & 0o022
 
 
-def make_temporary_directory(parent: str) -> str:
-    """Make a new directory ``parent/flux-XXXXXX`` with mode 0700. Raises OSError, which names the path."""
+def make_temporary_directory(parent: str, prefix: str = "") -> str:
+    """Make a new directory ``parent/flux-XXXXXX``, or ``parent/PREFIXXXXXXX``, with mode 0700.
+
+    Raises OSError, which names the path.
+    """
+    prefix = prefix or _prefix(os.environ)
     path = ""
     for _ in range(_ATTEMPTS):
-        path = f"{parent}/{_prefix(os.environ)}" + "".join(_LETTERS[byte % len(_LETTERS)] for byte in os.urandom(6))
+        path = f"{parent}/{prefix}" + "".join(_LETTERS[byte % len(_LETTERS)] for byte in os.urandom(6))
         try:
             make_directory(path)
         except FileExistsError:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 _FIELDS = (
     *("command", "size", "hosts", "start_mode", "exit_mode", "exit_timeout", "test_options", "verbose", "noexec"),
     *("broker", "clock", "pedantic", "scheduler", "role", "setattrs", "broker_opts", "conf", "may_generate_table"),
-    "modelled_hosts",
+    *("modelled_hosts", "has_own_tmpdir"),
 )
 _ATTRIBUTES = ("broker.quorum", "broker.rc", "broker.shutdown-", "broker.cleanup-", "log-", "tbon.topo")
 _TABLES = ("policy.", "queues.", "ingest.", "job-manager.", "sched-")

@@ -161,15 +161,9 @@ class Brokers:
         # Import this while the brokers are preparing their first message, so that the import delays nothing.
         from pytest_flux.launcher.pmi_service import PmiService
 
-        self._pmi = PmiService(
-            self._reactor,
-            len(self._brokers),
-            self._spec.pmi_clique,
-            self._abort,
-            self._break_protocol,
-            self._booted,
-            trace=self._spec.verbose >= 2,
-        )
+        # Our parent is the front, whose process id the user knows.
+        front = os.getppid()
+        self._pmi = PmiService(self._reactor, self._spec, front, self._abort, self._break_protocol, self._booted)
         for rank, connection in self._connections.items():
             self._pmi.serve(rank, connection)
 

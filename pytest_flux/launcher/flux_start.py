@@ -87,6 +87,13 @@ OPTIONS = (
     ),
     Option("test-rundir", argument="DIR", group=2, usage="Use the existing DIR as run directory, and keep it"),
     Option("test-rundir-cleanup", group=2, usage="Remove the --test-rundir directory on exit, with all files in it"),
+    Option("test-tmpdir", group=2, usage="Set TMPDIR to a new directory, and remove it on exit"),
+    Option(
+        "test-instance-name",
+        argument="NAME",
+        group=2,
+        usage="Name the instance; the attribute jobid-path begins with NAME (default=test-PID)",
+    ),
     Option(
         "test-pmi-clique",
         argument="single|per-broker|none|TASKMAP",
@@ -422,6 +429,8 @@ def _make_spec(options: Options) -> LaunchSpec:
         rundir=_rundir(options),
         rundir_create=options.has("rundir"),
         rundir_cleanup=options.has("test-rundir-cleanup"),
+        has_own_tmpdir=options.has("test-tmpdir"),
+        instance_name=options.get("test-instance-name"),
         pmi_clique=options.get("test-pmi-clique", "single") or "",
         caliper_profile=options.get("caliper-profile"),
         # flux-core has no `flux replay`.

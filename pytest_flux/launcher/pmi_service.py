@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from pytest_flux.protocol.pmi import encode_line
+from pytest_flux.launcher.spec import LaunchSpec
+from pytest_flux.protocol.pmi import TEST_NAME_PREFIX, encode_line
 from pytest_flux.protocol.pmi_server import Abort, ClientError, Event, Finalized, PmiServer, Reply
 from pytest_flux.protocol.taskmap import Taskmap, decode_taskmap
 from pytest_flux.reactor.reactor import Reactor
@@ -26,25 +27,25 @@ def process_mapping(clique: str, size: int) -> str:
 
 
 class PmiService:
-    """Serves ``size`` ranks. ``on_abort`` gets rank and message, ``on_fault`` the text of a protocol error."""
+    """Serves the ranks of a spec. ``on_abort`` gets rank and message, ``on_fault`` the text of a protocol error."""
 
     def __init__(
         self,
         reactor: Reactor,
-        size: int,
-        clique: str,
+        spec: LaunchSpec,
+        launcher_pid: int,
         on_abort: Callable[[int, str], None],
         on_fault: Callable[[str], None],
         on_finalized: Callable[[int], object],
-        *,
-        trace: bool = False,
     ) -> None:
-        mapping = process_mapping(clique, size)
+        size = spec.size or 0
+        mapping = process_mapping(spec.pmi_clique, size)
         self._reactor = reactor
         self._server = PmiServer(
             size,
+            kvsname=spec.instance_name or f"{TEST_NAME_PREFIX}{launcher_pid}",
             kvs={"PMI_process_mapping": mapping} if mapping else None,
-            trace=(lambda line: write_error(f"{line}\n")) if trace else None,
+            trace=(lambda line: write_error(f"{line}\n")) if spec.verbose >= 2 else None,
         )
         self._on_abort = on_abort
         self._on_fault = on_fault

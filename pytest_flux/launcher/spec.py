@@ -33,7 +33,8 @@ class LaunchSpec(NamedTuple):
 
     If ``rundir`` is None, a temporary directory is used. Otherwise the directory must exist, and is kept. With
     ``rundir_create``, a missing directory is created, and later removed if it is empty. With ``rundir_cleanup``, the
-    directory is removed with all files.
+    directory is removed with all files. With ``has_own_tmpdir``, the brokers' TMPDIR is a new temporary directory.
+    ``instance_name`` is the name that the PMI server gives the brokers; None means ``test-PID``.
 
     ``clock`` selects a clock that stops and jumps (see CLOCK_MODES); None means the system's time.
     ``scheduler`` is one of SCHEDULERS; None leaves the choice to the broker.
@@ -68,6 +69,8 @@ class LaunchSpec(NamedTuple):
     rundir: str | None = None
     rundir_create: bool = False
     rundir_cleanup: bool = False
+    has_own_tmpdir: bool = False
+    instance_name: str | None = None
     pmi_clique: str = "single"
     caliper_profile: str | None = None
     broker: str = "auto"
@@ -150,6 +153,8 @@ def validate(spec: LaunchSpec) -> None:
         return
     if spec.size <= 0:
         raise LaunchError("--test-size argument must be > 0")
+    if spec.instance_name is not None:
+        _check_instance_name(spec.instance_name)
     check_clique(spec.pmi_clique)
     if spec.hosts is not None and len(hostnames(spec.hosts)) != spec.size:
         raise LaunchError("--test-hosts hostlist has incorrect size")
@@ -157,6 +162,17 @@ def validate(spec: LaunchSpec) -> None:
         raise LaunchError(f"invalid --test-cores={spec.cores}: expected an integer from 1 to {MAX_TEST_CORES}")
     if spec.gpus is not None and not 0 <= spec.gpus <= MAX_TEST_GPUS:
         raise LaunchError(f"invalid --test-gpus={spec.gpus}: expected an integer from 0 to {MAX_TEST_GPUS}")
+
+
+def _check_instance_name(name: str) -> None:
+    """Raise LaunchError unless ``name`` can be both a component of jobid-path and PMI's kvsname."""
+    from pytest_flux.protocol import pmi
+
+    if not name or not set(name).isdisjoint(f"/\n{pmi.WHITE_SPACE}") or pmi.byte_length(name) >= pmi.KVSNAME_MAX:
+        raise LaunchError(
+            f"invalid --test-instance-name={name!r}: expected 1 to {pmi.KVSNAME_MAX - 1} bytes, "
+            "without '/' or whitespace"
+        )
 
 
 def hostnames(hosts: str) -> tuple[str, ...]:

@@ -39,6 +39,7 @@ from pytest_flux.launcher.descendants import end_descendants, end_orphans, kill_
 from pytest_flux.launcher.directories.leftovers import make_bin_for_real_brokers
 from pytest_flux.launcher.directories.rundir import (
     Rundir,
+    enter_own_tmpdir,
     prepare_rundir,
     remove_leftovers,
     required_sockets,
@@ -80,13 +81,7 @@ class Supervisor:
         try:
             if self._stopped:
                 return 128 + self._stopped
-            rundir = prepare_rundir(self._spec)
-            if self._spec.rundir is not None:
-                # Lock the rundir before the front records it for removal: if another session uses the rundir, its
-                # sockets must not be removed.
-                rundir.claim(required_sockets(self._spec, self._engine.kind))
-                rundir = with_short_path(rundir)
-            self._remember(rundir)
+            rundir = self._make_directories()
             self._front.sweeper.mark(rundir.path)
             if not self._notify(f"rundir {rundir.path}"):
                 # The process that started us is gone, so exit: this instance would never be stopped.
@@ -148,6 +143,23 @@ class Supervisor:
             self._reactor.on_readable(self._front.lifeline, self._read_lifeline)
         self._read_signals()
 
+    def _make_directories(self) -> Rundir:
+        """Prepare the run directory, and the TMPDIR of ``--test-tmpdir``. Return the run directory."""
+        tmpdir = enter_own_tmpdir() if self._spec.has_own_tmpdir else None
+        try:
+            rundir = prepare_rundir(self._spec)
+            if self._spec.rundir is not None:
+                # Lock the rundir before the front records it for removal: if another session uses the rundir, its
+                # sockets must not be removed.
+                rundir.claim(required_sockets(self._spec, self._engine.kind))
+                rundir = with_short_path(rundir)
+            self._remember(rundir)
+        finally:
+            # The run directory must be recorded first, because its path marks the processes of the instance.
+            if tmpdir is not None:
+                self._remember(tmpdir)
+        return rundir
+
     def _remember(self, directory: Rundir) -> None:
         """Record a directory that must be removed at the end, by us, by the front or by the sweeper."""
         if directory in self._directories:
@@ -168,8 +180,7 @@ class Supervisor:
             # The brokers try again, and report the error.
             return
         if directory is not None:
-            status = os.stat(directory)
-            self._remember(Rundir(directory, True, os.path.realpath(directory), (status.st_dev, status.st_ino)))
+            self._remember(Rundir.to_remove(directory))
 
     def _notify(self, line: str) -> bool:
         """Report to the process that started us, if it wants reports. Return False if it is gone."""

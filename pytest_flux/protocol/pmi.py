@@ -19,6 +19,9 @@ KVSNAME_MAX = 64
 KEYLEN_MAX = 64
 VALLEN_MAX = 1024
 
+# By default, the kvsname of `flux start --test-size` is this prefix and the launcher's process id.
+TEST_NAME_PREFIX = "test-"
+
 # Lines of PMI 1.1 have at most 1216 bytes, the size of flux-core's buffers. Accept longer lines for two reasons. The
 # server must read a line with a value that is too long, to answer with an error code as flux-core does. And PMI 1.2
 # lists the ranks of a barrier on one line, which has 20 KiB for 4,096 ranks.

@@ -167,6 +167,7 @@ def test_launches_with_a_table(fields):
         {"cores": 4},
         {"recovery": True},
         {"test_options": ("test-pmi-clique",)},
+        {"instance_name": "a"},
         {"hosts": "a,a"},
         {"hosts": "a_0,a_1"},
         {"hosts": f"a,{'b' * 50}.{'c' * 50}"},

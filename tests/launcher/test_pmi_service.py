@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from pytest_flux.launcher.pmi_service import PmiService, process_mapping
+from pytest_flux.launcher.spec import LaunchSpec
 from pytest_flux.reactor.reactor import Reactor
 from tests.launcher.sessions import DEADLINE
 
@@ -25,8 +26,8 @@ class Service:
         self.finalized: list[int] = []
         self.pmi = PmiService(
             self.reactor,
-            size,
-            clique,
+            LaunchSpec(size=size, pmi_clique=clique),
+            1 << 30,
             lambda rank, text: self.aborts.append((rank, text)),
             self.faults.append,
             self.finalized.append,

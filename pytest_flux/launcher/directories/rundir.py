@@ -50,6 +50,12 @@ class Rundir(NamedTuple):
     link_parent: tuple[str, tuple[int, int]] | None = None
     is_new: bool = False
 
+    @classmethod
+    def to_remove(cls, path: str) -> Rundir:
+        """A directory that we have just created, and must remove."""
+        status = os.stat(path)
+        return cls(path, True, os.path.realpath(path), (status.st_dev, status.st_ino))
+
     def trees(self) -> list[tuple[str, tuple[int, int]]]:
         """The location and identity of each directory that we must remove."""
         trees = [self.link_parent] if self.link_parent else []
@@ -145,7 +151,7 @@ def required_sockets(spec: LaunchSpec, kind: str) -> Iterator[str]:
 def prepare_rundir(spec: LaunchSpec) -> Rundir:
     """Create the run directory of a spec, or check an existing one. Raises LaunchError."""
     if spec.rundir is None:
-        path = _make_temporary()
+        path = _make_temporary(is_in_tmpdir=spec.has_own_tmpdir)
         is_new = False
     else:
         path = spec.rundir
@@ -217,18 +223,32 @@ def _make_missing(path: str) -> bool:
     return True
 
 
-def _make_temporary(spare: int = 0) -> str:
-    """Create a directory ``flux-XXXXXX`` (see temporary_parent)."""
+def enter_own_tmpdir() -> Rundir:
+    """Create a directory in TMPDIR, and make it the TMPDIR of this process. Raises LaunchError."""
+    path = _make_in(os.path.abspath(os.environ.get("TMPDIR") or "/tmp"), "flux-start-")
+    os.environ["TMPDIR"] = path
+    return Rundir.to_remove(path)
+
+
+def _make_temporary(spare: int = 0, *, is_in_tmpdir: bool = False) -> str:
+    """Create a directory ``flux-XXXXXX`` (see temporary_parent). ``is_in_tmpdir`` ignores an enclosing instance."""
     environ = dict(os.environ)
+    if is_in_tmpdir:
+        environ.pop("FLUX_JOB_TMPDIR", None)
+        environ.pop("FLUX_START_URI", None)
     if "PYTEST_FLUX_STARTED_BY" in environ:
         # A fixture may have started us beside a test's instance, whose directory is removed while we still run.
         environ.pop("FLUX_START_URI", None)
-    try:
-        path = make_temporary_directory(temporary_parent(environ, spare))
-    except OSError as error:
-        raise LaunchError(f"mkdtemp {error.filename}: {error.strerror}") from None
+    path = _make_in(temporary_parent(environ, spare))
     record_nested(path, environ)
     return path
+
+
+def _make_in(parent: str, prefix: str = "") -> str:
+    try:
+        return make_temporary_directory(parent, prefix)
+    except OSError as error:
+        raise LaunchError(f"mkdtemp {error.filename}: {error.strerror}") from None
 
 
 def _check(path: str, status: os.stat_result) -> None:

@@ -56,8 +56,7 @@ def with_copied_statedir(spec: LaunchSpec, engine: Engine, found: Callable[[Rund
     try:
         # flux-core keeps its temporary statedirs there too, because /tmp is often in memory.
         copy = make_temporary_directory(os.path.abspath(os.environ.get("TMPDIR") or _default_parent()))
-        status = os.stat(copy)
-        found(Rundir(copy, True, os.path.realpath(copy), (status.st_dev, status.st_ino)))
+        found(Rundir.to_remove(copy))
         copy_database(statedir, copy)
     except FluxError as error:
         advice = IN_PLACE_ADVICE if error.errnum == errno.ENOSPC else ""

@@ -9,9 +9,6 @@ from itertools import batched
 from pytest_flux.protocol import pmi
 from pytest_flux.protocol.errors import ProtocolError
 
-# The name of the key-value store in the PMI servers of `flux start` and `flux-start`.
-FLUX_START = "-"
-
 _REQUIRED = ("PMI_FD", "PMI_RANK", "PMI_SIZE")
 
 # flux-core's texts for the return codes of RFC 13.
@@ -80,7 +77,7 @@ class PmiClient:
         """The values of several keys; None for a missing key."""
         # Send the PMI servers of `flux start` and `flux-start` many requests before reading the answers: 64 brokers
         # then boot two and a half times as fast. Other servers may not support this, so send them single requests.
-        size = 64 if self.name == FLUX_START else 1
+        size = 64 if self.name.startswith(pmi.TEST_NAME_PREFIX) else 1
         values: list[str | None] = []
         for batch in batched(keys, size, strict=False):
             self._send(b"".join(pmi.encode("get", kvsname=self.name, key=key) for key in batch))
