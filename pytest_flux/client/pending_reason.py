@@ -15,6 +15,7 @@ from pytest_flux.protocol.job_request import counted, requested
 from pytest_flux.protocol.job_state import CLEANUP, DEPEND, PRIORITY, RUN, SCHED
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, system_attributes
 from pytest_flux.protocol.resource_set import ResourceSet
+from pytest_flux.protocol.site_model import TABLE
 
 if TYPE_CHECKING:
     from pytest_flux.client.handle import Flux
@@ -115,6 +116,8 @@ def _pending_reason(flux: Flux, jobid: int, jobspec: Jobspec, timeout: float) ->
         cause = f"waiting {behind}, which must start first" if fits else f"{cause} {behind}"
     elif fits:
         cause = "waiting for the scheduler"
+        if queue_wait := _queue_wait(flux, timeout):
+            return Finding("job-pending", f"waiting for the site's queue-wait of {queue_wait}", is_guess=True)
     where = "" if not system_attributes(jobspec).get("constraints") else " on the nodes that it may use"
     supply = f"{cause}: it needs {_needs(jobspec)}; {_free(jobspec, resources)} are free{where}"
     unavailable = dict(_unavailable(flux, timeout))
@@ -124,6 +127,13 @@ def _pending_reason(flux: Flux, jobid: int, jobspec: Jobspec, timeout: float) ->
     if unavailable and not _fits(jobspec, ResourceList(resources.all, resources.down, ResourceSet())):
         return Finding("nodes-unavailable", fact, " and ".join(dict.fromkeys(unavailable.values())))
     return Finding("resources-busy", fact)
+
+
+def _queue_wait(flux: Flux, timeout: float) -> str | float | None:
+    # With this payload, an embedded broker also shows its owner the tables that a site does not have.
+    config = flux.rpc("config.get", {"banks": True}, nodeid=0).get(timeout)
+    delay: str | float | None = config.get(TABLE, {}).get("queue-wait")
+    return None if delay is None or is_real_broker(flux, timeout) else delay
 
 
 def _queue_status(flux: Flux, queue: str | None, timeout: float) -> dict[str, Any]:

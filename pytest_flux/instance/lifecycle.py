@@ -43,6 +43,7 @@ from pytest_flux.launcher.recovery.saved_state import is_restart
 from pytest_flux.launcher.scheduler import SCHEDULER_VARIABLES
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.fluid import wants_ascii, write_ascii
+from pytest_flux.protocol.site_model import delays_in
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -190,6 +191,9 @@ class Lifecycle:
             findings.report(findings.Finding("site-setting", f"cluster: {note}"))
         for note in self.run.preparation.spec.count_notes:
             findings.report(findings.Finding("site-count", f"cluster: {note}"))
+        if self.engine() == "system" and (delays := delays_in(self.run.preparation.spec.conf)):
+            fact = f"real brokers ignore {', '.join(delays)} in [pytest-flux]"
+            findings.report(findings.Finding("site-setting", fact, 'use broker="embedded"'))
 
     def _begin_epoch(self) -> None:
         # Most first runs need no request, because no job is older than they are.

@@ -14,6 +14,7 @@ from pytest_flux.launcher.role import risk_to_cluster
 from pytest_flux.launcher.scheduler import has_fluxion
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.changes import CONF, FAKE_NODES
+from pytest_flux.protocol.site_model import delays_in
 
 if TYPE_CHECKING:
     from pytest_flux.launcher.engine import Engine
@@ -37,7 +38,8 @@ def falls_back(spec: LaunchSpec, engine: Engine, environ: Mapping[str, str]) -> 
     """Whether ``auto`` must choose the embedded broker instead of the ``engine`` that it has found."""
     if spec.broker != "auto" or engine.kind == "embedded" or (spec.role == "guest" and risk_to_cluster(environ)):
         return False
-    return bool(unmet_requirement(spec, engine, environ))
+    # A real broker that is chosen explicitly runs without the delays, so that one site file serves both brokers.
+    return bool(delays_in(spec.conf) or unmet_requirement(spec, engine, environ))
 
 
 def unmet_requirement(spec: LaunchSpec, engine: Engine, environ: Mapping[str, str]) -> str:

@@ -7,8 +7,11 @@ configuration is restored. Real brokers ignore the table.
 
 from __future__ import annotations
 
+import json
 import math
 import re
+from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any
 
 from pytest_flux.protocol.duration import parse_duration
@@ -17,7 +20,8 @@ from pytest_flux.protocol.release import FOLLOWED
 
 TABLE = "pytest-flux"
 SCRIPTS = ("prolog", "epilog", "housekeeping")
-SETTINGS = ("flux-version", "ascii-only", "host-names", *SCRIPTS)
+DELAYS = ("queue-wait", *SCRIPTS)
+SETTINGS = ("flux-version", "ascii-only", "host-names", *DELAYS)
 DERIVED = ("dropped", "dropped-plugins", "changes")
 
 IDLE = "pytest-flux-idle"
@@ -40,7 +44,7 @@ def _unmet_expectation(key: str, value: object) -> str:
         return f'a version such as "{FOLLOWED}"'
     if key in ("ascii-only", "host-names") and not isinstance(value, bool):
         return "true or false"
-    if key in SCRIPTS and not _is_finite_duration(value):
+    if key in DELAYS and not _is_finite_duration(value):
         return 'a finite duration such as "30s"'
     return ""
 
@@ -50,6 +54,19 @@ def _is_finite_duration(value: object) -> bool:
         return math.isfinite(parse_duration(str(value)))
     except ProtocolError:
         return False
+
+
+def delays_in(conf: Iterable[str]) -> list[str]:
+    """The ``DELAYS`` that these values of ``--conf=NAME=JSON`` set, as single keys or with the whole table."""
+    keys: set[str] = set()
+    for name, _, value in (setting.partition("=") for setting in conf):
+        if name == TABLE:
+            # The broker reports an invalid table.
+            with suppress(ValueError, TypeError):
+                keys.update(json.loads(value))
+        elif name.startswith(f"{TABLE}."):
+            keys.add(name.removeprefix(f"{TABLE}."))
+    return [key for key in DELAYS if key in keys]
 
 
 def find_changes(written: dict[str, Any], ours: dict[str, Any]) -> dict[str, Any]:

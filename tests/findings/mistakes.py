@@ -428,7 +428,7 @@ def test_needs_owner(site, wrong):
 
 
 def test_site_setting(site, wrong):
-    site("[pytest-flux]\n" + 'prolog = "1m"' * wrong).kvs.get("resource.R")
+    site("[job-manager]\n" + 'prolog.command = ["/site/prolog"]' * wrong).submit_mock(0).wait()
 
 
 reused = pytest_flux.flux_instance(scope="module")

@@ -34,3 +34,19 @@ def test_fake_nodes_are_rejected_where_flux_would_ignore_them(tmp_path: Path, se
 )
 def test_other_releases_and_settings_are_accepted(tmp_path: Path, version: str, setting: str) -> None:
     assert unmet_requirement(LaunchSpec(size=1, conf=(setting,)), installed_flux(tmp_path, version), {}) == ""
+
+
+@pytest.mark.parametrize(
+    ("setting", "is_delay"),
+    [
+        ('pytest-flux.queue-wait="1m"', True),
+        ('pytest-flux={"epilog": "1m"}', True),
+        ('pytest-flux={"dropped": {"epilog": {}}}', False),
+        ('pytest-flux.flux-version="0.80.0"', False),
+        ("pytest-flux=1", False),
+    ],
+)
+def test_delays_need_the_embedded_broker_only_under_auto(tmp_path: Path, setting: str, is_delay: bool) -> None:
+    engine, spec = installed_flux(tmp_path, "0.88.0"), LaunchSpec(size=1, conf=(setting,), broker="auto")
+    assert falls_back(spec, engine, {}) == is_delay
+    assert unmet_requirement(spec._replace(broker="system"), engine, {}) == ""

@@ -73,6 +73,17 @@ def test_starter(pytester):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("state", ["SCHED", "CLEANUP"])
+def test_starter_notices_a_tool_that_takes_a_state_for_the_end(pytester, run_pytest, state):
+    write_starter(pytester.path)
+    tool = pytester.path / "tool.py"
+    tool.write_text(tool.read_text().replace(" in ACTIVE:", f" in ACTIVE - {{{state!r}}}:"))
+    result = run_pytest("test_tool.py::test_request")
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["> *assert tool.simulate(minutes=30)", "E *assert False"])
+
+
+@pytest.mark.slow
 def test_starter_notices_a_misspelled_option(pytester, run_pytest):
     """The starter's test that expects a rejected job fails if the rejection is caused by a misspelled option."""
     write_starter(pytester.path)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded import pedantic
 from pytest_flux.environment import fake_node, scratch, site_environ
+from pytest_flux.protocol.jobtap import PERILOG
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
@@ -47,14 +48,41 @@ def _replace_scripts(config: dict[str, Any], model: dict[str, Any]) -> None:
         elif isinstance(given, dict):
             dropped[name] = table | manager.pop(name, {})
     for name in SCRIPTS:
-        if name in model and name not in dropped and pedantic.report is not None:
-            pedantic.report(f"cluster: {_TABLE}.{name} has no effect, because no {name} was dropped", "site-setting")
+        given = manager.get(name, {})
+        if name not in model or name in dropped or not isinstance(given, dict):
+            continue
+        if "command" not in given:
+            dropped[name] = given
+        elif pedantic.report is not None:
+            pedantic.report(f"{_TABLE}.{name} has no effect, because the {name} has a command", "site-setting")
     untimed = [name for name in dropped if name not in model]
     if untimed and pedantic.tolerate("the site's scripts are dropped", scripts=", ".join(untimed)):
         dropped = {name: table for name, table in dropped.items() if name in model}
     if dropped:
         idle = {name: {**table, "command": [IDLE, str(model.get(name, "1s"))]} for name, table in dropped.items()}
-        config["job-manager"] = manager | idle
+        if model.keys() & {"prolog", "epilog"}:
+            manager = _with_perilog(manager)
+        _replace_manager(config, model, manager | idle)
+
+
+def _with_perilog(manager: dict[str, Any]) -> dict[str, Any]:
+    """Load the plugin that runs prologs and epilogs, unless the site does."""
+    plugins = manager.get("plugins", [])
+    if not isinstance(plugins, list):
+        return manager
+    if any(isinstance(each, dict) and os.path.basename(str(each.get("load"))) == PERILOG for each in plugins):
+        return manager
+    return manager | {"plugins": [*plugins, {"load": PERILOG}]}
+
+
+def _replace_manager(config: dict[str, Any], model: dict[str, Any], manager: dict[str, Any]) -> None:
+    """Replace ``[job-manager]``. A guest still sees the table that the site has written."""
+    from pytest_flux.protocol.site_model import find_changes, undo_changes
+
+    if "changes" in model:
+        written = undo_changes(config, model["changes"]).get("job-manager")
+        model["changes"] |= find_changes({"job-manager": written}, {"job-manager": manager})
+    config["job-manager"] = manager
 
 
 def publish_id_style(attributes: Attributes) -> None:

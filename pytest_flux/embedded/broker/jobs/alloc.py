@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.housekeeping import Housekeeping
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
+    from pytest_flux.embedded.broker.jobs.queue_wait import QueueWait
     from pytest_flux.embedded.broker.jobs.queues import Queues
     from pytest_flux.embedded.broker.jobs.scheduler_types import AnyScheduler, BuiltinScheduler, Granted
     from pytest_flux.embedded.broker.jobs.store import Batch
@@ -68,6 +69,7 @@ class Alloc:
         self._current: AnyScheduler = self.module
         self._window = Window(self.scheduler, self._annotate)
         self.housekeeping: Housekeeping | None = None
+        self.queue_wait: QueueWait | None = None
         self._is_planned = self._is_forecast_planned = False
         self._after_pass: set[Callable[[], None]] = set()
         self._is_deferred = False
@@ -146,13 +148,12 @@ class Alloc:
                 yield job, clean
 
     def enqueue(self, job: Job) -> None:
-        """Add a job in SCHED to the queue, unless it is held or its queue is stopped."""
-        if (
-            job.state == SCHED
-            and not job.is_queued
-            and job.priority != PRIORITY_MIN
-            and self._queues.is_started(job.queue)
-        ):
+        """Add a job in SCHED to the queue, unless it is held, its queue is stopped, or the site delays it."""
+        if job.state != SCHED or job.is_queued:
+            return
+        if self.queue_wait is not None and self.queue_wait.delays(job):
+            return
+        if job.priority != PRIORITY_MIN and self._queues.is_started(job.queue):
             job.is_queued = True
             self._add(job)
             self.plan()
@@ -164,6 +165,8 @@ class Alloc:
 
     def dequeue(self, job: Job) -> None:
         """Remove a job from the queue, if it is there."""
+        if self.queue_wait is not None and job.state > SCHED:
+            self.queue_wait.forget(job)
         if job.is_queued:
             job.is_queued = False
             self._current.remove(job)

@@ -25,6 +25,7 @@ from pytest_flux.embedded.broker.jobs.start import Start
 from pytest_flux.embedded.broker.jobs.store import Batch, Store, encode_value
 from pytest_flux.embedded.broker.jobs.update import Update
 from pytest_flux.embedded.broker.jobs.waits import Waits
+from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import CLEANUP, DEPEND, INACTIVE, RUN, RUNNING, SCHED
 from pytest_flux.protocol.jobspec import system_attributes
@@ -102,6 +103,7 @@ class JobManager:
         events.connect(self.alloc, (lambda _: None) if is_recovery else self.start.start, self._retire)
         self.purge.configure(config)
         self._configure_housekeeping(config)
+        self._configure_queue_wait(config)
         self.perilog: Perilog | None = None
         self.configure_perilog(config)
         self._make_banks = make_banks
@@ -156,6 +158,13 @@ class JobManager:
             alloc.housekeeping = Housekeeping(self.clock, self._router, self._log, self._environ, alloc.release)
         if alloc.housekeeping is not None:
             alloc.housekeeping.configure(config)
+
+    def _configure_queue_wait(self, config: dict[str, Any]) -> None:
+        seconds = parse_duration(str(config.get("pytest-flux", {}).get("queue-wait", 0)))
+        if seconds and not self.is_recovery:
+            from pytest_flux.embedded.broker.jobs.queue_wait import QueueWait
+
+            self.alloc.queue_wait = QueueWait(self.clock, seconds, self.alloc.enqueue)
 
     # -- submission and end of jobs
 

@@ -157,8 +157,9 @@ def test_fill_takes_the_nodes_in_housekeeping(start):
     assert free(site) == 0
 
 
-def test_duration_without_a_script_is_reported(start):
-    assert "pytest-flux.epilog has no effect" in start("[pytest-flux]\nepilog = 3").log
+def test_duration_beside_a_command_is_reported(start):
+    site = start("[pytest-flux]\nepilog = 3", conf={"job-manager": {"epilog": {"command": ["true"]}}})
+    assert "pytest-flux.epilog has no effect" in site.log
 
 
 @pytest.mark.parametrize("line", ['prologue = "1s"', 'prolog = "inf"', "flux-version = 0.75", 'host-names = "no"'])
