@@ -130,6 +130,11 @@ BUFFERED_INPUT = Change(
 )
 EXEC_ATTACH = Change("0.88", "``flux exec --attach``", installed="The option is rejected")
 FIFO_SCHEDULER = Change("0.88", "The module ``sched-fifo``")
+SAME_ANSWERS = Change(
+    "0.88",
+    "Jobs are refused at the same stage, and placed on the same cores, as by embedded brokers",
+    installed="``--flux-verify`` reports such differences as not checked",
+)
 FULLY_TESTED = Change("0.88", "The oldest release on which our longer tests are checked")
 
 # Jobs and their shells.
@@ -141,7 +146,34 @@ VIRTUAL_QUEUES = Change(
     installed="Use the embedded broker",
     site="Virtual queues (``queues.NAME.parent``) are rejected.",
 )
-QUEUE_HOSTS = Change("0.91", "``queues.NAME.hosts``", site="``queues.NAME.hosts`` is rejected.")
+SDEXEC_KEYS_NEED_SERVICE = Change(
+    "0.90",
+    "``exec.sdexec-properties`` and ``exec.sdexec-constrain-resources`` need ``exec.service``",
+    site="``exec.sdexec-properties`` and ``exec.sdexec-constrain-resources`` are accepted without ``exec.service``.",
+)
+BOUNDED_MEMOS = Change(
+    "0.90", "Memos and updates of jobs have limits", site="Memos and updates of jobs may have any size and depth."
+)
+QUEUE_HOSTS = Change(
+    "0.91",
+    "``queues.NAME.hosts``",
+    installed="The key works only with ``cluster=``",
+    site="``queues.NAME.hosts`` is rejected.",
+)
+REPEATED_DEPENDENCIES = Change(
+    "0.91", "A dependency may be repeated", site="A job that names the same ``after*`` dependency twice cannot run."
+)
+# flux-sched and flux-accounting are released with flux-core each month, so its version stands for theirs.
+RUNNING_JOBS_COUNT_AS_SCHEDULED = Change(
+    "0.90",
+    "flux-accounting's ``max_sched_nodes_per_assoc`` and ``max_sched_cores_per_assoc`` count running jobs",
+    site="``max_sched_nodes_per_assoc`` and ``max_sched_cores_per_assoc`` count only jobs in the state SCHED.",
+)
+ONE_QUEUE_NODE_LIMIT = Change(
+    "0.91",
+    "flux-accounting's ``max_sched_nodes_per_assoc`` replaces ``max_nodes_per_assoc``",
+    site="``max_nodes_per_assoc`` is enforced, and a job above ``max_sched_nodes_per_assoc`` waits forever.",
+)
 
 # Commands and bindings.
 PYPI_DEFAULT = Change("0.88", "The ``flux-python`` that ``flux-start --install-bindings`` installs by default")
