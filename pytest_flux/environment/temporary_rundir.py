@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 
 from pytest_flux.environment import scratch
 from pytest_flux.environment.site_environ import HOSTS_FILE, RUNDIR_PREFIX
+from pytest_flux.protocol import job_directory
 from pytest_flux.system.directories import make_directory, should_avoid_as_pattern
 from pytest_flux.system.unpatched import os
 
@@ -64,7 +65,7 @@ def _enclosing(environ: Mapping[str, str]) -> Iterator[str]:
     uri = environ.get("FLUX_START_URI", "")
     rundir = os.path.dirname(uri.removeprefix("local://")) if uri.startswith("local:///") else ""
     for place in (environ.get("FLUX_JOB_TMPDIR", ""), rundir):
-        while os.path.isabs(place) and os.path.basename(place).startswith(("flux-", "jobtmp-")):
+        while os.path.isabs(place) and os.path.basename(place).startswith(("flux-", job_directory.PREFIX)):
             yield place
             place = os.path.dirname(place)
 

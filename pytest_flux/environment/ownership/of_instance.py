@@ -20,6 +20,7 @@ from pytest_flux.environment.ownership.rule import (
     lineage,
     variable_of,
 )
+from pytest_flux.protocol import job_directory
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
 
@@ -52,7 +53,7 @@ def find_programs(rundirs: Sequence[str], started_by: str) -> list[Process]:
 def find_marked(marks: Sequence[str], rundirs: Sequence[str]) -> list[Process]:
     """Return the processes that have one of ``marks``, and that the instances in ``rundirs`` may end."""
     has_marked = Owner(marks).has_marked
-    job_directories = tuple(f"{rundir}/jobtmp-" for rundir in rundirs)
+    job_directories = tuple(f"{rundir}/{job_directory.PREFIX}" for rundir in rundirs)
 
     def is_ours(pid: int) -> bool:
         job = variable_of(pid, "FLUX_JOB_TMPDIR")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from pytest_flux.environment import scratch
+from pytest_flux.protocol import job_directory
 from pytest_flux.system.unpatched import os
 
 
@@ -14,7 +15,7 @@ def belongs_to(path: str, rundir: str) -> bool:
     if not path.startswith(f"{rundir}/"):
         return False
     name, _, rest = path.removeprefix(rundir).lstrip("/").partition("/")
-    return not rest or name.startswith("jobtmp-") or _is_nested(rundir, name)
+    return not rest or name.startswith(job_directory.PREFIX) or _is_nested(rundir, name)
 
 
 def _is_nested(rundir: str, name: str) -> bool:

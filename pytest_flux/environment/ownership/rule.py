@@ -18,6 +18,7 @@ from collections.abc import Container, Iterable
 
 from pytest_flux.environment.ownership.paths import belongs_to
 from pytest_flux.environment.ownership.process import Process, identify
+from pytest_flux.protocol import job_directory
 from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
 
@@ -98,7 +99,7 @@ class Owner:
         """The directory of the job in which a process runs, unless the starter itself runs in that job."""
         directory = variable_of(pid, "FLUX_JOB_TMPDIR")
         # A test may set the variable itself, to imitate a job.
-        is_of_shell = os.path.basename(directory).startswith("jobtmp-")
+        is_of_shell = os.path.basename(directory).startswith(job_directory.PREFIX)
         return directory if is_of_shell and directory != variable_of(self._starter, "FLUX_JOB_TMPDIR") else ""
 
     def _names_own_instance(self, path: str) -> bool:

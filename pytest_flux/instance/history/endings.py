@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from pytest_flux.client.handle import own_time
 from pytest_flux.findings.rejection_log import batch_command
 from pytest_flux.instance.history.stderr import lineage
+from pytest_flux.protocol import job_directory
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
@@ -35,7 +36,7 @@ _VIRTUAL_SHUTDOWN = 0.9
 
 _LOST_NODE = re.compile("node failure|lost contact with job shell")
 _NEEDS_PARENT = re.compile("job not found|exceeds remaining instance lifetime")
-_BATCH_OF_COPY = re.compile(r"flux batch .*/jobtmp-[^/]+/script\)")
+_BATCH_OF_COPY = re.compile(rf"flux batch .*{job_directory.SCRIPT_PATTERN}\)")
 """Flux runs a copy of a batch script, so this is `flux batch $0`."""
 
 _BATCH_ELSEWHERE = re.compile(r"^[^#\n]*\bflux +(?:--parent|--root|-p|-r) +batch", re.MULTILINE)

@@ -8,6 +8,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from pytest_flux.protocol import job_directory
 from pytest_flux.sandbox.policy import has_system_programs
 from pytest_flux.sandbox.reports import READ_ONLY_REMEDY
 from pytest_flux.system.unpatched import open, os
@@ -50,7 +51,7 @@ def remedy_for(
         return remedy_in_script(error.missing, stand_ins)
     if is_sourced:
         error = error._replace(missing="")
-    if "/jobtmp-" in error.absolute_path:
+    if f"/{job_directory.PREFIX}" in error.absolute_path:
         # Flux runs a copy of a batch script in this temporary directory, so no test can put a file beside $0.
         return ""
     if os.path.basename(error.missing) == "flux":

@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING
 from pytest_flux.instance.history.shell_errors import unlabeled_lines
 from pytest_flux.instance.history.stderr import lineage, read_copy
 from pytest_flux.instance.history.writers import appends, other_writers, path_of, start_of
+from pytest_flux.protocol import job_directory
 from pytest_flux.protocol.fluid import f58plain
 
 if TYPE_CHECKING:
     from pytest_flux.instance.history.details import JobDetails
 
-_BATCH_SCRIPT = re.compile(r"/jobtmp-\d+-[fƒ](\w+)/script:")
+_BATCH_SCRIPT = re.compile(f"/{job_directory.NAME_PATTERN}/script:")
 
 
 class SharedFiles:
@@ -34,7 +35,7 @@ class SharedFiles:
         if line in copy or not (appends(job) or self._other_writers(job)):
             return True
         if script := _BATCH_SCRIPT.search(line):
-            return f"f{script[1]}" == f58plain(job.id)
+            return f"f{script['job']}" == f58plain(job.id)
         if not (others := self._other_writers(job)):
             return True
         if is_complete and any(line in self._copy_of(each)[0] for each in others):

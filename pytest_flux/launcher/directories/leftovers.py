@@ -18,13 +18,13 @@ from collections.abc import Collection
 
 from pytest_flux.environment import scratch
 from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.protocol import job_directory
 from pytest_flux.system.directories import make_directory, remove_tree
 from pytest_flux.system.unpatched import open, os
 
 _SOCKET = r"start|local-\d+|tbon-(fake)?\d+"
 # A user may well choose one of these names, so in a shared directory, they are ours only if they are recorded.
 _EMBEDDED_SOCKET = r"clock|clock\.s|(owner|spare)-\d+"
-_JOB_DIRECTORY = r"jobtmp-\d+-[fƒ][1-9A-HJ-NP-Za-km-z]{1,11}"
 _BIN = "bin"
 _RECORDED_DIRECTORY = r"flux-(fake-)?[0-9A-Za-z]{6}"
 
@@ -129,7 +129,7 @@ def _job_directories(rundir: str, found: Collection[str]) -> list[str]:
     return [
         f"{rundir}/{name}"
         for name, status in _entries(rundir).items()
-        if name not in found and _matches(_JOB_DIRECTORY, name) and _is_private_directory(status)
+        if name not in found and _matches(job_directory.NAME_PATTERN, name) and _is_private_directory(status)
     ]
 
 
@@ -164,7 +164,7 @@ def _tokens(rundir: str) -> list[str]:
 
 
 def _has_flux_name(name: str) -> bool:
-    return _matches(f"{_BIN}|{_SOCKET}|{_JOB_DIRECTORY}", name)
+    return _matches(f"{_BIN}|{_SOCKET}|{job_directory.NAME_PATTERN}", name)
 
 
 def _key(name: str, status: os.stat_result) -> str:

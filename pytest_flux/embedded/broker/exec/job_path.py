@@ -9,7 +9,7 @@ from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.environment import child_environment, login_node, scratch
 from pytest_flux.environment.login_shell import keep_directories, keep_our_commands, kept_directories
 from pytest_flux.environment.stand_ins.stand_in import LINK_SUFFIX
-from pytest_flux.protocol import job_spool
+from pytest_flux.protocol import job_directory, job_spool
 from pytest_flux.system.package import LIBEXEC
 
 _PACKAGED = frozenset(("/bin", "/usr/bin"))
@@ -62,7 +62,7 @@ def _find(name: str, path: str, cwd: str = "") -> str | None:
 
 def _is_temporary(flux: str, rundir: str) -> bool:
     """Whether a `flux` command lies in the rundir of a broker, or has already been removed with it."""
-    if flux.startswith(f"{rundir}/jobtmp-"):
+    if flux.startswith(f"{rundir}/{job_directory.PREFIX}"):
         return True
     names = _names_in(scratch.rundir_of(flux.removesuffix("/bin/flux")) + "/")
     return any(name.startswith("local-") and name[6:].isdecimal() for name in names) or not os.path.exists(flux)

@@ -41,8 +41,8 @@ local function report()
     if not file then
         return
     end
-    -- This name ends with the job's id. The shell of the oldest releases sets FLUX_JOB_ID only later, for each task.
-    local job = shell.getenv("FLUX_JOB_TMPDIR"):match("[^-]*$"):gsub("^f", "ƒ")
+    -- The name has the job's id (protocol/job_directory.py). Old shells set FLUX_JOB_ID only later, for each task.
+    local job = shell.getenv("FLUX_JOB_TMPDIR"):match("%-%d+%-([^-/]+)[^/]*$"):gsub("^f", "ƒ")
     local fact = ("job %s could not enter %s (%s), so a cluster would run it in /tmp"):format(job, cwd, reason)
     local remedy = ""
     if cwd == "" then

@@ -17,6 +17,7 @@ from pytest_flux.instance.history.scripts.outline import Command, Outline
 from pytest_flux.instance.history.scripts.records import Context, InlineShell, Run, Timers
 from pytest_flux.instance.history.scripts.timers import RealTimer, find_real_timers
 from pytest_flux.instance.history.stderr import lineage
+from pytest_flux.protocol import job_directory
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
@@ -28,7 +29,7 @@ _MAX_SCRIPT = 256 << 10
 _MAX_QUOTE = 200
 _MAX_EXITS = 3
 
-_BATCH_SCRIPT = re.compile(r".*/jobtmp-[^/]+/script")
+_BATCH_SCRIPT = re.compile(f".*{job_directory.SCRIPT_PATTERN}")
 _SUBSTITUTION = re.compile(r"[$<>]\((?!\()|`")
 _ARGUMENTS = re.compile(r"\$\{?[1@*]")
 _ARITHMETIC = re.compile(r"\(\(|let ")
