@@ -54,7 +54,7 @@ class Change:
 
 
 in_effect: list[Change] = []
-"""The open blocks and overrides, the newest last. Only ``instance/environ_blocks.py`` edits this list."""
+"""The open blocks and overrides, the newest last. Only ``instance/environ_blocks/`` edits this list."""
 
 _changes: WeakSet[Change] = WeakSet()
 

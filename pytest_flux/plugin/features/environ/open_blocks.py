@@ -1,4 +1,4 @@
-"""Name the tests whose open ``environ()`` blocks keep FLUX_URI dead (``instance/environ_blocks.py``)."""
+"""Name the tests whose open ``environ()`` blocks keep FLUX_URI dead (``instance/environ_blocks/``)."""
 
 from __future__ import annotations
 

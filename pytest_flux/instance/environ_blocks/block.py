@@ -1,0 +1,76 @@
+"""One block: the variables that it has changed, and the values that they get when it ends."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
+from typing import TYPE_CHECKING
+
+from pytest_flux import _host
+from pytest_flux.environment import environ_changes
+from pytest_flux.environment.login_shell import keep_directories, kept_directories
+from pytest_flux.environment.site_environ import HOSTS_FILE
+from pytest_flux.system.unpatched import os
+
+if TYPE_CHECKING:
+    from pytest_flux.instance.lifecycle import Lifecycle
+
+
+class Block(environ_changes.Change):
+    """The change from ``before`` to ``inside``, and what it takes to undo it. An override has no ``lifecycle``."""
+
+    lifecycle: Lifecycle | None
+
+    def __init__(self, lifecycle: Lifecycle | None, before: Mapping[str, str], inside: dict[str, str]) -> None:
+        super().__init__(before, inside)
+        self.lifecycle = lifecycle
+        self.inside = inside
+        self.make_environ: Callable[[], dict[str, str]] = inside.copy
+        self.test = _host.current().current_test()
+        # Closing this stack ends the block. Closing it again does nothing.
+        self.stack = ExitStack()
+        self.is_over = False
+        # Set when the block's instance is released: whether a value of FLUX_URI may lead to the user's own Flux.
+        self.is_user_uri: Callable[[str | None], bool] | None = None
+        self.has_fake_hosts = HOSTS_FILE in inside
+        self._lifecycles = set() if lifecycle is None else {lifecycle}
+        self._programs = {program for each in self._lifecycles for program in each.injected.programs}
+
+    def must_not_see(self, uri: str | None) -> bool:
+        """Whether this FLUX_URI would give the code of an abandoned block more than it had."""
+        is_own = uri and uri == self.inside.get("FLUX_URI")
+        return self.is_user_uri is not None and not is_own and self.is_user_uri(uri)
+
+    def restored(self, name: str, value: str | None) -> str | None:
+        """The value of a variable after the block. One that the user has not opened spares their changes to PATH."""
+        return self.undone(name, value) if self.is_implicit and name.endswith("PATH") else self.original[name]
+
+    def inherit(self, earlier: Block) -> None:
+        """Take over the restoration of a block that has ended first."""
+        for name, value in earlier.assigned.items():
+            self.original[name] = earlier.restored(name, self.original.get(name, value))
+        self.assigned = earlier.assigned | self.assigned
+        self._lifecycles |= earlier._lifecycles
+        self._programs |= earlier._programs
+
+    def ending_values(self) -> dict[str, str | None]:
+        """The values that undo the block."""
+        # The end of `mock.patch.dict` may have removed the block already. Its original values were then the patch's.
+        is_lost = self.is_implicit and environ_changes.IMPLICIT not in os.environ
+        undo = self.undone if is_lost else self.restored
+        return {name: undo(name, os.environ.get(name)) for name in self.original}
+
+    def restore(self, values: Mapping[str, str | None]) -> None:
+        """Undo the changes to ``os.environ``."""
+        for name, value in values.items():
+            environ_changes.assign(name, value)
+        if not kept_directories(os.environ):
+            # A stand-in may have moved a BASH_ENV that was set inside the block to a variable of ours.
+            keep_directories(os.environ, [])
+        # The block may have added programs, or outlived some.
+        for program in self._programs:
+            program.remove_from(os.environ)
+        for lifecycle in self._lifecycles:
+            lifecycle.update_command()
+            for program in lifecycle.injected.programs:
+                program.add_to(os.environ)
