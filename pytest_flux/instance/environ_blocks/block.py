@@ -37,13 +37,19 @@ class Block(environ_changes.Change):
         self._programs = {program for each in self._lifecycles for program in each.injected.programs}
 
     def must_not_see(self, uri: str | None) -> bool:
-        """Whether this FLUX_URI would give the code of an abandoned block more than it had."""
+        """Whether the block is abandoned, and this FLUX_URI could lead the rest of its code to the user's own Flux."""
         is_own = uri and uri == self.inside.get("FLUX_URI")
         return self.is_user_uri is not None and not is_own and self.is_user_uri(uri)
 
     def restored(self, name: str, value: str | None) -> str | None:
-        """The value of a variable after the block. One that the user has not opened spares their changes to PATH."""
-        return self.undone(name, value) if self.is_implicit and name.endswith("PATH") else self.original[name]
+        """The value that a variable gets when the block ends, given its present ``value``.
+
+        This is normally the original one. The user has not asked for an implicit block, so that only removes its own
+        entries from a search path, and keeps those that the user has added.
+        """
+        if self.is_implicit and name.endswith("PATH"):
+            return self.undone(name, value)
+        return self.original[name]
 
     def inherit(self, earlier: Block) -> None:
         """Take over the restoration of a block that has ended first."""
