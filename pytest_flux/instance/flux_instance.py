@@ -21,7 +21,7 @@ from pytest_flux.clock.patching.debuggers import despite_pauses
 from pytest_flux.environment import environ_changes
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.environment.mpi_variables import without_copied, without_inherited
-from pytest_flux.instance import admin, overlay_status
+from pytest_flux.instance import admin, overlay_status, peers
 from pytest_flux.instance.brokers import BrokerHandle
 from pytest_flux.instance.errors import (
     BindingsError,
@@ -144,6 +144,7 @@ class FluxInstance(Hinting):
             settings or Settings(), keep=keep, durable=durable, trace=trace, output=output, lifeline=lifeline
         )
         self._with_blocks: list[contextlib.ExitStack] = []
+        peers.add(self)
 
     @property
     def lifecycle(self) -> Lifecycle:

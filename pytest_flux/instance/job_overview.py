@@ -11,6 +11,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from pytest_flux.instance import peers
 from pytest_flux.instance.history import options, summary
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.escaping import without_colors
@@ -39,7 +40,7 @@ def list_submitted(instance: FluxInstance, *, is_verbose: bool) -> list[str]:
     with suppress(Exception), instance.lifecycle.history.answering_within(_TIMEOUT):
         jobs = instance._new_jobs
         remaining = _with_steps(jobs)
-        stand_ins = [os.path.dirname(program.path) for program in instance.lifecycle.injected.programs]
+        stand_ins = [os.path.dirname(program.path) for program in peers.stand_ins_for(instance.lifecycle)]
         for job in islice(remaining, most):
             parts = _describe(job, jobs[0]._current().t_submit)
             lines.append("; ".join(_shorten(part, stand_ins) for part in parts))

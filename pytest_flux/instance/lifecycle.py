@@ -27,7 +27,7 @@ from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.environment.ownership.rule import STARTED_BY
 from pytest_flux.environment.stand_ins import shell_list
 from pytest_flux.findings.log import FindingLog
-from pytest_flux.instance import leftover_programs, restart
+from pytest_flux.instance import leftover_programs, peers, restart
 from pytest_flux.instance.broker_run import BrokerRun
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
@@ -121,7 +121,7 @@ class Lifecycle:
     def _make_history(self) -> History:
         return History(
             lambda: self.client,
-            list_stand_ins=lambda: [program.name for program in self.injected.programs],
+            list_stand_ins=lambda: [program.name for program in peers.stand_ins_for(self)],
             late_stand_ins=self._late_stand_ins,
             find_sandbox=lambda: self.run.sandbox,
             watches_scripts=lambda: self.settings.watch_scripts,

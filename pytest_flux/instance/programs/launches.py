@@ -19,6 +19,7 @@ from pytest_flux.system.unpatched import _thread, os
 
 if TYPE_CHECKING:
     from pytest_flux.instance.job import Job
+    from pytest_flux.instance.programs.venues import Venue
 
 
 class Launch:
@@ -87,52 +88,34 @@ class Launch:
 
 
 class Launches:
-    """The launches of one program in one run, whose calls are appended to ``calls``. Not thread-safe."""
+    """The launches of one program, whose calls are appended to ``calls``. Not thread-safe."""
 
-    def __init__(self, calls: list[Call], find_job: Callable[[int], Job], first_number: int = 0) -> None:
+    def __init__(self, calls: list[Call]) -> None:
         self._calls = calls
-        self._first_number = first_number
-        self._find_job = find_job
         self._launches: dict[object, Launch] = {}
         self._runs: Counter[object] = Counter()
-
-    @property
-    def _next_number(self) -> int:
-        return self._first_number + len(self._launches)
 
     def includes(self, job: Job) -> bool:
         """Whether a job has launched the program, even if the test has cleared ``calls`` since."""
         return any(launch.call.job == job for launch in list(self._launches.values()))
 
-    def successor(self) -> Launches:
-        """Return the launches for the next run of the brokers, which continue the numbers."""
-        return Launches(self._calls, self._find_job, self._next_number)
-
-    def join(self, argv: list[str], cwd: str, env: dict[str, str], origin: Origin) -> Launch:
+    def join(self, argv: list[str], cwd: str, env: dict[str, str], venue: Venue, origin: Origin) -> Launch:
         """Return the launch that a new process belongs to."""
         rank, key = origin.rank or 0, object()
         if origin.rank is not None:
             # If each task runs the program several times, the n-th runs of all tasks belong together.
-            command = origin.jobs, tuple(argv), cwd
+            command = venue, origin.jobs, origin.unknown_job, tuple(argv), cwd
             self._runs[command, rank] += 1
             key = command, self._runs[command, rank]
         launch = self._launches.get(key)
         if launch is None:
-            call = Call(argv, cwd, Environment(env), self._innermost_job(origin.jobs))
+            call = Call(argv, cwd, Environment(env), venue.innermost_job(origin))
             size = 1 if origin.rank is None else _count_tasks(call, rank)
-            launch = self._launches[key] = Launch(call, self._next_number, rank, size)
+            launch = self._launches[key] = Launch(call, len(self._launches), rank, size)
             self._calls.append(call)
         elif rank < launch.lowest_rank:
             launch.lowest_rank, launch.call.env = rank, Environment(env)
         return launch
-
-    def _innermost_job(self, ids: tuple[int, ...]) -> Job | None:
-        if not ids:
-            return None
-        job = self._find_job(ids[0])
-        for jobid in ids[1:]:
-            job = job._inner(jobid)
-        return job
 
 
 def _count_tasks(call: Call, rank: int) -> int:

@@ -1,4 +1,4 @@
-"""Find the job and the task that a stand-in process belongs to."""
+"""Find the instance, the job and the task that a stand-in process belongs to."""
 
 from __future__ import annotations
 
@@ -24,10 +24,15 @@ _EXEC_LOG = "guest.exec.eventlog"
 
 
 class Origin(NamedTuple):
-    """``jobs`` has the ids that lead from the test's instance to the innermost job. ``rank`` is that of the task."""
+    """``jobs`` has the ids that lead from the test's instance to the innermost job. ``rank`` is that of the task.
+
+    If the tested code has started its own instance, the test cannot read the jobs of that. ``unknown_job`` then has
+    its rundir and the id of the task's job, and ``jobs`` leads to the job in which it runs, if any.
+    """
 
     jobs: tuple[int, ...] = ()
     rank: int | None = None
+    unknown_job: tuple[str, int] | None = None
 
 
 class Origins:
@@ -38,19 +43,32 @@ class Origins:
         self._rundir = rundir
         self._timeout = timeout
         self._paths: dict[str, tuple[int, ...] | None] = {}
+        self._rundirs: dict[str, str] = {}
         self._ranks: dict[tuple[str, int], dict[int, int]] = {}
+
+    def has_address(self, env: Mapping[str, str]) -> bool:
+        """Whether an environment leads to this instance, or to one inside its jobs."""
+        return self._path_of(env.get("FLUX_URI", "")) is not None
 
     def find(self, env: Mapping[str, str], pid: int) -> Origin:
         """Return the origin of the process ``pid``, from its environment or else from its ancestors."""
-        path, rank = self._path_of(env.get("FLUX_URI", "")), env.get("FLUX_TASK_RANK", "")
+        uri, rank = env.get("FLUX_URI", ""), env.get("FLUX_TASK_RANK", "")
+        path = self._path_of(uri)
         # If pytest itself runs in a job, the tested code's subprocesses inherit the variables of that job.
         is_ours = env.get("FLUX_JOB_TMPDIR") != os.environ.get("FLUX_JOB_TMPDIR")
-        if path is not None and is_ours and "FLUX_JOB_ID" in env and rank.isdecimal():
+        is_task = is_ours and "FLUX_JOB_ID" in env and rank.isdecimal()
+        if is_task and path is not None:
             return Origin((*path, parse_fluid(env["FLUX_JOB_ID"])), int(rank))
+        origin = self._find_by_ancestors(path, pid)
+        if is_task and uri in self._rundirs:
+            return Origin(origin.jobs, int(rank), (self._rundirs[uri], parse_fluid(env["FLUX_JOB_ID"])))
+        return origin
+
+    def _find_by_ancestors(self, path: tuple[int, ...] | None, pid: int) -> Origin:
         ancestors = _list_ancestors(pid)
         starters = [name for name in map(name_of, ancestors) if name.startswith((_SHELL, _BROKER))]
         if _SHELL in (starters if path is None else starters[:1]):
-            # A task has cleared its environment.
+            # A task has cleared its environment, or has started an instance of its own.
             with suppress(OSError):
                 return self._find_task(self._uri, ancestors) or Origin(path or ())
         return Origin(path or ())
@@ -70,7 +88,8 @@ class Origins:
     def _ask_path(self, uri: str) -> tuple[int, ...] | None:
         with connect(uri, self._timeout) as flux:
             # The brokers of an attached instance need not share a rundir.
-            if flux.rpc("attr.get", {"name": "rundir"}, nodeid=0).get()["value"] == self._rundir:
+            self._rundirs[uri] = flux.rpc("attr.get", {"name": "rundir"}, nodeid=0).get()["value"]
+            if self._rundirs[uri] == self._rundir:
                 return ()
             jobid, parent = parse_fluid(flux.getattr("jobid")), self._path_of(flux.getattr("parent-uri"))
         return None if parent is None else (*parent, jobid)

@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Any, Protocol
 from pytest_flux.client import waiting
 from pytest_flux.client.hints import EMBEDDED_MARKER, Hinting
 from pytest_flux.clock.thresholds import LONGEST_KILL
-from pytest_flux.environment import clock_socket
 from pytest_flux.environment.stand_ins import shell_list, stand_in
 from pytest_flux.environment.stand_ins.search_path import add_to_path, remove_from_path
+from pytest_flux.instance import peers
 from pytest_flux.instance.programs.call import Call
 from pytest_flux.instance.programs.directory import (
     StandInDirectory,
@@ -37,11 +37,11 @@ from pytest_flux.instance.programs.launches import Launch, Launches
 from pytest_flux.instance.programs.messages import make_answer
 from pytest_flux.instance.programs.missing_path import find_missing_path
 from pytest_flux.instance.programs.moment import find_moment
-from pytest_flux.instance.programs.origin import Origin, Origins
 from pytest_flux.instance.programs.outcome import Behaviour, Outcome, Plan
 from pytest_flux.instance.programs.reentry import find_callers, find_real_program, running_function
 from pytest_flux.instance.programs.server import Request, Server
 from pytest_flux.instance.programs.stdin import Input
+from pytest_flux.instance.programs.venues import Venues
 from pytest_flux.instance.programs.waits import Task, TaskEnded, holding_clock, sharing_real_waits
 from pytest_flux.protocol.job_request import counted
 from pytest_flux.sandbox import own_directory
@@ -96,25 +96,6 @@ class _Instance(Protocol):
     def job(self, jobid: int, /) -> Job: ...
 
 
-class _OfRun:
-    """What a stand-in knows about one run of the brokers. Job ids and sockets mean something else in the next."""
-
-    def __init__(self, run: BrokerRun, launches: Launches) -> None:
-        self.run = run
-        self.launches = launches
-        self._clock = run.variables().get(clock_socket.VARIABLE, "")
-        self._origins = Origins(run.uri, run.rundir, run.timeout)
-
-    @property
-    def clock(self) -> str:
-        """The socket of the virtual clock; empty if there is none."""
-        return "" if self.run.is_over else self._clock
-
-    def origin_of(self, request: Request) -> Origin:
-        """The job and task of a process. While the instance is stopped, the test may still run ``Program.path``."""
-        return Origin() if self.run.is_over else self._origins.find(request.env, request.pid)
-
-
 class Program(Hinting):
     """A stand-in for an executable, created by :meth:`FluxInstance.program`."""
 
@@ -147,7 +128,8 @@ class Program(Hinting):
         self._process = os.getpid()
         self._lock = _thread.allocate_lock()
         self._reinstalling = _thread.RLock()
-        self._of_run = _OfRun(lifecycle.run, Launches(self.calls, instance.job))
+        self._launches = Launches(self.calls)
+        self._venues = Venues(lifecycle.run, instance.job)
         self._inputs: list[Input] = []
         self._most_tasks = 0
         self._has_reported_path = False
@@ -353,7 +335,8 @@ class Program(Hinting):
                 or_real = bool(socket) and 0 < outcome.takes <= LONGEST_KILL and launch.is_being_killed()
         finally:
             stdin.release(is_recorded=is_recorded)
-            self._lifecycle.run.connections.close_own()
+            for lifecycle in (self._lifecycle, *peers.running()):
+                lifecycle.run.connections.close_own()
         return make_answer(request, outcome, socket, or_real=or_real)
 
     def _pass_to_real_program(self, request: Request) -> tuple[Any, ...]:
@@ -369,14 +352,10 @@ class Program(Hinting):
     def _join_launch(self, request: Request) -> tuple[Launch, int, str]:
         """Return the launch of a process, its rank, and the socket of its clock."""
         with self._lock:
-            run = self._lifecycle.run
-            # A job that has waited during a restart may start before start() has returned.
-            if run is not self._of_run.run and run.is_running:
-                self._of_run = _OfRun(run, self._of_run.launches.successor())
-            origin = self._of_run.origin_of(request)
-            launch = self._of_run.launches.join([self.name, *request.argv[1:]], request.cwd, request.env, origin)
+            venue, origin = self._venues.find(self._lifecycle.run, request)
+            launch = self._launches.join([self.name, *request.argv[1:]], request.cwd, request.env, venue, origin)
             self._most_tasks = max(self._most_tasks, launch.size)
-            return launch, origin.rank or 0, self._of_run.clock
+            return launch, origin.rank or 0, venue.clock
 
     def _report_missing_path(self, call: Call) -> None:
         with self._lock:

@@ -62,7 +62,7 @@ def system(monkeypatch):
         ({**TASK, "FLUX_URI": INNER}, Origin((7, 8), 2), 1),
         ({**TASK, "FLUX_URI": INNER, "FLUX_TASK_RANK": ""}, Origin((7,)), 1),
         ({**TASK, "FLUX_URI": OURS, "FLUX_JOB_TMPDIR": None}, Origin(), 0),
-        ({**TASK, "FLUX_URI": "local:///unrelated/local-0"}, Origin(), 1),
+        ({**TASK, "FLUX_URI": "local:///unrelated/local-0"}, Origin((), 2, ("/unrelated", 8)), 1),
         ({**TASK, "FLUX_URI": "local:///gone/local-0"}, Origin(), 0),
     ],
 )

@@ -6,8 +6,10 @@ import re
 import signal
 import sys
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
@@ -107,15 +109,19 @@ def test_mistakes(function, keywords, message):
         outcome(function, **keywords)
 
 
+def make_venue(**attributes):
+    return mock.Mock(innermost_job=lambda origin: SimpleNamespace(**attributes) if origin.jobs else None)
+
+
 def make_launches(*command):
-    calls = []
-    return calls, Launches(calls, lambda _: SimpleNamespace(command=list(command), _directory="/", tasks=4))
+    calls, venue = [], make_venue(command=list(command), _directory="/", tasks=4)
+    return calls, partial(Launches(calls).join, ["x"], "/", venue=venue)
 
 
 def test_the_nth_runs_of_all_tasks_are_one_launch():
-    calls, launches = make_launches("sh")
+    calls, join = make_launches("sh")
     ranks = [2, 2, 1, 3, 1, None, None]
-    numbers = [launches.join(["x"], "/", {"R": str(rank)}, Origin((7,), rank)).number for rank in ranks]
+    numbers = [join({"R": str(rank)}, origin=Origin((7,), rank)).number for rank in ranks]
     assert numbers == [0, 1, 0, 0, 1, 2, 3]
     assert [call.env["R"] for call in calls] == ["1", "1", "None", "None"]
 
@@ -135,11 +141,11 @@ def test_the_nth_runs_of_all_tasks_are_one_launch():
     ],
 )
 def test_which_task_delivers_the_results(command, ranks, arrivals, writers):
-    _, launches = make_launches(*command)
+    _, join = make_launches(*command)
     behaviour = Behaviour("x", None, {"takes": 5, "writes": {"result": ""}, "ranks": ranks})
     found = []
     for rank in arrivals:
-        launch = launches.join(["x"], "/", {}, Origin((7,), rank))
+        launch = join({}, origin=Origin((7,), rank))
         launch.plan = behaviour.decide(launch.call, 0, launch.size)
         found += [rank] if launch.outcome_of(rank).writes else []
     assert found == writers
@@ -164,12 +170,12 @@ def test_reactions_vary_from_launch_to_launch():
     ],
 )
 def test_which_task_delivers_the_results_of_a_reaction(ranks, writers):
-    _, launches = make_launches("x")
+    _, join = make_launches("x")
     save = {"TERM": {"status": 75, "writes": {"state": ""}}}
     behaviour = Behaviour("x", None, {"takes": 5, "on_signal": save, "ranks": ranks})
     found = []
     for rank in (2, 1, 0):
-        launch = launches.join(["x"], "/", {"FLUX_JOB_SIZE": "3"}, Origin((7,), rank))
+        launch = join({"FLUX_JOB_SIZE": "3"}, origin=Origin((7,), rank))
         launch.plan = behaviour.decide(launch.call, 0, launch.size)
         found += [rank for each in launch.outcome_of(rank).on_signal.values() if each.writes]
     assert found == writers
@@ -177,10 +183,10 @@ def test_which_task_delivers_the_results_of_a_reaction(ranks, writers):
 
 @pytest.mark.parametrize(("was_read", "expected"), [(False, 1), (True, 2)])
 def test_the_input_is_that_of_the_lowest_rank_unless_a_function_has_read_another(was_read, expected):
-    calls, launches = make_launches("sh")
+    calls, join = make_launches("sh")
     for rank in (2, 1, 3):
         stdin = SimpleNamespace(was_read=was_read, read=lambda rank=rank: rank)
-        launches.join(["x"], "/", {}, Origin((7,), rank)).offer_input(rank, stdin)
+        join({}, origin=Origin((7,), rank)).offer_input(rank, stdin)
     assert calls[0].stdin == expected
 
 
@@ -194,4 +200,4 @@ def test_the_input_is_that_of_the_lowest_rank_unless_a_function_has_read_another
     ],
 )
 def test_the_size_of_a_launch_if_the_job_does_not_tell(env, origin, size):
-    assert Launches([], lambda _: SimpleNamespace(tasks=None)).join(["x"], "/", env, origin).size == size
+    assert Launches([]).join(["x"], "/", env, make_venue(tasks=None), origin).size == size

@@ -15,6 +15,7 @@ from pytest_flux.clock.inspection import descriptions, thread_states
 from pytest_flux.environment import following
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.findings import Finding
+from pytest_flux.instance import peers
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.plugin.features.causes.jobs import some_jobs, started
 from pytest_flux.plugin.features.causes.unknown import OF_CLOCK, Unknown
@@ -103,7 +104,7 @@ def find(
         yield Finding("clock-held", f"time cannot jump because {state['text']}", is_guess=not is_due)
     if is_due:
         yield from state.get("crawls", ())
-    stand_ins = {program.name for program in instance.lifecycle.injected.programs}
+    stand_ins = {program.name for program in peers.stand_ins_for(instance.lifecycle)}
     for job in started(instance, some_jobs(instance), frozenset({"python-off-clock"})):
         if isinstance(job, Unknown):
             yield job

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from pytest_flux.client.mpi_mismatch import find_mismatch
 from pytest_flux.client.pending_reason import why_active
 from pytest_flux.findings import Finding, rejection_log
+from pytest_flux.instance import peers
 from pytest_flux.instance.history.details import read_details
 from pytest_flux.instance.history.endings import USE_PARENT, is_resubmission
 from pytest_flux.instance.history.stderr import lineage, read_stderr
@@ -245,7 +246,7 @@ def _steps_at_limit(job: Job) -> tuple[list[Job], list[Job]]:
 
 def _was_working(instance: FluxInstance, job: Job) -> bool:
     """Whether a job that has timed out had a known run time: that of a mock job or a stand-in."""
-    callers = {call.job for program in instance.lifecycle.injected.programs for call in program.calls}
+    callers = {call.job for program in peers.stand_ins_for(instance.lifecycle) for call in program.calls}
     return is_mock(job) or not callers.isdisjoint([job, *_steps_at_limit(job)[0]])
 
 
@@ -364,7 +365,7 @@ def _timed_wait(instance: FluxInstance, job: Job, pids: list[int]) -> str:
     """Describe the wait of a running job that a virtual clock would skip; empty if it has none."""
     if is_mock(job):
         return "a mock job that runs in real time"
-    for program in instance.lifecycle.injected.programs:
+    for program in peers.stand_ins_for(instance.lifecycle):
         if any(processes.runs(pid, program.path) for pid in pids):
             return f"running the stand-in for {program.name} in real time"
     return "sleeping in real time" if any(map(processes.is_long_sleep, pids)) else ""

@@ -138,7 +138,7 @@ def _examine_miss(instance: FluxInstance, job: Job, program: Program) -> Finding
         return None
     if (not is_earlier and _was_killed(job)) or not _is_meant_for(instance, program, job):
         return None
-    if any(each._of_run.launches.includes(job) for each in instance.lifecycle.injected.programs if each.name == name):
+    if any(each._launches.includes(job) for each in instance.lifecycle.injected.programs if each.name == name):
         return None
     fact = f"job {job} has finished without calling the stand-in for {name}"
     if is_earlier:
