@@ -63,6 +63,10 @@ class Host:
     def history_started(self, lifecycle: Any) -> None:
         """Note that a Lifecycle has started a new history of jobs."""
 
+    def show_other_release(self, line: str) -> bool:
+        """Show a line about the release of flux-core at the end of the run. Return whether there is a run."""
+        return False
+
     def before_stop(self, lifecycle: Any, *, is_kill: bool) -> None:
         """Note that the user is about to end a running instance with ``stop()``, a ``with`` block or ``kill()``."""
 

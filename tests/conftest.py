@@ -266,3 +266,23 @@ def _system_monotonic_clock() -> Iterator[None]:
     if patches is not None and any(patches.continued.leads.values()):
         patches.continued.__init__()
         patches.restore_clocks()
+
+
+@pytest.fixture
+def install_flux(tmp_path, monkeypatch):
+    """Put a Flux on PATH that tells its version, and whose broker fails. Return its `flux`."""
+
+    def install(version):
+        flux, broker = tmp_path / version / "bin/flux", tmp_path / version / "libexec/flux/cmd/flux-broker"
+        scripts = {
+            flux: f'[ $1 = version ] && echo commands: {version} || FLUX_EXEC_PATH={broker.parent} "$@"',
+            broker: "echo broker started >&2; exit 1",
+        }
+        for path, script in scripts.items():
+            path.parent.mkdir(parents=True)
+            path.write_text(f"#!/bin/sh\n{script}\n")
+            path.chmod(0o755)
+        monkeypatch.setenv("PATH", str(flux.parent), prepend=":")
+        return str(flux)
+
+    return install

@@ -17,7 +17,7 @@ from pytest_flux.instance.broker_ends import BrokerEnds
 from pytest_flux.instance.connections import Connections
 from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.log import InstanceLog, LogText, progress, startup_error, without_shutdown
-from pytest_flux.instance.old_releases import report_recovery_risk, report_reused_database
+from pytest_flux.instance.other_releases import report_recovery_risk, report_reused_database
 from pytest_flux.instance.recovery import check_restored, report_damage
 from pytest_flux.instance.rundir_owner import record_owner
 from pytest_flux.launcher.broker_options import parse_attributes

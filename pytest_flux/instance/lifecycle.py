@@ -34,7 +34,7 @@ from pytest_flux.instance.errors import InstanceError
 from pytest_flux.instance.history.epochs import Epoch
 from pytest_flux.instance.job_history import History
 from pytest_flux.instance.log import InstanceLog, tail
-from pytest_flux.instance.old_releases import report_unsupported
+from pytest_flux.instance.other_releases import report_imitated_release, report_real_release
 from pytest_flux.instance.preparation import Preparation, prepare
 from pytest_flux.instance.recovery import recovery_advice
 from pytest_flux.instance.settings import Settings
@@ -231,9 +231,11 @@ class Lifecycle:
         self.history.begin(self.uri, self.engine(), exclusive=self.can_be_restored, earlier=earlier)
         if self.engine() is not None:
             self.findings.open(self.uri, exclusive=self.can_be_restored)
-        if self.engine() != "embedded":
-            with suppress(OSError):
-                report_unsupported(self.client)
+        with suppress(OSError):
+            if self.engine() == "embedded":
+                report_imitated_release(self.run.variables())
+            else:
+                report_real_release(self.client)
         if skip_existing:
             self.history.skip_existing(has_own_time=self.settings.clock is not None)
         _host.current().history_started(self)

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux.client.releases import ask
-from pytest_flux.instance.old_releases import report_or_print
+from pytest_flux.instance.other_releases import report_or_print
 from pytest_flux.launcher.recovery.saved_state import check_state, judge_damage
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.system.directories import SYSTEM_STATEDIR, find_statedir

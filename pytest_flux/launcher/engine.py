@@ -114,6 +114,12 @@ def installed_flux(environ: Mapping[str, str]) -> str | None:
     return None
 
 
+def installed_release(environ: Mapping[str, str]) -> Release | None:
+    """The release of the first installation of Flux on PATH, if any. This runs no other program called `flux`."""
+    command = next(filter(is_installed, _on_path(environ)), None)
+    return None if command is None else find_engine(command, environ, dry_run=True).release(environ)
+
+
 def is_installed(command: str) -> bool:
     """Whether a `flux` command lies in an installation of Flux. This does not run the command."""
     return bool(_guess_environment(command, {}))

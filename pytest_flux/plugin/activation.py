@@ -71,6 +71,7 @@ FEATURES: dict[str, list[str]] = {
     # After the isolation, so that its hook runs first, and connects to the given instance before anything is hidden.
     "features.attached.job_selection": [option("uri"), option("attach")],
     "features.job_ids": [INSTANCE],
+    "features.other_release": [ACTIVE],
     "features.own_requests": [INSTANCE],
     "features.planned_faults": [ACTIVE],
     "features.script_guard": [ACTIVE],

@@ -168,6 +168,10 @@ def pytest_flux_history_started(config: pytest.Config, lifecycle: Lifecycle) -> 
     """An instance has started a new history of jobs."""
 
 
+def pytest_flux_other_release(config: pytest.Config, line: str) -> None:
+    """An instance may not have the release of flux-core that the user means, as ``line`` explains."""
+
+
 def pytest_flux_block_ended(lifecycle: Lifecycle) -> None:
     """The ``with`` block of an instance has ended, in any thread."""
 

@@ -77,6 +77,10 @@ class SessionHost(_host.Host):
     def history_started(self, lifecycle: Lifecycle) -> None:
         self._config.hook.pytest_flux_history_started(config=self._config, lifecycle=lifecycle)
 
+    def show_other_release(self, line: str) -> bool:
+        self._config.hook.pytest_flux_other_release(config=self._config, line=line)
+        return True
+
     def before_stop(self, lifecycle: Lifecycle, *, is_kill: bool) -> None:
         from pytest_flux.plugin.instances import used_instances
 

@@ -20,3 +20,11 @@ def parse_release(version: str) -> Release:
     if len(numbers) < 2 or not numbers[0] or not numbers[1]:
         return parse_release(FOLLOWED)
     return int(numbers[0]), int(numbers[1]), int((numbers[2] if len(numbers) > 2 else "") or 0)
+
+
+def describe_newer(subject: str, release: Release) -> str:
+    """Say that ``subject``, such as "the site", has a newer release than we follow; return '' if it does not."""
+    if release[:2] <= parse_release(FOLLOWED)[:2]:
+        return ""
+    version = ".".join(map(str, release))
+    return f"{subject} has flux-core {version}, but pytest-flux follows {FOLLOWED}; upgrade pytest-flux"

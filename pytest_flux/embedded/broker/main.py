@@ -35,7 +35,7 @@ from pytest_flux.embedded.broker.lazy_services import preload
 from pytest_flux.embedded.broker.lifecycle.runat import extra_scripts, load_crontabs
 from pytest_flux.embedded.broker.modules.table import Modules
 from pytest_flux.embedded.broker.pedantic_setup import attach, checked_initial_program
-from pytest_flux.embedded.broker.site_setup import apply_model, publish_hosts, publish_id_style
+from pytest_flux.embedded.broker.site_setup import apply_model, publish_hosts, publish_id_style, warn_of_newer_site
 from pytest_flux.embedded.initial_program import is_interactive
 from pytest_flux.environment import clock_socket, following
 from pytest_flux.protocol import literals, schedulers
@@ -252,6 +252,8 @@ def _make(
         attributes.setdefault(name, value)
     try:
         apply_model(attributes, config)
+        if boot.rank == 0 and "jobid" not in attributes:
+            warn_of_newer_site()
         if config and boot.rank == 0:
             if recovery.is_recovery(attributes):
                 from pytest_flux.embedded.broker.modules.recovery_config import restrict_config

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.embedded import pedantic
 from pytest_flux.environment import fake_node, scratch, site_environ
 from pytest_flux.protocol.jobtap import PERILOG
+from pytest_flux.protocol.release import describe_newer, parse_release
+from pytest_flux.system.stderr import report
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.attributes import Attributes
@@ -83,6 +85,12 @@ def _replace_manager(config: dict[str, Any], model: dict[str, Any], manager: dic
         written = undo_changes(config, model["changes"]).get("job-manager")
         model["changes"] |= find_changes({"job-manager": written}, {"job-manager": manager})
     config["job-manager"] = manager
+
+
+def warn_of_newer_site() -> None:
+    """Tell the user of ``flux-start``, who has no summary of a test run, if we do not know the site's release."""
+    if line := describe_newer("the site", parse_release(site_environ.version())):
+        report(f"Warning: {line}")
 
 
 def publish_id_style(attributes: Attributes) -> None:

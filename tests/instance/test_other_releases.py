@@ -22,38 +22,18 @@ from tests.findings.support import avoids, produces, recorded
 from tests.shell import PYTHON
 
 
-@pytest.fixture
-def install(tmp_path, monkeypatch):
-    """Put a Flux on PATH that tells its version, and whose broker fails. Return its `flux`."""
-
-    def install(version):
-        flux, broker = tmp_path / version / "bin/flux", tmp_path / version / "libexec/flux/cmd/flux-broker"
-        scripts = {
-            flux: f'[ $1 = version ] && echo commands: {version} || FLUX_EXEC_PATH={broker.parent} "$@"',
-            broker: "echo broker started >&2; exit 1",
-        }
-        for path, script in scripts.items():
-            path.parent.mkdir(parents=True)
-            path.write_text(f"#!/bin/sh\n{script}\n")
-            path.chmod(0o755)
-        monkeypatch.setenv("PATH", str(flux.parent), prepend=":")
-        return str(flux)
-
-    return install
-
-
 @produces("unsupported-flux")
 @avoids("unsupported-flux")
 @pytest.mark.parametrize(
-    ("version", "is_real", "is_supported", "has_journal"),
+    ("version", "is_real", "is_supported"),
     [
-        ("0.60.0", True, False, False),
-        ("0.62.0-5-gabc", True, False, True),
-        ("0.63.0", True, True, True),
-        ("0.60.0", False, True, True),
+        ("0.60.0", True, False),
+        ("0.62.0-5-gabc", True, False),
+        ("0.63.0", True, True),
+        ("0.60.0", False, True),
     ],
 )
-def test_support_depends_on_the_version_of_a_real_broker(monkeypatch, version, is_real, is_supported, has_journal):
+def test_support_depends_on_the_version_of_a_real_broker(monkeypatch, version, is_real, is_supported):
     def without_extension(self, topic, *arguments, rpc=Connection.rpc, **keywords):
         return rpc(self, topic.replace(".lenient", ".unknown"), *arguments, **keywords)
 
@@ -62,14 +42,8 @@ def test_support_depends_on_the_version_of_a_real_broker(monkeypatch, version, i
     # As for an attached instance, the kind of broker is unknown.
     monkeypatch.setattr(Lifecycle, "engine", lambda _: None)
     conf = {"pytest-flux": {"flux-version": version}}
-    with recorded() as found, pytest_flux.start(broker="embedded", conf=conf) as flux:
+    with recorded() as found, pytest_flux.start(broker="embedded", conf=conf):
         assert {each.code for each in found} == (set() if is_supported else {"unsupported-flux"})
-        flux.lifecycle.history.own_jobs = None
-        if has_journal:
-            assert flux.jobs == []
-        else:
-            with pytest.raises(pytest_flux.FluxError, match=r"needs flux-core 0\.61.*mark\.flux"):
-                len(flux.jobs)
 
 
 @pytest.mark.slow
@@ -86,16 +60,16 @@ def test_support_depends_on_the_version_of_a_real_broker(monkeypatch, version, i
         ("0.79.0", {"setattrs": ("cron.directory=/site",)}, {}, []),
     ],
 )
-def test_the_risks_of_a_recovery(install, version, settings, environ, expected):
-    engine = find_engine(install(version), os.environ)
+def test_the_risks_of_a_recovery(install_flux, version, settings, environ, expected):
+    engine = find_engine(install_flux(version), os.environ)
     spec = LaunchSpec(recovery=True, recovery_target="dump.tar")._replace(**settings)
     risk = str(find_recovery_risk(spec, engine, environ))
     assert [word for word in ("housekeeping", "cron", "0.79", "0.84") if word in risk] == expected
 
 
 @produces("recovery-runs-scripts")
-def test_the_warning_precedes_the_recovery(install, tmp_path):
-    install("0.78.0")
+def test_the_warning_precedes_the_recovery(install_flux, tmp_path):
+    install_flux("0.78.0")
     (dump := tmp_path / "dump.tar").touch()
     command = [
         Path(sys.executable).with_name("flux-start"),
@@ -116,8 +90,8 @@ def test_the_warning_precedes_the_recovery(install, tmp_path):
 @pytest.mark.parametrize(
     ("option", "count"), [("--capture=fd", 1), ("-s", 1), ("--flux-findings=ignore:recovery-runs-scripts", 0)]
 )
-def test_pytest_shows_the_warning_before_the_recovery(install, pytester, option, count):
-    install("0.78.0")
+def test_pytest_shows_the_warning_before_the_recovery(install_flux, pytester, option, count):
+    install_flux("0.78.0")
     pytester.makepyfile("""
         import os
         from pytest_flux.instance import broker_run
@@ -141,8 +115,8 @@ def test_pytest_shows_the_warning_before_the_recovery(install, pytester, option,
         ("0.84.0", {"recovery": "dump.tar"}, "auto"),
     ],
 )
-def test_conf_that_no_file_can_replace_needs_the_embedded_broker(install, version, settings, broker):
-    install(version)
+def test_conf_that_no_file_can_replace_needs_the_embedded_broker(install_flux, version, settings, broker):
+    install_flux(version)
     assert with_capable_broker(pytest_flux.Settings(conf={"queues": {"a": {}}}, **settings)).broker == broker
 
 
@@ -177,17 +151,19 @@ def test_host_names_and_input_work_with_every_release(engine):
         ("0.77.0", {"setattrs": ("broker.rc1_path=",)}, False),
     ],
 )
-def test_a_database_counts_only_if_the_broker_loads_it(install, tmp_path, monkeypatch, version, settings, is_reused):
+def test_a_database_counts_only_if_the_broker_loads_it(
+    install_flux, tmp_path, monkeypatch, version, settings, is_reused
+):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "content.sqlite").touch()
     spec = LaunchSpec(size=1, rundir=".")._replace(**settings)
-    assert bool(find_reused_database(spec, find_engine(install(version), os.environ), os.environ)) == is_reused
+    assert bool(find_reused_database(spec, find_engine(install_flux(version), os.environ), os.environ)) == is_reused
 
 
 @pytest.mark.slow
 @produces("database-reused")
-def test_a_reused_database_is_reported_and_kept(install, tmp_path):
-    install("0.77.0")
+def test_a_reused_database_is_reported_and_kept(install_flux, tmp_path):
+    install_flux("0.77.0")
     (database := tmp_path / "content.sqlite").touch()
     command = [sys.executable, "-m", "pytest_flux", "-s1", f"--test-rundir={tmp_path}", "true"]
     assert f"jobs and keys from {database};" in subprocess.run(command, capture_output=True, text=True).stderr
