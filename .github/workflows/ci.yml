@@ -95,7 +95,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        image: ["flux-core:bookworm-v0.88.0", "flux-sched:bookworm-v0.54.0"]
+        image: ["flux-core:bookworm-v0.92.0", "flux-sched:bookworm-v0.58.0"]
     runs-on: ubuntu-24.04
     container:
       image: fluxrm/${{ matrix.image }}

@@ -57,7 +57,7 @@ jobs:
   soak:
     runs-on: ubuntu-24.04
     container:
-      image: fluxrm/flux-sched:bookworm-v0.54.0
+      image: fluxrm/flux-sched:bookworm-v0.58.0
       # Without --privileged, Docker denies bubblewrap its namespaces and mounts.
       options: --user root --init --privileged
     timeout-minutes: 300
@@ -76,3 +76,25 @@ jobs:
           .venv/bin/pip install tox
       - name: Tests
         run: .venv/bin/tox -e soak
+
+  # Fails when flux-core has a release that we do not follow yet: see docs/maintaining/flux-core.rst.
+  latest-flux:
+    runs-on: ubuntu-24.04
+    container:
+      # This tag follows the main branches of flux-core and flux-sched.
+      image: fluxrm/flux-sched:bookworm
+      options: --user root --init --privileged
+    timeout-minutes: 90
+    env:
+      PYTEST_FLUX_SYSTEM: /usr/bin/flux
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - name: Packages and user namespaces
+        run: bash .ci/prepare-runner
+      - name: Python
+        run: |
+          python3 -m venv /opt/uv && /opt/uv/bin/pip install uv
+          /opt/uv/bin/uv venv --seed .venv
+          .venv/bin/pip install -e '.[test]'
+      - name: Tests that need a real Flux
+        run: .venv/bin/pytest -n logical -m "system_flux and not heavy and not soak"

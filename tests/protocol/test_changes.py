@@ -8,7 +8,8 @@ import pytest
 import pytest_flux
 from pytest_flux.environment import site_environ
 from pytest_flux.protocol import changes
-from pytest_flux.protocol.release import FOLLOWED, parse_release
+from pytest_flux.protocol.release import FOLLOWED, describe_newer, parse_release
+from tests.conftest import system_version
 
 PACKAGE = Path(pytest_flux.__file__).parent
 ROWS = {name: row for name, row in vars(changes).items() if isinstance(row, changes.Change)}
@@ -69,6 +70,12 @@ def test_each_row_is_used():
 def test_the_followed_release_has_every_change():
     rows = [*ROWS.values(), *changes.COMMAND_LINE.values()]
     assert [row.title for row in rows if not row.is_in(parse_release(FOLLOWED))] == []
+
+
+@pytest.mark.system_flux
+def test_the_real_flux_is_not_newer_than_the_followed_release():
+    """In the weekly run on Flux's latest image, this announces a new release."""
+    assert describe_newer("the real Flux", parse_release(system_version())) == ""
 
 
 @pytest.mark.parametrize(
