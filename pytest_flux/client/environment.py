@@ -15,7 +15,7 @@ from pytest_flux.environment.login_shell import keep_directories, keep_our_flux,
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.rexec import FLAG_STDOUT
-from pytest_flux.system.package import LIBEXEC
+from pytest_flux.system.package import OWN_COMMANDS
 from pytest_flux.system.unpatched import os, shutil
 
 if TYPE_CHECKING:
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 _VARIABLES = ("FLUX_CONNECTOR_PATH", "FLUX_EXEC_PATH", "FLUX_MODULE_PATH", "FLUX_START_URI", "PYTEST_FLUX_PYTHON")
 # Variables that are lists, with their separators. An installed Flux adds its own directories to these lists.
 _LISTS = {"MANPATH": ":", "LUA_PATH": ";", "LUA_CPATH": ";"}
-_OUR_COMMAND = f"{LIBEXEC}/remote"
 _SUBCOMMANDS = "/libexec/flux/cmd"
 
 
@@ -132,7 +131,7 @@ def _add_command(environ: dict[str, str], inside: Mapping[str, str]) -> None:
     elif found is None:
         places = inside.get("FLUX_EXEC_PATH", "").split(":")
         remote = [f"{place.removesuffix(_SUBCOMMANDS)}/bin" for place in places if place.endswith(_SUBCOMMANDS)]
-        child_environment.contribute(environ, "flux", *remote[:1], _OUR_COMMAND, moves=False)
+        child_environment.contribute(environ, "flux", *remote[:1], OWN_COMMANDS, moves=False)
         environ["PYTEST_FLUX_PYTHON"] = sys.executable
 
 

@@ -12,3 +12,6 @@ LIBEXEC = f"{PACKAGE}/embedded/libexec"
 
 The end of this path identifies an embedded instance, even one of another installation, so the folder must not move.
 """
+
+OWN_COMMANDS = f"{LIBEXEC}/remote"
+"""A directory for PATH with a `flux` that belongs to no instance. It runs the Python in PYTEST_FLUX_PYTHON."""
