@@ -4,11 +4,9 @@ The wheel `flux-python` has the Python files of Flux's bindings, and a C module 
 still import the Python files. But :func:`directory` names a directory with another ``_flux``, which communicates with
 brokers through :mod:`pytest_flux.client`. Put this directory on PYTHONPATH, before the wheel.
 
-There were three ways. A package `flux` of our own would have to follow an API of a hundred modules. Changing the
-wheel's files would break with each of its releases, and they are LGPL, as flux-core is. The C API that the files use
-is small (about 110 functions), documented (flux-core's manual, section 3) and changes little. So we replace this API.
-The wheel's code is never changed or shipped. Where the C module can be loaded too,
-``environment/bindings_choice.py`` decides between the two.
+The C API that the files use is small (about 110 functions), documented in section 3 of flux-core's manual, and
+stable, whereas the files have a hundred modules that change with each release. They are also LGPL, so we never change
+or ship them. Where the C module can be loaded too, ``environment/bindings_choice.py`` decides between the two.
 """
 
 from __future__ import annotations

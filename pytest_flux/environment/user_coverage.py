@@ -16,8 +16,7 @@ import sys
 
 from pytest_flux.system.unpatched import os
 
-VARIABLES = ("COVERAGE_PROCESS_START", "COVERAGE_PROCESS_CONFIG", "COV_CORE_SOURCE")
-"""The last one is that of pytest-cov before 7.0."""
+VARIABLES = ("COVERAGE_PROCESS_START", "COVERAGE_PROCESS_CONFIG")
 
 _COVER_SELF = "PYTEST_FLUX_COVER_SELF"
 

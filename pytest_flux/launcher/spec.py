@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from typing import NamedTuple, get_args
 
 from pytest_flux.protocol import literals
@@ -175,22 +176,17 @@ def _check_instance_name(name: str) -> None:
         )
 
 
+# This is called once for each rank, and decoding a thousand names takes long.
+@functools.lru_cache(maxsize=1)
 def hostnames(hosts: str) -> tuple[str, ...]:
     """The host of each rank. Raises LaunchError if ``hosts`` is not a hostlist (RFC 29)."""
-    # Cache the result: this is called once per rank, and decoding takes long for a thousand names.
-    if hosts not in _decoded:
-        from pytest_flux.protocol.hostlist import decode_hostlist
-        from pytest_flux.protocol.limits import limit_note
+    from pytest_flux.protocol.hostlist import decode_hostlist
+    from pytest_flux.protocol.limits import limit_note
 
-        _decoded.clear()
-        try:
-            _decoded[hosts] = tuple(decode_hostlist(hosts))
-        except ValueError as error:
-            raise LaunchError(f"could not decode --test-hosts hostlist{limit_note(error)}") from None
-    return _decoded[hosts]
-
-
-_decoded: dict[str, tuple[str, ...]] = {}
+    try:
+        return tuple(decode_hostlist(hosts))
+    except ValueError as error:
+        raise LaunchError(f"could not decode --test-hosts hostlist{limit_note(error)}") from None
 
 
 def check_clique(clique: str) -> None:

@@ -1,18 +1,14 @@
 """The process that runs a session. It is the child of flux-start, and the parent of the brokers.
 
-The problem: if `flux-start` is killed, by whatever signal, no broker, job, socket or directory may be left. With
-`flux start` itself, a SIGTERM to the launcher leaves brokers, initial program and rundir behind. Signal handlers do
-not help against SIGKILL, which test runners, batch systems and the OOM killer send.
-
-There are three options. PR_SET_PDEATHSIG kills children with their parent, but follows the *thread* that forked, is
-cleared by set-uid programs, reaches no grandchildren, and is Linux only. A watcher that polls the launcher's pid is
-late, and pids are reused. A separate process that holds a pipe (s6, testcontainers' Ryuk) notices the exit
-immediately, whatever its reason. We chose the pipe, and the process that holds it does all the work.
-
-So `flux-start` is two processes that watch each other. The front (`session.py`) is the parent of the supervisor and
-sees its end by SIGCHLD; the supervisor sees the front's end by EOF on the pipe ``signals``. The survivor kills and
-removes everything. If both are killed at the same moment, the brokers do this (`lifeline.py`), or else the sweeper
+`flux-start` is two processes that watch each other, so that no broker, job, socket or directory is left if one of
+them is killed, even by SIGKILL. The front (`session.py`) is the parent of the supervisor and sees its exit by
+SIGCHLD; the supervisor sees the front's exit by EOF on the pipe ``signals``. The survivor kills and removes
+everything. If both are killed at the same moment, the brokers do this (`lifeline.py`), or else the sweeper
 (`sweeper.py`).
+
+A pipe shows an exit immediately, whatever its reason. Polling a pid would be late, and pids are reused.
+PR_SET_PDEATHSIG follows the *thread* that forked, is cleared by set-uid programs, reaches no grandchildren, and
+exists only on Linux.
 
 Invariants:
 

@@ -1,16 +1,14 @@
 """The sweeper: a process that cleans up after an instance if all its other processes were killed.
 
-The problem: front and supervisor watch each other, and embedded brokers watch both. But all of them may get SIGKILL,
-from the OOM killer, or from a user who kills everything that a search has found. Then tasks of jobs may continue to
-run, and no process of ours is left to remove the run directory. Real brokers do not watch the launcher.
+The sweeper is a shell with an empty environment, in a session of its own and without a parent, whose only connection
+to us is a pipe. It reads lines, and sleeps until the pipe is closed. Only then does it execute Python, which kills
+the remaining tasks and removes the run directory (`main`). That is necessary if the OOM killer or a user has killed
+the front, the supervisor and the brokers together. Real brokers do not watch the launcher at all.
 
-There are three options. PR_SET_PDEATHSIG ends children with their parent, but reaches no grandchildren and removes no
-directory. Another Python process costs 10 ms of CPU for each instance if it is executed; if it is forked, it looks
-like our other processes, and is killed with them. So the sweeper is a process of a few hundred kilobytes whose only
-connection to us is a pipe: a shell with an empty environment, in a session of its own, without a parent. It reads
-lines, and sleeps until the pipe ends. Only then does it execute Python, which does the work (`main`). Shell commands
-could not do it, because they differ too much between systems: busybox's ``grep`` finds nothing in an environment, and
-GNU's ``ls`` fails in gVisor.
+A waiting shell needs a few hundred kilobytes. A new Python would cost each instance 10 ms of CPU, and a forked one
+would look like our other processes and be killed with them. PR_SET_PDEATHSIG reaches no grandchildren and removes no
+directory. Shell commands cannot do the work, because they differ too much between systems: busybox's ``grep`` finds
+nothing in an environment, and GNU's ``ls`` fails in gVisor.
 
 Invariants:
 

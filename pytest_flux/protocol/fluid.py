@@ -64,17 +64,18 @@ class NoWordsError(ProtocolError):
     """The package mnemonicode, which has the list of words, is not installed."""
 
 
-_SIGNS = ["ƒ"]
+_sign = "ƒ"
 
 
 def write_ascii(is_ascii: bool) -> None:
     """Let :func:`f58` begin ids with ``f`` instead of ``ƒ`` in this process, for terminals that cannot show ``ƒ``."""
-    _SIGNS[0] = "f" if is_ascii else "ƒ"
+    global _sign  # noqa: PLW0603 - a setting of the process, like its locale
+    _sign = "f" if is_ascii else "ƒ"
 
 
 def f58(fluid: int) -> str:
     """The form that people see: ``ƒ`` (or ``f``, see :func:`write_ascii`) and base58 digits without leading zeros."""
-    return _SIGNS[0] + _encode_digits(fluid, _DIGITS)
+    return _sign + _encode_digits(fluid, _DIGITS)
 
 
 def f58plain(fluid: int) -> str:

@@ -9,7 +9,7 @@ from typing import Any
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.size import parse_size
 
-FLAG_STDOUT, FLAG_STDERR, FLAG_CHANNEL, FLAG_WRITE_CREDIT, FLAG_WAITABLE = 1, 2, 4, 8, 16
+FLAG_STDOUT, FLAG_STDERR, FLAG_WRITE_CREDIT, FLAG_WAITABLE = 1, 2, 8, 16
 FLAGS_OUTPUT = FLAG_STDOUT | FLAG_STDERR
 
 LOCAL_PASS_THROUGH, LOCAL_SAME_GROUP, LOCAL_FORK_EXEC = 1, 2, 4

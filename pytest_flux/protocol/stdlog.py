@@ -16,7 +16,6 @@ from pytest_flux.protocol.errors import ProtocolError
 
 # Severities (RFC 5424 section 6.2.1), under the names that Flux gives them.
 LOG_EMERG = 0
-LOG_ALERT = 1
 LOG_CRIT = 2
 LOG_ERR = 3
 LOG_WARNING = 4

@@ -6,6 +6,8 @@ On Linux, psutil reads the same files, but importing it takes longer than a shor
 
 from __future__ import annotations
 
+import functools
+
 from pytest_flux.system.unpatched import open, os, time
 
 # mpi_variables.py may import this module while a project's files can still shadow the standard library.
@@ -22,8 +24,6 @@ _VSIZE, _START_CODE, _ENV_START, _ENV_END = 20, 23, 47, 48
 _EXEC_ATTEMPTS, _EXEC_PAUSE = 500, 0.0005
 # Large enough to get an environment in one read: an exec() between two reads would truncate it.
 _ENVIRONMENT_CHUNK = 1 << 21
-
-_computed_boot_time: list[int] = []
 
 own_servers: set[int] = set()
 """Children that this package has started for its own purposes. Virtual time does not wait for them."""
@@ -225,10 +225,14 @@ def boot_time() -> float:
         with open("/proc/stat", "rb") as file:
             return next(int(line.split()[1]) for line in file if line.startswith(b"btime"))
     except (OSError, StopIteration):
-        # With subset=pid, /proc has only processes. Keep the first result, because callers compare start times.
-        if not _computed_boot_time:
-            _computed_boot_time.append(int(time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)))
-        return _computed_boot_time[0]
+        # With subset=pid, /proc has only processes.
+        return _computed_boot_time()
+
+
+# Callers compare start times, so the result must not drift.
+@functools.cache
+def _computed_boot_time() -> int:
+    return int(time.time() - time.clock_gettime(time.CLOCK_BOOTTIME))
 
 
 def is_suspended(pid: int) -> bool:

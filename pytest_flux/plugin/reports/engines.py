@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -90,7 +90,7 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
         pytest_private.set_exit_status(session, pytest.ExitCode.TESTS_FAILED)
 
 
-def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401 - private before 8
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
     """Print the counts, unless all tests ran on the broker that the header names."""
     real, embedded = _count(config, "system"), _count(config, "embedded")
     if embedded and (real or header.is_system_default(config)):

@@ -278,7 +278,7 @@ class Recorder:
         """Add the data that a worker has collected after its last report."""
         self._add((pytest_private.worker_output(node) or {}).get("flux_instances", "[]"))
 
-    def pytest_terminal_summary(self, terminalreporter: Any) -> None:  # noqa: ANN401 - private to pytest before 8
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         """Print the path of the page."""
         if self._problem:
             terminalreporter.write_sep("-", self._problem, red=True)

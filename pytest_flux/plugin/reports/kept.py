@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from pytest_flux.plugin.instances import used_instances
@@ -31,7 +29,7 @@ def pytest_flux_add_evidence(phase: Phase, evidence: Evidence) -> None:
             evidence.add_to_summary("flux: kept", f"{phase.item.nodeid}: {pooled.name}: {directory}")
 
 
-def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401 - private before 8
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
     """List the instances that were kept alive, with commands to attach to them and to stop them."""
     if not options.value_of(config, "keep_alive"):
         return

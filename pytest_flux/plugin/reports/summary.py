@@ -37,7 +37,7 @@ def attached(config: pytest.Config, name: str) -> list[tuple[str, Any]]:
     ]
 
 
-def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:  # noqa: ANN401 - private before 8
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
     """Print the sections that have entries."""
     findings = [Finding(**fields) for _, fields in attached(config, "flux_findings")]
     has_reports = config.option.tbstyle not in ("no", "line") and config.option.showcapture == "all"

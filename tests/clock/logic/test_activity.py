@@ -67,7 +67,9 @@ def test_the_reader_of_a_pipe(system):
 def test_a_process_that_computes_is_working(system):
     with shell("CLIENT & while :; do :; done") as (root, client):
         watch = ProcessWatch()
+        deadline = time.monotonic() + 30
         while (WORKING, root) not in [each[:2] for each in watch.look([root], [client], ())]:
+            assert time.monotonic() < deadline, "the busy shell was never reported as working"
             time.sleep(0.005)
 
 

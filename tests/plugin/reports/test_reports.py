@@ -264,8 +264,9 @@ def test_directories_are_kept_and_named(run: Run, pytester: pytest.Pytester, kee
 def test_a_kept_directory_of_several_tests_is_named_once(run: Run) -> None:
     source = "def test_one(flux_instance): pass\ndef test_two(flux_instance): pass\n"
     result = run(source, "--flux-keep=all", "--flux-scope=module")
-    (line,) = [line for line in result.outlines if line.startswith("test_it.py::")]
-    shutil.rmtree(line.removeprefix("test_it.py::test_one: flux_instance: "))
+    kept = [line.split(": ") for line in result.outlines if line.startswith("test_it.py::")]
+    shutil.rmtree(kept[0][-1])
+    assert [test for test, _, _ in kept] == ["test_it.py::test_one"]
 
 
 @pytest.mark.slow

@@ -1,21 +1,14 @@
 """Flow control: services do not send faster than their clients read.
 
-The problem: a service produces a stream (the output of a job, an event log, a watched key) as fast as it can, the
-client reads as fast as it wants, and there are several brokers between them. Data that was sent and not yet read
-waits in the memory of one of these brokers. In flux-core, there is no limit for that.
+Each stream, such as the output of a job, an eventlog or a watched key, has credits from end to end, as standard input
+has in RFC 42. A :class:`Flow` at the service counts the bytes that it has sent. When a whole window of them is
+unread, the flow is closed, and the producer stops (it pauses a pipe, or remembers its position in the KVS). The
+:class:`Ledger` at the client's broker counts the bytes that the client's socket has accepted, and reports them with
+``<service>.credit`` requests, which need no answer. Clients need not know about this: their broker sends the credits.
 
-There were three ways:
-
-* Back-pressure as in TCP: each hop stops reading when the next one is full. But many streams share a link, so one
-  slow client would stop all others, and a suspended child would stop its parent.
-* Disconnect slow readers. But clients are slow for good reasons: a pager, a suspended terminal.
-* Credits from end to end, counted for each stream. libsubprocess does this for standard input (RFC 42, "add-credit").
-
-We use credits, in a simple form. A :class:`Flow` at the service counts the bytes that it has sent. When a whole
-window of them is unread, the flow is closed, and the producer stops (it pauses a pipe, or remembers its position in
-the KVS). The :class:`Ledger` at the client's broker counts the bytes that the client's socket has accepted, and
-reports them with ``<service>.credit`` requests, which need no answer. Clients need not know about this: their broker
-sends the credits.
+Without it, unread data would pile up in the brokers on the way, as it does in flux-core. Back-pressure on each link
+would let one slow client stop all streams that share the link. Nor can we disconnect slow readers, which may be a
+pager or a suspended terminal.
 
 What must stay true: every byte that ``Flow.send`` counts is credited, unless the request ends first; both ends use
 ``weight``; credits are routed like the request, so that they arrive at the same service; a window is small enough for

@@ -23,7 +23,7 @@ from pytest_flux.protocol.treeobj import DIR, DIRREF, ROOT, SYMLINK, VAL, TreeOb
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.kvs.tree import Tree
 
-NO_MERGE, COMPACT, SYNC = 1, 2, 4
+NO_MERGE, SYNC = 1, 4
 """Flags of a commit."""
 
 APPEND = 32

@@ -1,14 +1,9 @@
 """The list of loaded modules, with their arguments.
 
-flux-core's broker has few services of its own. All others are modules: libraries that the script rc1 loads into the
-broker with `flux module load`, and that rc3 removes. Here these services are built in. Most instances of a test suite
-never load a module, and need all services from the start. But scripts and tests written for flux-core load, reload
-and remove modules, and rely on the effects: a service answers only while its module is loaded, and otherwise fails
-with ENOSYS.
-
-There were three ways. Accept such requests without effect: but a test that removes the scheduler to make jobs wait
-would fail. Load flux-core's modules: but they need flux-core. Or keep a list of names, and enable services only while
-their module is in the list. We chose the list. Other modules run in their own processes (process.py).
+flux-core's services are modules: libraries that the script rc1 loads into the broker, and that rc3 removes. Here they
+are built in, and this table enables each service only while its module is listed. Scripts and tests rely on that: one
+may remove the scheduler to make jobs wait, or expect ENOSYS from a module that is not loaded. Other modules run in
+their own processes (process.py).
 
 * In an instance without ``broker.rc1_path``, all modules are loaded from the start: they are *implicit*. A request to
   load an implicit module succeeds, and its arguments apply.

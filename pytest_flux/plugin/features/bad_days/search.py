@@ -24,7 +24,7 @@ import threading
 from collections.abc import Callable, Generator, Sequence
 from contextlib import AbstractContextManager
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -231,7 +231,7 @@ class BadDays:
         if hits is not None:
             self._survived[report.nodeid] = hits
 
-    def pytest_terminal_summary(self, terminalreporter: Any) -> None:  # noqa: ANN401 - private to pytest before 8
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         """Print how many tests have passed in spite of faults, and list the tests in which no fault has happened."""
         if not self._survived:
             return

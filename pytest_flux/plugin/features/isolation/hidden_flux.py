@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import sys
 from functools import partial
-from typing import Any
 
 import pytest
 
@@ -115,7 +114,7 @@ class HiddenFlux:
         """Note that pytest has got past the first conftests."""
         self._has_loaded_conftests = True
 
-    def pytest_terminal_summary(self, terminalreporter: Any) -> None:  # noqa: ANN401 - private to pytest before 8
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         """Any failure or skip may be due to the isolation, because we do not see attempts to connect."""
         if any(terminalreporter.stats.get(outcome) for outcome in ("failed", "error", "skipped")):
             terminalreporter.line(self._advice(), yellow=True)

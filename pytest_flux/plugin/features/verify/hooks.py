@@ -8,7 +8,6 @@ from collections.abc import Generator
 from contextlib import ExitStack
 from functools import partial
 from itertools import pairwise
-from typing import Any
 
 import pytest
 
@@ -194,7 +193,7 @@ class Totals:
             self._is_unmet = True
             pytest_private.set_exit_status(session, pytest.ExitCode.TESTS_FAILED)
 
-    def pytest_terminal_summary(self, terminalreporter: Any) -> None:  # noqa: ANN401 - private to pytest before 8
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         """Print the counts, the reasons for what was not checked, and the drift."""
         write, count, actual = terminalreporter.line, self._agreeing.total(), self._verifier.actual
         terminalreporter.section("flux: verification")

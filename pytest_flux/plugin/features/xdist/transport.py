@@ -1,10 +1,9 @@
 """Authenticated connections between the processes of one test run, which may be on several hosts.
 
-The problem: the workers of ``pytest --flux-workers`` are tasks of a job, perhaps on other hosts, and execnet needs a
-stream of bytes to each. There were three ways. The standard input and output of tasks go through the KVS, encoded as
-JSON: that is slow, and a job has only one stream for all its tasks. execnet can connect to sockets, but then the
-worker listens, and runs the code of any client without authentication; on a cluster, every user could connect. So we
-listen, and the workers connect to us.
+The workers of ``pytest --flux-workers`` are tasks of a job, and execnet needs a stream of bytes to each. pytest
+listens, and the workers connect to it. With execnet's own sockets, the worker would listen, and run the code of any
+user of the cluster. The standard streams of a job are too slow, because they pass through the KVS, and all its tasks
+share them.
 
 Both ends need authentication: a worker runs the code that it receives, and pytest trusts the results that workers
 report. So both ends prove that they know a key, with the challenges of :mod:`multiprocessing.connection`. The workers

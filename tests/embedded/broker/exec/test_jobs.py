@@ -267,7 +267,9 @@ def test_a_job_waits_for_its_background_process_unless_canceled(runner: Runner, 
 
 def test_a_job_without_pmi_leaves_its_server_alone(runner: Runner) -> None:
     server = int(runner.run("sh", "-c", "sleep 1000 >/dev/null 2>&1 & echo $!", options={"pmi": "off"}).text())
-    os.kill(server, signal.SIGKILL)
+    process = psutil.Process(server)
+    assert process.status() != psutil.STATUS_ZOMBIE
+    process.kill()
 
 
 @pytest.mark.slow
