@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
-from pytest_flux.protocol.idset import decode_idset, encode_idset
+from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.limits import limit_note
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ class HostMap:
         Raises LookupError, with flux-core's message, for any other text, and for unknown ranks and hosts.
         """
         try:
-            ranks = decode_idset(target)
+            ranks = decode_site_idset(target)
         except ValueError:
             return encode_idset(self.ranks_of(target))
         hosts = []

@@ -13,7 +13,7 @@ from pytest_flux.client.resources import ResourceStatus, in_queue
 from pytest_flux.protocol.config_tables import queue_table
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.hostlist import HostSet, decode_host_ranges
-from pytest_flux.protocol.idset import decode_ranges
+from pytest_flux.protocol.idset import decode_ranges, encode_ranges
 from pytest_flux.protocol.resource_set import ResourceSet
 
 if TYPE_CHECKING:
@@ -32,7 +32,12 @@ def as_targets(nodes: Nodes) -> str:
             raise ValueError(f"invalid rank {ranks[0]}: expected an integer >= 0")
         return ",".join(map(str, ranks))
     if items and all(isinstance(item, str) and item for item in items):
-        return ",".join(map(str, items))
+        text = ",".join(map(str, items))
+        try:
+            # Releases differ in the idsets that they accept, but all accept the canonical form.
+            return encode_ranges(decode_ranges(text))
+        except ProtocolError:
+            return text
     raise TypeError("expected a rank, a host name, or a list of either")
 
 

@@ -6,6 +6,7 @@ from collections import namedtuple
 from collections.abc import Callable, Collection
 
 from pytest_flux.client.releases import running_housekeeping
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.idset import decode_idset
@@ -179,7 +180,7 @@ def in_queue(resources: ResourceSet, queue: dict[str, Any]) -> ResourceSet:
 def ranks_of(targets: str, resources: ResourceSet) -> frozenset[int]:
     """The ranks in an idset, or the lowest rank on each host of a hostlist, as in flux-core. Raises ValueError."""
     try:
-        return frozenset(decode_idset(targets))
+        return frozenset(decode_site_idset(targets))
     except ValueError:
         hosts = frozenset(decode_hostlist(targets))
         # Insert ranks in descending order, so that the lowest rank of a host remains.

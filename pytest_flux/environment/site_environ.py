@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pytest_flux.environment import child_environment
-from pytest_flux.protocol.release import FOLLOWED, parse_release
+from pytest_flux.protocol.release import FOLLOWED, Release, parse_release
 from pytest_flux.system.unpatched import open, os
 
 TYPE_CHECKING = False
@@ -39,9 +39,14 @@ def version() -> str:
     return os.environ.get(VERSION) or FOLLOWED
 
 
+def release() -> Release:
+    """The release of flux-core that the site has."""
+    return parse_release(version())
+
+
 def has(change: Change) -> bool:
     """Whether the site's release has a change. Without a declared version, the site has the newest release."""
-    return change.is_in(parse_release(version()))
+    return change.is_in(release())
 
 
 def names_fake_node(uri: str) -> bool:

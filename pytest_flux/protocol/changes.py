@@ -182,6 +182,22 @@ FOLLOWED_EVENTLOGS_END = Change(
     "``flux job eventlog --follow`` ends normally on any eventlog",
     site="``flux job eventlog --follow -p exec`` exits with 1.",
 )
+PROCESS_FLAGS = Change(
+    "0.90",
+    "``rexec.list`` reports ``bg``, ``waitable`` and ``attached``",
+    site="``flux sproc ps`` lacks ``{flags}``, ``{statex}`` and ``{attached}``.",
+)
+BASIC_DATES = Change(
+    "0.91", "Eight digits are a date", site="``--since=20300131`` is a timestamp, and ``--begin-time`` rejects it."
+)
+UNORDERED_IDSETS = Change(
+    "0.92",
+    "Idsets may be unordered, but have no empty element",
+    site="The idset ``1,0`` is rejected, and ``0,1,`` is accepted.",
+)
+INFINITE_HOURS = Change(
+    "0.92", "The conversion ``!H`` handles infinity", site="``{limits.timelimit!H}`` fails without a limit."
+)
 
 # Starting and connecting.
 

@@ -25,6 +25,7 @@ from pytest_flux.protocol.limits import (
     Budget,
     check_limit,
 )
+from pytest_flux.protocol.release import Release
 
 Constraint = dict[str, Any]
 Token = tuple[str, str, int]
@@ -44,13 +45,15 @@ class Node(NamedTuple):
 Matcher = Callable[[Node], bool]
 
 
-def validate_constraint(constraint: object, hosts: Collection[str] | None = None) -> None:
+def validate_constraint(
+    constraint: object, hosts: Collection[str] | None = None, release: Release | None = None
+) -> None:
     """Raise ProtocolError, in flux-core's words, if ``constraint`` is malformed.
 
     ``hosts`` are the names of the instance's hosts. A constraint that names another host is refused, unless ``hosts``
-    is None.
+    is None. ``release`` selects the dialect of idsets.
     """
-    _Compiler(hosts).compile(constraint, 0)
+    _Compiler(hosts, release=release).compile(constraint, 0)
 
 
 def compile_constraint(constraint: object, host_is_property: Callable[[str], bool] | None = None) -> Matcher:
@@ -65,8 +68,14 @@ def compile_constraint(constraint: object, host_is_property: Callable[[str], boo
 class _Compiler:
     """Compiles one constraint, and counts its terms and values against the limits."""
 
-    def __init__(self, hosts: Collection[str] | None, host_is_property: Callable[[str], bool] | None = None) -> None:
+    def __init__(
+        self,
+        hosts: Collection[str] | None,
+        host_is_property: Callable[[str], bool] | None = None,
+        release: Release | None = None,
+    ) -> None:
         self._hosts = hosts
+        self._release = release
         self._host_is_property = host_is_property or (lambda _: True)
         self._terms = Budget("operators in a constraint", MAX_CONSTRAINT_TERMS)
         self._values = Budget("values in a constraint", MAX_CONSTRAINT_VALUES)
@@ -125,7 +134,7 @@ class _Compiler:
 
     def _ranks(self, texts: list[str]) -> Matcher:
         check_limit("values in a constraint", sum(text.count(",") for text in texts), MAX_CONSTRAINT_VALUES)
-        ranges = merge_ranges(found for text in texts for found in decode_ranges(text))
+        ranges = merge_ranges(found for text in texts for found in decode_ranges(text, self._release))
         self._values.spend(max(len(ranges) - len(texts), 0))
         return lambda node: in_ranges(node.rank, ranges)
 

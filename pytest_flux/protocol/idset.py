@@ -2,9 +2,9 @@
 
 ``"0,2-5"`` is the set {0, 2, 3, 4, 5}; the empty string is the empty set.
 
-If flux-core and RFC 22 disagree, this module follows flux-core: empty elements are skipped, so ``"1,,2,"`` is
-``"1-2"``, and a range of one id, ``"1-1"``, is refused. But flux-core lets an id wrap around at
-2**32; here ``"4294967297"`` is refused, like every other id past :data:`MAX_ID`.
+There are two dialects (``changes.UNORDERED_IDSETS``). The current one allows elements in any order, even overlapping,
+but no empty element. The older one requires ascending order, and skips empty elements. Given a ``release``, the
+decoders accept only its dialect. Without one they accept both, as stored data and our own settings need.
 
 Text may come from any client, and the twelve bytes ``"0-2147483647"`` mean two billion ids. So :func:`decode_ranges`
 keeps ranges, and functions that return single ids refuse more than ``limit`` of them.
@@ -15,8 +15,10 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable
 
+from pytest_flux.protocol.changes import UNORDERED_IDSETS
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.limits import MAX_IDS, check_limit
+from pytest_flux.protocol.release import Release
 
 #: The largest id that flux-core's sets hold.
 MAX_ID = 2**31 - 1
@@ -26,29 +28,32 @@ MAX_ID = 2**31 - 1
 _MAX_DIGITS = 20
 
 
-def decode_ranges(text: str) -> list[tuple[int, int]]:
+def decode_ranges(text: str, release: Release | None = None) -> list[tuple[int, int]]:
     """The ranges in ``text`` as pairs of first and last id: ascending, with a gap between any two.
 
     One pair of square brackets around the whole text is allowed (RFC 22). Raises ProtocolError with flux-core's
-    message, because commands show it to users: ``error parsing range 'x'``, ``range '1' is out of order``,
+    message, because commands show it to users: ``error parsing range 'x'``, ``empty element``,
     ``mismatched or nested brackets``.
     """
     if text.startswith("[") and text.endswith("]"):
         text = text[1:-1]
     if "[" in text or "]" in text:
         raise ProtocolError("mismatched or nested brackets")
+    if not text:
+        return []
+    allows_empty = release is None or not UNORDERED_IDSETS.is_in(release)
+    allows_any_order = release is None or UNORDERED_IDSETS.is_in(release)
     ranges: list[tuple[int, int]] = []
     for element in text.split(","):
         if not element:
-            continue
+            if allows_empty:
+                continue
+            raise ProtocolError("empty element")
         first, last = _decode_element(element)
-        if ranges and first <= ranges[-1][1]:
+        if not allows_any_order and ranges and first <= ranges[-1][1]:
             raise ProtocolError(f"range '{element}' is out of order")
-        if ranges and first == ranges[-1][1] + 1:
-            ranges[-1] = (ranges[-1][0], last)
-        else:
-            ranges.append((first, last))
-    return ranges
+        ranges.append((first, last))
+    return merge_ranges(ranges) if len(ranges) > 1 else ranges
 
 
 def _is_id(text: str) -> bool:
@@ -61,10 +66,8 @@ def _decode_element(element: str) -> tuple[int, int]:
         raise ProtocolError(f"error parsing range '{element[:80]}'")
     first = int(low)
     last = int(high) if dash else first
-    if dash and last <= first:
+    if (dash and last <= first) or last > MAX_ID:
         raise ProtocolError(f"error parsing range '{element}'")
-    if last > MAX_ID:
-        raise ProtocolError(f"error appending '{element}': set universe size would exceed maximum")
     return first, last
 
 
@@ -90,12 +93,12 @@ def encode_ranges(ranges: Iterable[tuple[int, int]]) -> str:
     return ",".join(str(first) if first == last else f"{first}-{last}" for first, last in ranges)
 
 
-def decode_idset(text: str, *, limit: int = MAX_IDS) -> list[int]:
+def decode_idset(text: str, *, limit: int = MAX_IDS, release: Release | None = None) -> list[int]:
     """The ids that ``text`` stands for, ascending and unique, in a list.
 
     Raises ProtocolError as :func:`decode_ranges` does, and for a set of more than ``limit`` ids.
     """
-    ranges = decode_ranges(text)
+    ranges = decode_ranges(text, release)
     check_limit("ids in a set", sum(last - first + 1 for first, last in ranges), limit)
     return [number for first, last in ranges for number in range(first, last + 1)]
 

@@ -10,6 +10,7 @@ from pytest_flux.protocol.constraint import validate_constraint
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import decode_json
 from pytest_flux.protocol.limits import MAX_DEPENDENCIES, MAX_FILES, MAX_RESOURCE_DEPTH, check_limit
+from pytest_flux.protocol.release import Release
 
 Jobspec = dict[str, "Any"]
 
@@ -45,11 +46,11 @@ def decode_jobspec(data: bytes) -> Jobspec:
     return jobspec
 
 
-def validate_jobspec(jobspec: Jobspec, hosts: Collection[str] | None = None) -> None:
+def validate_jobspec(jobspec: Jobspec, hosts: Collection[str] | None = None, release: Release | None = None) -> None:
     """Raise ProtocolError, which names the field, unless this is a jobspec of version 1.
 
     ``hosts`` are the names of the instance's hosts. A constraint that names another host is refused, unless ``hosts``
-    is None.
+    is None. ``release`` selects the dialect of idsets.
     """
     if missing := _KEYS - jobspec.keys():
         raise ProtocolError(f"Missing key ({min(missing)})")
@@ -68,7 +69,7 @@ def validate_jobspec(jobspec: Jobspec, hosts: Collection[str] | None = None) -> 
     _validate_resources(resources, 0)
     for task in tasks:
         _validate_task(task)
-    _validate_attributes(attributes, hosts)
+    _validate_attributes(attributes, hosts, release)
     for task in tasks:
         if not task["count"].keys() & {"per_slot", "total"}:
             raise ProtocolError("count per_slot or total must be set")
@@ -156,7 +157,7 @@ def _validate_task(task: object) -> None:
         raise ProtocolError("command array cannot have length of zero")
 
 
-def _validate_attributes(attributes: dict[str, Any], hosts: Collection[str] | None) -> None:
+def _validate_attributes(attributes: dict[str, Any], hosts: Collection[str] | None, release: Release | None) -> None:
     if extra := attributes.keys() - {"system", "user"}:
         raise ProtocolError(f"Extraneous key ({min(extra)[:80]})")
     if "system" not in attributes:
@@ -174,7 +175,7 @@ def _validate_attributes(attributes: dict[str, Any], hosts: Collection[str] | No
     if isinstance(files, dict):
         check_limit("attributes.system.files", len(files), MAX_FILES)
     if "constraints" in system:
-        validate_constraint(system["constraints"], hosts)
+        validate_constraint(system["constraints"], hosts, release)
     if "duration" not in system:
         raise ProtocolError("attributes.system.duration is a required key")
     duration = system["duration"]

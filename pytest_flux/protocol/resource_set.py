@@ -24,6 +24,7 @@ from pytest_flux.protocol.limits import (
     check_limit,
     limit_note,
 )
+from pytest_flux.protocol.release import Release
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -62,10 +63,10 @@ def is_property(name: object) -> bool:
     return isinstance(name, str) and not _UNFIT & set(name)
 
 
-def mask_of(ids: str) -> int:
+def mask_of(ids: str, release: Release | None = None) -> int:
     """The bit mask for an idset. Raises ProtocolError if it is malformed, or has ids from MAX_CORES up."""
     mask = 0
-    for first, last in decode_ranges(ids):
+    for first, last in decode_ranges(ids, release):
         check_limit("id of a resource", last, MAX_CORES - 1)
         mask |= ((1 << (last - first + 1)) - 1) << first
     return mask
@@ -328,8 +329,11 @@ class ResourceSet:
         return value
 
     @classmethod
-    def decode(cls, value: object) -> ResourceSet:
-        """The set that an R (a parsed JSON object) describes. Raises ProtocolError that names the faulty member."""
+    def decode(cls, value: object, release: Release | None = None) -> ResourceSet:
+        """The set that an R (a parsed JSON object) describes. Raises ProtocolError that names the faulty member.
+
+        ``release`` selects the dialect of idsets.
+        """
         top = _object(value, "R")
         version = top.get("version")
         if not isinstance(version, int) or isinstance(version, bool):
@@ -337,13 +341,13 @@ class ResourceSet:
         if version != 1:
             raise ProtocolError(f"invalid version={version}")
         execution = _object(top.get("execution"), "execution")
-        nodes = _nodes(execution)
+        nodes = _nodes(execution, release)
         nslots = execution.get("nslots", 0)
         if not isinstance(nslots, int) or isinstance(nslots, bool):
             raise ProtocolError("execution.nslots is not a number")
         return cls(
             nodes,
-            _properties(execution.get("properties", {}), nodes),
+            _properties(execution.get("properties", {}), nodes, release),
             starttime=_time(execution, "starttime"),
             expiration=_time(execution, "expiration"),
             nslots=max(nslots, 0),
@@ -354,15 +358,15 @@ class ResourceSet:
 _CONFIG_KINDS: dict[str, type] = {"hosts": str, "cores": str, "gpus": str, "properties": object}
 
 
-def resources_from_config(entries: object) -> ResourceSet:
+def resources_from_config(entries: object, release: Release | None = None) -> ResourceSet:
     """The set that ``[[resource.config]]`` describes: flux-config-resource(5). Raises ProtocolError in Flux's words.
 
-    Hosts get ranks in the order in which they first appear.
+    Hosts get ranks in the order in which they first appear. ``release`` selects the dialect of idsets.
     """
     ranks: dict[str, int] = {}
     nodes: dict[int, Node] = {}
     properties: dict[str, set[int]] = {}
-    for index, (host_ranges, cores, gpus, names) in enumerate(_read_entries(entries)):
+    for index, (host_ranges, cores, gpus, names) in enumerate(_read_entries(entries, release)):
         hosts = expand(host_ranges)
         of_entry = [ranks.setdefault(host, len(ranks)) for host in hosts]
         check_limit(f"config[{index}]: hosts in resource.config", len(ranks), MAX_NODES)
@@ -393,7 +397,9 @@ def find_host_with_repeats(entries: object) -> str | None:
     return None
 
 
-def _read_entries(entries: object) -> list[tuple[list[HostRange], int, int, list[str]]]:
+def _read_entries(
+    entries: object, release: Release | None = None
+) -> list[tuple[list[HostRange], int, int, list[str]]]:
     """Check all entries and their total size, without expanding any. Return hosts, cores, gpus and properties."""
     if not isinstance(entries, list):
         raise ProtocolError("resource config must be an array")
@@ -403,7 +409,7 @@ def _read_entries(entries: object) -> list[tuple[list[HostRange], int, int, list
     labelled, bits = Budget("hosts times properties", MAX_IDS), Budget("bits of resources", MAX_RESOURCE_BITS)
     for index, entry in enumerate(entries):
         try:
-            host_ranges, cores, gpus, names = _read_entry(entry)
+            host_ranges, cores, gpus, names = _read_entry(entry, release)
             count = sum(found.size for found in host_ranges)
             check_limit("hosts", count, MAX_NODES)
             named.spend(count)
@@ -415,7 +421,10 @@ def _read_entries(entries: object) -> list[tuple[list[HostRange], int, int, list
     return checked
 
 
-def _read_entry(entry: Any) -> tuple[list[HostRange], int, int, list[str]]:  # noqa: ANN401 - JSON
+def _read_entry(
+    entry: Any,  # noqa: ANN401 - JSON
+    release: Release | None,
+) -> tuple[list[HostRange], int, int, list[str]]:
     unpack(entry, _CONFIG_KINDS, required=("hosts",))
     try:
         host_ranges = decode_host_ranges(entry["hosts"])
@@ -423,7 +432,8 @@ def _read_entry(entry: Any) -> tuple[list[HostRange], int, int, list[str]]:  # n
         raise ProtocolError(f"invalid hostlist '{entry['hosts'][:80]}'{limit_note(error)}") from None
     if not host_ranges:
         raise ProtocolError("empty hostlist specified")
-    cores, gpus, names = _config_ids(entry, "cores"), _config_ids(entry, "gpus"), entry.get("properties", [])
+    cores, gpus = _config_ids(entry, "cores", release), _config_ids(entry, "gpus", release)
+    names = entry.get("properties", [])
     if not isinstance(names, list):
         raise ProtocolError("properties must be an array")
     for name in names:
@@ -460,23 +470,23 @@ def _time(execution: dict[str, Any], name: str) -> float:
     return max(float(value), 0.0)
 
 
-def _nodes(execution: dict[str, Any]) -> dict[int, Node]:
+def _nodes(execution: dict[str, Any], release: Release | None) -> dict[int, Node]:
     lite, nodelist = execution.get("R_lite"), execution.get("nodelist", [])
     if not isinstance(lite, list):
         raise ProtocolError("execution.R_lite is not an array")
     if not isinstance(nodelist, list):
         raise ProtocolError("execution.nodelist is not an array")
     # Most jobs get one of the same few sets on one node, so remember those.
-    key = repr((lite, nodelist)) if len(lite) == len(nodelist) == 1 else ""
+    key = repr((lite, nodelist, release)) if len(lite) == len(nodelist) == 1 else ""
     if key in _SINGLE_NODES:
         return dict(_SINGLE_NODES[key])
-    nodes = _decode_nodes(lite, nodelist)
+    nodes = _decode_nodes(lite, nodelist, release)
     if 0 < len(key) <= _MAX_KEY and len(nodes) == 1 and len(_SINGLE_NODES) < _MAX_SINGLE_NODES:
         _SINGLE_NODES[key] = dict(nodes)
     return nodes
 
 
-def _decode_nodes(lite: list[Any], nodelist: list[Any]) -> dict[int, Node]:
+def _decode_nodes(lite: list[Any], nodelist: list[Any], release: Release | None) -> dict[int, Node]:
     found: dict[int, tuple[int, int]] = {}
     ranks_left, bits = Budget("ranks in R", MAX_NODES), Budget("bits of resources in R", MAX_RESOURCE_BITS)
     for index, entry in enumerate(lite):
@@ -484,8 +494,8 @@ def _decode_nodes(lite: list[Any], nodelist: list[Any]) -> dict[int, Node]:
         children = _object(_object(entry, place).get("children"), f"{place}.children")
         for kind, ids in children.items():
             _text(ids, f"{place}.children.{kind[:40]}")
-        cores, gpus = mask_of(children.get("core", "")), mask_of(children.get("gpu", ""))
-        ranks = decode_idset(_text(entry.get("rank"), f"{place}.rank"), limit=MAX_NODES)
+        cores, gpus = mask_of(children.get("core", ""), release), mask_of(children.get("gpu", ""), release)
+        ranks = decode_idset(_text(entry.get("rank"), f"{place}.rank"), limit=MAX_NODES, release=release)
         ranks_left.spend(len(ranks))
         bits.spend(len(ranks) * (cores.bit_length() + gpus.bit_length()))
         for rank in ranks:
@@ -504,13 +514,13 @@ def _decode_nodes(lite: list[Any], nodelist: list[Any]) -> dict[int, Node]:
     return {rank: Node(hosts[position] if hosts else "", *found[rank]) for position, rank in enumerate(sorted(found))}
 
 
-def _properties(value: object, nodes: dict[int, Node]) -> dict[str, frozenset[int]]:
+def _properties(value: object, nodes: dict[int, Node], release: Release | None) -> dict[str, frozenset[int]]:
     properties = {}
     total = Budget("ranks of properties in R", MAX_IDS)
     for name, ids in _object(value, "execution.properties").items():
         if _UNFIT & set(name) or not name:
             raise ProtocolError(f"invalid character in property '{name[:80]}'")
-        ranks = frozenset(decode_idset(_text(ids, f"property {name[:80]}"), limit=MAX_NODES))
+        ranks = frozenset(decode_idset(_text(ids, f"property {name[:80]}"), limit=MAX_NODES, release=release))
         if unknown := ranks - nodes.keys():
             raise ProtocolError(f"{encode_idset(unknown)} not found in target list", f"property {name[:80]}")
         total.spend(len(ranks))
@@ -518,9 +528,9 @@ def _properties(value: object, nodes: dict[int, Node]) -> dict[str, frozenset[in
     return properties
 
 
-def _config_ids(entry: dict[str, Any], name: str) -> int:
+def _config_ids(entry: dict[str, Any], name: str, release: Release | None) -> int:
     text = _text(entry.get(name, ""), name)
     try:
-        return mask_of(text)
+        return mask_of(text, release)
     except ProtocolError as error:
         raise ProtocolError(f"invalid idset {name}='{text[:80]}'{limit_note(error)}") from None

@@ -26,6 +26,7 @@ from typing import NamedTuple
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import decode_ranges, encode_ranges
 from pytest_flux.protocol.json_value import kind_of, unpack
+from pytest_flux.protocol.release import Release
 
 # flux-core keeps the numbers of a block in C ints, where larger numbers wrap around. Refuse them here.
 _MAX_NUMBER = 2**31 - 1
@@ -216,16 +217,17 @@ def _join(last: Block, added: Block) -> Block | None:
     return joined if joined.valid else None
 
 
-def decode_taskmap(text: str) -> Taskmap:
+def decode_taskmap(text: str, release: Release | None = None) -> Taskmap:
     """The map that ``text`` stands for, in any of the four forms.
 
-    Blocks in JSON are kept as they are; the other forms are compacted. Raises ProtocolError.
+    Blocks in JSON are kept as they are; the other forms are compacted. ``release`` selects the dialect of idsets.
+    Raises ProtocolError.
     """
     # Keep flux-core's order of these tests: it decides which error a malformed text gets.
     if not text or "vector," in text:
         return Taskmap(_decode_pmi(text))
     if not any(character in text for character in "({[]})"):
-        return Taskmap(_decode_raw(text))
+        return Taskmap(_decode_raw(text, release))
     return Taskmap(_decode_json(text))
 
 
@@ -251,9 +253,9 @@ def _decode_pmi(text: str) -> list[Block]:
     return blocks
 
 
-def _decode_raw(text: str) -> list[Block]:
-    # As in flux-core, skip empty elements between semicolons. But an element "," is a node without tasks.
-    sets = [decode_ranges(element) for element in text.split(";") if element]
+def _decode_raw(text: str, release: Release | None) -> list[Block]:
+    # As in flux-core, skip empty elements between semicolons.
+    sets = [decode_ranges(element, release) for element in text.split(";") if element]
     blocks: list[Block] = []
     previous = -1
     for first, last, node in sorted((*ids, node) for node, ranges in enumerate(sets) for ids in ranges):

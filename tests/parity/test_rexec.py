@@ -178,7 +178,8 @@ def test_kill_list_and_stop(flux: Flux) -> None:
     pid = rpc.get()["pid"]
     listed = flux.rpc("rexec.list", nodeid=1).get(WAIT)
     assert listed["rank"] == 1
-    assert {"pid": pid, "cmd": "sleep", "label": "sleeper", "state": "R"} in listed["procs"]
+    flags = {"bg": False, "waitable": False, "attached": True}
+    assert {"pid": pid, "cmd": "sleep", "label": "sleeper", "state": "R", **flags} in listed["procs"]
     assert error_of(start(flux, "true", label="sleeper"))[1] == "command label is not unique"
     assert ask(flux, "rexec.kill", {"pid": pid, "signum": 0})[0] == errno.EINVAL
     flux.rpc("rexec.kill", {"pid": pid, "signum": signal.SIGSTOP}, nodeid=1).get(WAIT)

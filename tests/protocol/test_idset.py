@@ -12,6 +12,8 @@ from hypothesis import strategies as st
 from pytest_flux.protocol import changes
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import MAX_ID, decode_idset, decode_ranges, encode_idset, encode_ranges
+from pytest_flux.protocol.release import Release, parse_release
+from tests.conftest import system_version
 
 ids = st.sets(st.integers(0, 40) | st.integers(0, MAX_ID))
 
@@ -32,7 +34,9 @@ near_misses = st.text("0123456789,-[] x", max_size=20)
         # ranges that touch
         ("0-1,2-3", [0, 1, 2, 3], "0-3"),
         ("9,10", [9, 10], "9-10"),
-        # flux-core's empty elements
+        # each accepted by some releases
+        ("9,0-2,1-5,3,7-8", [0, 1, 2, 3, 4, 5, 7, 8, 9], "0-5,7-9"),
+        ("2,,1", [1, 2], "1-2"),
         (",", [], ""),
         ("1,,2,", [1, 2], "1-2"),
         ("2147483647", [MAX_ID], "2147483647"),
@@ -60,18 +64,13 @@ REFUSED = [
     ("3-2", "error parsing range '3-2'"),
     ("1-1", "error parsing range '1-1'"),
     ("\u0663", "error parsing range '\u0663'"),
-    # RFC 22: unique, ascending
-    ("2,1", "range '1' is out of order"),
-    ("1,1", "range '1' is out of order"),
-    ("1-3,2", "range '2' is out of order"),
-    ("1-3,3-4", "range '3-4' is out of order"),
     ("[", "mismatched or nested brackets"),
     ("[1,2", "mismatched or nested brackets"),
     ("1]", "mismatched or nested brackets"),
     ("[[1]]", "mismatched or nested brackets"),
     ("[1],[2]", "mismatched or nested brackets"),
-    ("2147483648", "error appending '2147483648': set universe size would exceed maximum"),
-    ("0-4294967297", "error appending '0-4294967297': set universe size would exceed maximum"),
+    ("2147483648", "error parsing range '2147483648'"),
+    ("0-4294967297", "error parsing range '0-4294967297'"),
 ]
 
 
@@ -80,6 +79,25 @@ def test_refusals_say_what_flux_says(text: str, message: str) -> None:
     with pytest.raises(ProtocolError) as caught:
         decode_idset(text)
     assert str(caught.value) == message
+
+
+OLD, NEW = parse_release("0.91.0"), parse_release("0.92.0")
+UNORDERED = {"2,1": "1-2", "1,1": "1", "1-3,2": "1-3", "[4-7,0-5]": "0-7"}
+WITH_EMPTY_ELEMENTS = {",": "", "1,": "1", ",1": "1", "1,,2": "1-2", "[1,]": "1"}
+
+
+@pytest.mark.parametrize(("text", "canonical"), UNORDERED.items())
+def test_only_the_new_dialect_allows_any_order(text: str, canonical: str) -> None:
+    assert encode_idset(decode_idset(text, release=NEW)) == canonical
+    with pytest.raises(ProtocolError, match="is out of order"):
+        decode_idset(text, release=OLD)
+
+
+@pytest.mark.parametrize(("text", "canonical"), WITH_EMPTY_ELEMENTS.items())
+def test_only_the_old_dialect_allows_empty_elements(text: str, canonical: str) -> None:
+    assert encode_idset(decode_idset(text, release=OLD)) == canonical
+    with pytest.raises(ProtocolError, match="empty element"):
+        decode_idset(text, release=NEW)
 
 
 def test_a_refusal_is_no_longer_than_it_must() -> None:
@@ -141,17 +159,18 @@ for text in json.load(sys.stdin):
 @pytest.mark.system_flux
 @pytest.mark.since(changes.LARGE_IDS)
 def test_flux_agrees(system_flux: str) -> None:
-    # C does not see what follows a NUL, and flux-core lets 4294967297 wrap around
+    # C does not see what follows a NUL, and older releases let 4294967297 wrap around
     texts = [text for text, _ in REFUSED if "\0" not in text and "4294967297" not in text]
-    texts += ["", "[]", "1,,2,", "[1-3,5-6,42]", "0-1,2-3", "9,10"]
+    texts += ["", "[]", "1,,2,", "[1-3,5-6,42]", "0-1,2-3", "9,10", *UNORDERED, *WITH_EMPTY_ELEMENTS]
     command = [system_flux, "python", "-c", ASK_FLUX]
     done = subprocess.run(command, input=json.dumps(texts), capture_output=True, text=True, check=True)
     answers = [json.loads(line) for line in done.stdout.splitlines()]
-    assert answers == [read_and_written(text) for text in texts]
+    release = parse_release(system_version())
+    assert answers == [read_and_written(text, release) for text in texts]
 
 
-def read_and_written(text: str) -> str | None:
+def read_and_written(text: str, release: Release) -> str | None:
     try:
-        return encode_idset(decode_idset(text))
+        return encode_idset(decode_idset(text, release=release))
     except ProtocolError:
         return None

@@ -132,7 +132,6 @@ REFUSED = [
     ("-1", "error parsing range '-1'"),
     ("0; 1", "error parsing range ' 1'"),
     ("1-3;a-b", "error parsing range 'a-b'"),
-    ("1,1", "range '1' is out of order"),
     ("0-1;1-2", "duplicate taskid specified: 1"),
     ("5-15;0-10", "duplicate taskids specified: 5-10"),
     ("0-9;3-5", "duplicate taskids specified: 3-5"),

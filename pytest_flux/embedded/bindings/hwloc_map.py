@@ -12,9 +12,10 @@ from typing import Any
 from pytest_flux.embedded.bindings.ffi import NULL, chars, ctype, fail, ffi, put, set_error, text
 from pytest_flux.embedded.bindings.library import F, Library
 from pytest_flux.embedded.bindings.library import function as _function
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hwloc import Topology
-from pytest_flux.protocol.idset import decode_idset, encode_idset
+from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.system.unpatched import os
 
 _TYPES = ("machine", "numanode", "package", "die", "group", "core", "pu", "bridge", "pcidev", "osdev", "misc")
@@ -78,7 +79,7 @@ def rhwloc_map_cores(m: Any, errp: Any, cores: Any, cpus_out: Any, mems_out: Any
         return int(fail(errno.EINVAL))
     words, cpus, there = text(cores) or "", set(), m.objects("core")
     try:
-        wanted = decode_idset(words)
+        wanted = decode_site_idset(words)
     except ProtocolError:
         set_error(errp, f"invalid core ID string: {words}")
         return int(fail(errno.EINVAL))
@@ -101,7 +102,7 @@ def rhwloc_map_gpu_pci_addrs(m: Any, gpus: Any, errp: Any) -> Any:
         return fail(errno.EINVAL, NULL)
     words, there = text(gpus) or "", _gpus(m)
     try:
-        wanted = decode_idset(words)
+        wanted = decode_site_idset(words)
     except ProtocolError:
         set_error(errp, f'idset_decode("{words}") failed')
         return fail(errno.EINVAL, NULL)

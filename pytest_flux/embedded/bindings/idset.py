@@ -10,8 +10,9 @@ from typing import Any
 from pytest_flux.embedded.bindings import library
 from pytest_flux.embedded.bindings.ffi import NULL, chars, ctype, fail, set_error, text
 from pytest_flux.embedded.bindings.library import F
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.idset import MAX_ID, decode_idset, encode_idset
+from pytest_flux.protocol.idset import MAX_ID, encode_idset
 
 IDSET_INVALID_ID = 0xFFFFFFFE
 IDSET_FLAG_AUTOGROW = 1
@@ -105,7 +106,7 @@ def idset_decode_ex(s: Any, length: int, size: int, flags: int, error: Any) -> A
         set_error(error, "invalid argument")
         return fail(errno.EINVAL, NULL)
     try:
-        return Idset(set(decode_idset(words, limit=_LIMIT)))
+        return Idset(set(decode_site_idset(words, limit=_LIMIT)))
     except ProtocolError as failure:
         set_error(error, failure.what)
         return fail(errno.EINVAL, NULL)

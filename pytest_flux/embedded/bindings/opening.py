@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import re
 from typing import Any
 
 from pytest_flux.client.connection import default_uri
@@ -27,6 +28,9 @@ def open_handle(uri: str | None, flags: int = 0) -> Handle:
     if "FLUX_HANDLE_MATCHDEBUG" in os.environ:
         flags |= FLUX_O_MATCHDEBUG
     scheme = uri.partition("://")[0]
+    # RFC 3986, section 3.1.
+    if not re.fullmatch(r"[A-Za-z][A-Za-z0-9+.-]*", scheme):
+        raise OSError(errno.EINVAL, f"Invalid connector scheme '{scheme}'")
     if scheme == "loop":
         handle = Handle(LoopWire(), flags)
         # There is no broker to ask for attributes. flux-core's connector_loop.c has the same values.

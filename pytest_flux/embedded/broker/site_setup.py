@@ -110,7 +110,7 @@ def publish_hosts(attributes: Attributes, config: dict[str, Any]) -> None:
         return
     from pytest_flux.embedded.broker.resource.config import decode_config
 
-    resources = decode_config(config).resources
+    resources = decode_config(config, site_environ.release()).resources
     path = os.path.abspath(f"{scratch.directory_of(attributes.get('rundir') or '')}/hosts-{attributes.get('rank')}")
     with open(path, "w", encoding="utf-8") as file:
         print(site_environ.UNLISTED_LOGIN, *(resources.hosts if resources else ()), sep="\n", file=file)

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 
+from pytest_flux.environment import site_environ
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.duration import format_duration, parse_duration
 
 
@@ -19,6 +22,11 @@ def parse_date(text: str, now: float) -> float:
         offset = parse_duration(text[1:])
         return now + offset if text[0] == "+" else now - offset
 
+    if _is_basic_date(text):
+        try:
+            return time.mktime(time.strptime(text, "%Y%m%d"))
+        except ValueError:
+            raise ValueError(f'Invalid datetime: "{text}"') from None
     if "T" in text and _parse_iso(text) is not None:
         raise ValueError(f'Invalid datetime: "{text}": flux-core misreads this format; use a space instead of the T')
 
@@ -32,6 +40,22 @@ def parse_date(text: str, now: float) -> float:
     if not context.hasDateOrTime:
         raise ValueError(f'Invalid datetime: "{text}"')
     return datetime(*fields[:6]).timestamp()  # noqa: DTZ001 - users mean local time
+
+
+def parse_timestamp(text: str, now: float) -> float:
+    """Like :func:`parse_date`, but also accept seconds since the epoch, unless they look like a date."""
+    try:
+        return parse_date(text, now)
+    except ValueError:
+        if not _is_basic_date(text):
+            with suppress(ValueError):
+                return float(text)
+        raise
+
+
+def _is_basic_date(text: str) -> bool:
+    """Whether the site reads a text as YYYYMMDD, the basic format of ISO 8601."""
+    return len(text) == len("YYYYMMDD") and text.isdecimal() and site_environ.has(changes.BASIC_DATES)
 
 
 def parse_iso_or_date(text: str, now: float) -> float:

@@ -90,7 +90,9 @@ def _dispatch(argv: Sequence[str]) -> int:
     if status:
         return status
     if options.has("verbose"):
-        sys.stdout.writelines(f"{name}={os.environ[name]}\n" for name in _VARIABLES if name in os.environ)
+        from pytest_flux.embedded.commands.programs.env import assignment
+
+        sys.stdout.writelines(f"{assignment(name)}\n" for name in _VARIABLES if name in os.environ)
         sys.stdout.flush()
     return _run(options.arguments[0], options.arguments[1:], verbose=options.has("verbose"))
 

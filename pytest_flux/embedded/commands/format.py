@@ -21,6 +21,8 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from string import Formatter
 
 from pytest_flux.embedded.commands.command import explain
+from pytest_flux.environment import site_environ
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.limits import MAX_FIELD_WIDTH, check_limit
 from pytest_flux.protocol.options import OptionExit
@@ -96,6 +98,8 @@ def _iso(timestamp: float) -> str:
 
 
 def _clock(seconds: float) -> str:
+    if seconds in (float("inf"), float("-inf")) and site_environ.has(changes.INFINITE_HOURS):
+        return "inf"
     # Round durations below one second up to 1, because ``0:00:00`` stands for an unset value.
     whole = 1 if 0 < seconds < 1 else round(seconds)
     days, rest = divmod(whole, 86400)

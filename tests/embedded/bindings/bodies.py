@@ -796,7 +796,7 @@ def places():
     assert error_of(loop.rpc("nosuch.x").wait_for, 0.1)[0] == "ETIMEDOUT"
     uri = os.environ.pop("FLUX_URI")
     os.environ["FLUX_URI"] = ""
-    assert error_of(flux.Flux)[0] == "ENOENT"
+    assert error_of(flux.Flux)[0] == ("EINVAL" if BINDINGS >= (0, 92) else "ENOENT")
     os.environ["FLUX_URI"] = uri
 
 

@@ -7,7 +7,9 @@ from datetime import datetime
 
 import pytest
 
-from pytest_flux.embedded.commands.dates import parse_date, parse_iso_or_date
+from pytest_flux.embedded.commands.dates import parse_date, parse_iso_or_date, parse_timestamp
+from pytest_flux.embedded.commands.flux import main
+from pytest_flux.environment import site_environ
 
 NOW = datetime(2024, 3, 1, 10, 0).timestamp()  # noqa: DTZ001 - users mean their own time
 
@@ -52,6 +54,36 @@ def test_flux_core_reads_the_same_dates(system_flux):
     command = [system_flux, "python", "-c", program, *(text for text, _ in DATES)]
     lines = subprocess.run(command, check=True, capture_output=True, text=True).stdout.splitlines()
     assert [line[:16] for line in lines] == [expected for _, expected in DATES]
+
+
+@pytest.mark.parametrize(
+    ("version", "text", "expected"),
+    [
+        ("", "20300131", datetime.fromisoformat("2030-01-31").timestamp()),
+        ("", "203001311", 203001311),
+        ("", "2030013.", 2030013),
+        ("0.90.0", "20300131", 20300131),
+        ("0.90.0", "20301301", 20301301),
+    ],
+)
+def test_eight_digits_are_a_date(monkeypatch, version, text, expected):
+    monkeypatch.setenv(site_environ.VERSION, version)
+    assert parse_timestamp(text, NOW) == expected
+
+
+@pytest.mark.parametrize(("command", "status"), [("jobs", 1), ("watch", 2)])
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("20211301", '--since: Invalid datetime: "20211301"'),
+        ("never", '--since: Invalid datetime: "never"'),
+        ("29991231", "--since=29991231 appears to be in the future"),
+    ],
+)
+@pytest.mark.usefixtures("bed")
+def test_errors_of_since(capsys, command, status, text, message):
+    assert main([command, f"--since={text}"]) == status
+    assert capsys.readouterr().err == f"flux-{command}: ERROR: {message}\n"
 
 
 def test_our_own_commands_read_iso_8601():

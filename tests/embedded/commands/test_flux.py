@@ -208,7 +208,7 @@ def test_version_outside_of_an_instance(monkeypatch: pytest.MonkeyPatch, capsys:
 
 def test_env_prints_the_environment(bed: ScriptedBroker, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["env"]) == 0
-    assert f'export FLUX_URI="{bed.uri}"' in capsys.readouterr().out.splitlines()
+    assert f"export FLUX_URI='{bed.uri}'" in capsys.readouterr().out.splitlines()
 
 
 def test_env_runs_a_command(bed: ScriptedBroker) -> None:
@@ -222,7 +222,14 @@ def test_verbose_shows_the_environment(bed: ScriptedBroker, capsys: pytest.Captu
     assert main(["-v", "getattr", "size"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[-1] == "4"
-    assert f"FLUX_URI={bed.uri}" in lines
+    assert f"FLUX_URI='{bed.uri}'" in lines
+
+
+def test_a_shell_reads_the_output_of_env_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
+    value = "$HOME `true` 'a' \"b\" \\ \n"
+    monkeypatch.setenv("FLUX_SSH_RCMD", value)
+    script = run_program("env").stdout + 'printf %s "$FLUX_SSH_RCMD"'
+    assert subprocess.run(["/bin/sh", "-c", script], env={}, capture_output=True, text=True).stdout == value
 
 
 def test_programs_called_flux_something_are_commands(tmp_path: Path) -> None:
@@ -293,7 +300,7 @@ def test_parent(bed: ScriptedBroker, monkeypatch: pytest.MonkeyPatch, capsys: py
         child.attributes["parent-kvs-namespace"] = "job-7"
         monkeypatch.setenv("FLUX_URI", child.uri)
         assert main(["-p", "env"]) == 0
-        assert 'export FLUX_KVS_NAMESPACE="job-7"' in capsys.readouterr().out
+        assert "export FLUX_KVS_NAMESPACE='job-7'" in capsys.readouterr().out
 
 
 def test_a_fake_node_has_another_rank_in_the_parent(bed: ScriptedBroker, monkeypatch, capsys) -> None:

@@ -8,8 +8,9 @@ import resource
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, ClassVar, overload
 
+from pytest_flux.environment.site_idset import decode_site_ranges
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.idset import decode_idset, decode_ranges
+from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.limits import MAX_WAITING
 from pytest_flux.protocol.message import (
     ROLE_LOCAL,
@@ -110,7 +111,7 @@ class Request:
         """A member of the payload, as a list of ids. FluxError EINVAL if it is not an idset."""
         text = self.field(name, str)
         try:
-            decode_ranges(text)
+            decode_site_ranges(text)
         except ProtocolError as error:
             raise FluxError(errno.EINVAL, str(error)) from None
         return set(decode_idset(text, limit=limit))

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from pytest_flux.embedded.broker.core.files import read_regular
 from pytest_flux.embedded.broker.exec.options import ERROR, ShellFailure
+from pytest_flux.environment import site_environ
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import HostRange, decode_host_ranges
@@ -215,7 +216,7 @@ def _remapped(taskmap: Taskmap, jobspec: dict[str, Any], options: dict[str, Any]
     if scheme != "manual":
         raise ShellFailure(f"failed to map tasks with scheme={scheme}")
     try:
-        mapped = decode_taskmap(value)
+        mapped = decode_taskmap(value, site_environ.release())
     except ProtocolError as error:
         raise ShellFailure(f"taskmap={value}: {error}") from None
     for kind, found, wanted_count in (

@@ -19,6 +19,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded.broker.exec.options import ShellFailure
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.idset import decode_idset
@@ -80,7 +81,7 @@ def terminal_options(options: dict[str, Any]) -> TerminalOptions | None:
     interactive = bool(value.get("interactive", 0))
     ranks = _ranks_of(value)
     try:
-        chosen = None if ranks == "all" else frozenset(decode_idset(ranks, limit=MAX_TASKS))
+        chosen = None if ranks == "all" else frozenset(decode_site_idset(ranks, limit=MAX_TASKS))
     except ProtocolError as error:
         raise ShellFailure(f"invalid shell pty option: ranks={ranks}{limit_note(error)}", component="pty") from None
     if chosen is not None and interactive:

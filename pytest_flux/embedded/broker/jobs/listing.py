@@ -9,6 +9,7 @@ from operator import ge, gt, le, lt
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol import job_state
 from pytest_flux.protocol.duration import parse_timestamp
 from pytest_flux.protocol.errors import FluxError, ProtocolError
@@ -355,7 +356,7 @@ def _ranks(most: int, values: list[object]) -> Matcher:
     wanted: set[int] = set()
     for value in _strings("ranks", values):
         try:
-            wanted.update(decode_idset(value, limit=most))
+            wanted.update(decode_site_idset(value, limit=most))
         except ProtocolError as error:
             raise ProtocolError(f"ranks value '{value[:80]}': {error}") from None
     if len(wanted) > most:

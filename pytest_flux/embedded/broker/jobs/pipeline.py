@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.cli_plugins import find_cli_plugins, has_bindings
+from pytest_flux.environment import site_environ
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.config_tables import has_own_plugins, queue_table, unpack_table
 from pytest_flux.protocol.duration import format_duration, parse_duration
@@ -139,7 +140,7 @@ class Pipeline:
             return False
         for plugin in worker.plugins:
             if plugin in ("jobspec", "schema"):
-                validate_jobspec(jobspec, self._hosts())
+                validate_jobspec(jobspec, self._hosts(), site_environ.release())
             elif plugin == "require-instance":
                 self._check_instance(jobspec, worker)
         return "feasibility" in worker.plugins

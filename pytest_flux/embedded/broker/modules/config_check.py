@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from pytest_flux.embedded.broker.core.config import Config, ConfigError
 from pytest_flux.embedded.broker.resource.config import check_config, check_exclude, decode_config
+from pytest_flux.environment import site_environ
 from pytest_flux.protocol.config_tables import CHECKS
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.jobtap import Jobtap
@@ -34,7 +35,7 @@ def check_start(config: Config, size: int, *, is_new: bool = True) -> None:
     otherwise.
     """
     check_tables(config)
-    _check("resource", lambda: check_exclude(decode_config(config), size, is_new=is_new))
+    _check("resource", lambda: check_exclude(decode_config(config, site_environ.release()), size, is_new=is_new))
     _check("job-manager", lambda: Jobtap().configure(config))
 
 

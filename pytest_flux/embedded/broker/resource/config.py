@@ -10,11 +10,12 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from pytest_flux.embedded.broker.core.files import read_regular
+from pytest_flux.environment import site_environ
 from pytest_flux.environment.python_path import add_bindings
+from pytest_flux.environment.site_idset import decode_site_ranges
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_host_ranges, encode_hostlist, expand
-from pytest_flux.protocol.idset import decode_ranges
 from pytest_flux.protocol.json_value import decode_json, unpack
 from pytest_flux.protocol.limits import (
     MAX_CONFIG_FILE,
@@ -25,6 +26,7 @@ from pytest_flux.protocol.limits import (
     Budget,
     check_limit,
 )
+from pytest_flux.protocol.release import Release
 from pytest_flux.protocol.resource_set import Node, ResourceSet, is_property, resources_from_config
 from pytest_flux.protocol.text import decode_plain_text
 from pytest_flux.protocol.verification import Verification
@@ -73,10 +75,10 @@ def check_config(config: dict[str, Any]) -> None:
 
     Raises ProtocolError, with flux-core's message, if the table is invalid.
     """
-    _checked_resources(config)
+    _checked_resources(config, site_environ.release())
 
 
-def _checked_resources(config: dict[str, Any]) -> ResourceSet | None:
+def _checked_resources(config: dict[str, Any], release: Release | None) -> ResourceSet | None:
     """Check the table ``[resource]``, and return the resources that it describes, if any."""
     table = config.get("resource", {})
     try:
@@ -85,7 +87,7 @@ def _checked_resources(config: dict[str, Any]) -> ResourceSet | None:
         raise ProtocolError(f"error parsing [resource] configuration: {error}") from None
     resources = None
     if "config" in table:
-        resources = _configured(table)
+        resources = _configured(table, release)
     elif "path" in table:
         load_json(table["path"])
     if "scheduling" in table:
@@ -101,10 +103,13 @@ def _checked_resources(config: dict[str, Any]) -> ResourceSet | None:
     return resources
 
 
-def decode_config(config: dict[str, Any]) -> ResourceConfig:
-    """Check and read the tables ``[resource]`` and ``[fake-resources]``. Raises ProtocolError."""
+def decode_config(config: dict[str, Any], release: Release | None = None) -> ResourceConfig:
+    """Check and read the tables ``[resource]`` and ``[fake-resources]``. Raises ProtocolError.
+
+    ``release`` selects the dialect of idsets.
+    """
     table = config.get("resource", {})
-    configured = _checked_resources(config) or _configured(table)
+    configured = _checked_resources(config, release) or _configured(table, release)
     is_fake = "fake-resources" in config
     if is_fake and not isinstance(config["fake-resources"], dict):
         raise ProtocolError("[fake-resources] must be a table")
@@ -131,7 +136,7 @@ def check_exclude(decoded: ResourceConfig, size: int, *, is_new: bool) -> None:
     if not decoded.exclude:
         return
     try:
-        excluded = decode_ranges(decoded.exclude)
+        excluded = decode_site_ranges(decoded.exclude)
     except ProtocolError:
         text = f"error decoding exclude set {decoded.exclude}"
         hosts = expand(decode_host_ranges(decoded.exclude), limit=MAX_NODES)
@@ -146,28 +151,28 @@ def check_exclude(decoded: ResourceConfig, size: int, *, is_new: bool) -> None:
         raise ProtocolError(f"exclude set {decoded.exclude} is out of range")
 
 
-def configured_resources(entries: object) -> ResourceSet:
+def configured_resources(entries: object, release: Release | None = None) -> ResourceSet:
     """The resources that ``[[resource.config]]`` describes. Raises ProtocolError."""
     # Return a copy of the cached set, because callers change its times.
-    return _parse_entries(json.dumps(entries)).replace(starttime=0.0, expiration=0.0)
+    return _parse_entries(json.dumps(entries), release).replace(starttime=0.0, expiration=0.0)
 
 
 @lru_cache(maxsize=1)
-def _parse_entries(text: str) -> ResourceSet:
+def _parse_entries(text: str, release: Release | None) -> ResourceSet:
     # A start reads the same entries several times, and they may describe 100,000 nodes.
-    return resources_from_config(json.loads(text))
+    return resources_from_config(json.loads(text), release)
 
 
-def _configured(table: dict[str, Any]) -> ResourceSet | None:
+def _configured(table: dict[str, Any], release: Release | None) -> ResourceSet | None:
     resources = None
     if "config" in table:
         try:
-            resources = configured_resources(table["config"])
+            resources = configured_resources(table["config"], release)
         except ProtocolError as error:
             raise ProtocolError(f"error parsing [resource.config] array: {error}") from None
     elif "path" in table:
         try:
-            resources = ResourceSet.decode(load_json(table["path"]))
+            resources = load_resources(table["path"], release)
         except ProtocolError as error:
             raise ProtocolError(f"error parsing R: {error}") from None
     if "scheduling" in table and resources is not None:
@@ -175,9 +180,9 @@ def _configured(table: dict[str, Any]) -> ResourceSet | None:
     return resources
 
 
-def load_resources(path: str) -> ResourceSet:
+def load_resources(path: str, release: Release | None = None) -> ResourceSet:
     """Read R from a file. Raises ProtocolError."""
-    return ResourceSet.decode(load_json(path))
+    return ResourceSet.decode(load_json(path), release)
 
 
 def load_topologies(path: str) -> ResourceSet:

@@ -12,10 +12,12 @@ from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.resource.config import JOURNAL_MAX, decode_config
 from pytest_flux.embedded.broker.resource.discovery import core_count, described_node, gpu_count
 from pytest_flux.embedded.broker.resource.journal import EVENTLOG, Journal
+from pytest_flux.environment import site_environ
+from pytest_flux.environment.site_idset import decode_site_ranges
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.hostlist import decode_host_ranges, decode_hostlist, encode_hostlist, expand
-from pytest_flux.protocol.idset import decode_idset, decode_ranges, encode_idset
+from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.resource_set import Node, ResourceSet
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
@@ -111,7 +113,7 @@ def decode_targets(text: str, resources: ResourceSet, size: int) -> set[int]:
     Raises FluxError EINVAL, in flux-core's words, if the text is neither, or is empty, or out of range.
     """
     try:
-        ranges = decode_ranges(text)
+        ranges = decode_site_ranges(text)
     except ProtocolError:
         return _ranks_of_hosts(text, resources)
     if not ranges:
@@ -209,7 +211,7 @@ class Inventory:
         self._config = decode_config({})
         self._is_strict = is_strict
         try:
-            self._config = decode_config(config)
+            self._config = decode_config(config, site_environ.release())
         except ProtocolError as error:
             self._report_error(str(error))
         # In recovery mode, all ranks stay offline, even fake ones.

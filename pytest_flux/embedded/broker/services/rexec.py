@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core.service import LATER, Answer, Later, Request, Service, method
 from pytest_flux.embedded.broker.lifecycle.runat import owner_uri
-from pytest_flux.environment import fake_node
+from pytest_flux.environment import fake_node, site_environ
 from pytest_flux.environment.clock_socket import with_clock
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.message import ROLE_LOCAL
 from pytest_flux.protocol.stdlog import LOG_ERR
@@ -231,18 +232,19 @@ class RexecService(Service):
 
     @method("list")
     def list_processes(self, request: Request) -> Answer:
-        """→ ``{rank, procs: [{pid, cmd, label, state}]}``, including the broker's own, such as initial programs."""
+        """→ ``{rank, procs: [{pid, cmd, label, state, bg, waitable, attached}]}``, including the broker's own."""
         self._refuse_signature(request)
-        procs = [
-            {"pid": pid, "cmd": argv[0], "label": label, "state": "R"} for label, argv, pid in self._runat.running()
-        ]
+        procs = [_describe(pid, argv[0], label, "R") for label, argv, pid in self._runat.running()]
         procs += [
-            {
-                "pid": process.pid,
-                "cmd": process.command.name,
-                "label": process.command.label or "",
-                "state": "Z" if process.is_complete else "R",
-            }
+            _describe(
+                process.pid,
+                process.command.name,
+                process.command.label or "",
+                "Z" if process.is_complete else "R",
+                bg=process.background,
+                waitable=process.waitable,
+                attached=process.listener is not None or process.waiter is not None,
+            )
             for process in self._processes
         ]
         return {"rank": self.router.rank, "procs": procs}
@@ -327,3 +329,13 @@ class RexecService(Service):
         """Kill all remaining processes, so that none outlives the broker."""
         for process in self._processes:
             process.destroy()
+
+
+def _describe(
+    pid: int, name: str, label: str, state: str, *, bg: bool = False, waitable: bool = False, attached: bool = True
+) -> dict[str, Any]:
+    """An entry of ``rexec.list``, with the members that the site's release has."""
+    entry = {"pid": pid, "cmd": name, "label": label, "state": state}
+    if site_environ.has(changes.PROCESS_FLAGS):
+        entry |= {"bg": bg, "waitable": waitable, "attached": attached}
+    return entry

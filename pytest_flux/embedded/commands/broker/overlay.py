@@ -19,10 +19,11 @@ from pytest_flux.embedded.commands.command import (
     wants_color,
 )
 from pytest_flux.embedded.commands.event_format import TRACE_OPTIONS, trace
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hostlist import encode_hostlist
-from pytest_flux.protocol.idset import decode_idset, encode_idset
+from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.options import Option, parse_integer
 
 if TYPE_CHECKING:
@@ -301,7 +302,7 @@ def _marked_ranks(flux: Flux, targets: list[str]) -> set[int]:
     marked: set[int] = set()
     for target in targets:
         try:
-            marked.update(decode_idset(target))
+            marked.update(decode_site_idset(target))
         except ValueError:
             try:
                 marked.update(HostMap.of(flux).ranks_of(target))

@@ -19,6 +19,8 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining
 from pytest_flux.embedded.commands.content.content import BlobClient
+from pytest_flux.protocol import treeobj
+from pytest_flux.protocol.blobref import blobref_of
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.treeobj import DIR, DIRREF, VALREF, load_treeobj
@@ -114,7 +116,7 @@ def collect_garbage(options: Options, context: Context) -> int:
 
     def tell(text: str) -> None:
         if options.has("verbose"):
-            context.log(text)
+            print(text, flush=True)
 
     with context.open() as flux:
         client = BlobClient(flux, bypass=options.has("no-cache"))
@@ -126,15 +128,22 @@ def collect_garbage(options: Options, context: Context) -> int:
         tell(f"enumerated {len(checkpoints)} checkpoint roots")
         if namespaces:
             tell(f"enumerated {len(namespaces) - 1} private namespace roots")
-            tell("enumerated live primary root")
+            if options.has("verbose"):
+                # The only line that flux-core still writes to stderr.
+                context.inform("enumerated live primary root")
         tell(f"enumerated {len(checkpoints) + len(namespaces)} total roots")
         with explaining("mark failed"):
             marked = _mark(flux, epoch, _references(client, (*checkpoints, *namespaces.values())))
         tell("mark phase complete")
+        # No root may refer to the empty directory, but the KVS stores it only once, and needs it for new namespaces.
+        with explaining("failed to protect empty-dir blob"):
+            empty = blobref_of(flux.getattr("content.hash"), treeobj.directory().encode())
+            marked += _mark(flux, epoch, iter([empty]))
+        tell("starting sweep phase")
         with explaining("sweep failed"):
             deleted = _sweep(flux, epoch, high_water)
         tell(f"sweep complete: deleted {deleted} blobs")
-    context.log(f"gc complete: marked {marked}, reclaimed {deleted} blobs (horizon epoch {epoch})")
+    print(f"gc complete: marked {marked}, reclaimed {deleted} blobs (horizon epoch {epoch})")
     return 0
 
 

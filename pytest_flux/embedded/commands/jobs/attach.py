@@ -17,6 +17,7 @@ from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.jobs.common import format_shell_log, parse_id
 from pytest_flux.embedded.commands.jobs.piped_input import BUFFER_SIZE, PipedInput, is_buffered
 from pytest_flux.embedded.commands.stdio import Stdin, write_to
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.ioencode import decode_io, encode_io
@@ -599,7 +600,7 @@ def _stdin_ranks(options: Options) -> str:
         raise CommandError("Do not use --stdin-ranks with --read-only")
     if text != "all":
         try:
-            decode_idset(text)
+            decode_site_idset(text)
         except ValueError as error:
             raise CommandError(
                 f"Invalid value '{text}' for --stdin-ranks: Invalid argument{limit_note(error)}"

@@ -10,6 +10,7 @@ from pytest_flux.client.releases import running_housekeeping
 from pytest_flux.embedded.commands.argument_values import integer
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.format import Format, find_format
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.fluid import FORMS, encode_fluid, parse_fluid
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
@@ -70,7 +71,7 @@ class Cleaning:
 def _ranks_of(target: str, hosts: HostMap) -> frozenset[int]:
     """Return the ranks for a list of ranks or hosts. Raises ValueError."""
     try:
-        return frozenset(decode_idset(target))
+        return frozenset(decode_site_idset(target))
     except ValueError:
         pass
     try:

@@ -159,25 +159,26 @@ def query_of(options: Options, context: Context) -> Query:
 
 
 def parse_since(text: str) -> float:
-    """Parse the argument of ``--since``. Raises CommandError, ValueError."""
-    from pytest_flux.embedded.commands.dates import parse_date
+    """Parse the argument of ``--since``. Raises CommandError."""
+    from pytest_flux.embedded.commands.dates import parse_timestamp
 
     present = present_time()
     try:
-        since = parse_date(text, present)
-    except ValueError:
-        since = float(text)
+        since = parse_timestamp(text, present)
+    except ValueError as error:
+        raise CommandError(f"--since: {error}") from None
     if since > present:
         raise CommandError(f"--since={text} appears to be in the future")
     return since
 
 
 def _include(text: str) -> dict[str, Any]:
+    from pytest_flux.environment.site_idset import decode_site_idset
     from pytest_flux.protocol.hostlist import decode_hostlist, encode_hostlist
-    from pytest_flux.protocol.idset import decode_idset, encode_idset
+    from pytest_flux.protocol.idset import encode_idset
 
     try:
-        return {"ranks": [encode_idset(decode_idset(text))]}
+        return {"ranks": [encode_idset(decode_site_idset(text))]}
     except ValueError:
         try:
             return {"hostlist": [encode_hostlist(decode_hostlist(text))]}

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.client.job_follow import EXEC
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, reason
 from pytest_flux.embedded.commands.jobs.common import parse_id
+from pytest_flux.environment import site_environ
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.hostlist import decode_hostlist
@@ -42,7 +44,7 @@ def print_taskmap(options: Options, context: Context) -> int:
         jobid = parse_fluid(text)
     except ValueError:
         try:
-            print(_describe_taskmap(options, decode_taskmap(text), None))
+            print(_describe_taskmap(options, decode_taskmap(text, site_environ.release()), None))
         except ValueError as error:
             raise CommandError(f"error decoding taskmap: {error}") from None
         return 0
@@ -118,7 +120,7 @@ def hostpids(options: Options, context: Context) -> int:
     timeout = options.duration("timeout", 0.0) or None
     jobid = parse_id(name)
     try:
-        chosen = None if ranks == "all" else set(decode_idset(ranks, limit=MAX_TASKS))
+        chosen = None if ranks == "all" else set(decode_site_idset(ranks, limit=MAX_TASKS))
     except ProtocolError as error:
         raise CommandError(f"--ranks={ranks}: {error}: {os.strerror(errno.EINVAL)}") from None
     with context.open() as flux:

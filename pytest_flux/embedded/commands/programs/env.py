@@ -28,10 +28,16 @@ def env(options: Options, context: Context) -> int:
     _add_python_path(bindings_directory())
     if not options.arguments:
         names = sorted(name for name in os.environ if name in _PATHS or name.startswith("FLUX_"))
-        sys.stdout.writelines(f'export {name}="{os.environ[name]}"\n' for name in names)
+        sys.stdout.writelines(f"export {assignment(name)}\n" for name in names)
         return 0
     program = options.arguments[0]
     raise CommandError(f"execvp ({program}): {become(program, options.arguments)}")
+
+
+def assignment(name: str) -> str:
+    """Return ``NAME='VALUE'`` for a variable. Unlike ``shlex.quote()``, flux-core quotes every value."""
+    value = os.environ[name].replace("'", r"'\''")
+    return f"{name}='{value}'"
 
 
 def python(options: Options, context: Context) -> int:

@@ -23,10 +23,13 @@ from pytest_flux.embedded.commands.programs.remote_process import (
     describe_command,
 )
 from pytest_flux.embedded.commands.stdio import MAX_READ, Stdin, outlive_readers, write_to
+from pytest_flux.environment import site_environ
 from pytest_flux.environment.fake_node import node_environ
+from pytest_flux.environment.site_idset import decode_site_idset
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.changes import STDIN_CREDITS
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.idset import decode_idset, encode_idset
+from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.message import NODEID_ANY
@@ -355,13 +358,13 @@ def select_ranks(size: int, include: str, exclude: str | None) -> list[int]:
     """Return the ranks that --rank and --exclude select. Raises CommandError."""
     invalid = os.strerror(errno.EINVAL)
     try:
-        ranks = list(range(size)) if include == "all" else decode_idset(include)
+        ranks = list(range(size)) if include == "all" else decode_site_idset(include)
     except ValueError as error:
         raise CommandError(f"failed to decode idset '{include}': {invalid}{limit_note(error)}") from None
     if not ranks or ranks[-1] >= size:
         raise CommandError(f"One or more invalid --ranks specified: {include}")
     try:
-        excluded = frozenset(decode_idset(exclude or ""))
+        excluded = frozenset(decode_site_idset(exclude or ""))
     except ValueError as error:
         raise CommandError(f"error decoding --exclude idset: {invalid}{limit_note(error)}") from None
     ranks = [rank for rank in ranks if rank not in excluded]
@@ -399,8 +402,10 @@ PS_OPTIONS = (
     Option("no-header", "n", usage="Do not print a header"),
 )
 
-_FORMAT = "{pid:>9} {state:<2} {label:<12} {cmd}"
+_FORMAT = "{pid:>9} {statex:<3} {flags:<11h} +:{label:<16} {cmd}"
+_FORMAT_WITHOUT_FLAGS = "{pid:>9} {state:<2} {label:<12} {cmd}"
 _HEADINGS = {"pid": "PID", "state": "ST", "label": "LABEL", "rank": "RANK", "cmd": "COMMAND"}
+_FLAG_HEADINGS = {"flags": "FLAGS", "attached": "ATTACHED", "statex": "ST"}
 
 
 def kill(options: Options, context: Context) -> int:
@@ -440,7 +445,10 @@ def ps(options: Options, context: Context) -> int:
     """List the processes."""
     from pytest_flux.embedded.commands.format import Format
 
-    output = Format(options.get("format") or _FORMAT, _HEADINGS)
+    if site_environ.has(changes.PROCESS_FLAGS):
+        output = Format(options.get("format") or _FORMAT, _HEADINGS | _FLAG_HEADINGS)
+    else:
+        output = Format(options.get("format") or _FORMAT_WITHOUT_FLAGS, _HEADINGS)
     with connect() as flux:
         answer = _get(_ask(flux, options, context, "list", {}), "ps")
     rows = [_ProcessLine(process, answer["rank"]) for process in answer["procs"]]
@@ -450,7 +458,15 @@ def ps(options: Options, context: Context) -> int:
 
 class _ProcessLine:
     def __init__(self, process: dict[str, Any], rank: int) -> None:
-        self._values = {**process, "label": process.get("label") or "-", "rank": rank}
+        is_attached = process.get("attached", False)
+        self._values = {
+            **process,
+            "label": process.get("label") or "-",
+            "rank": rank,
+            "attached": is_attached,
+            "statex": process.get("state", "") + ("+" if is_attached else ""),
+            "flags": ",".join(flag for flag in ("bg", "waitable") if process.get(flag)),
+        }
 
     def field(self, name: str) -> Any:  # noqa: ANN401
         """Return the value of a field. Older brokers do not report all of them."""

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
-from pytest_flux.protocol.idset import decode_idset
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option
 
@@ -137,7 +137,7 @@ def get(options: Options, context: Context) -> int:
     """Print the values of keys."""
     text = options.get("ranks", "0") or ""
     try:
-        ranks = None if text == "all" else decode_idset(text)
+        ranks = None if text == "all" else decode_site_idset(text)
     except ValueError as error:
         raise CommandError(f"could not decode --ranks argument{limit_note(error)}") from None
     client = open_client(context.general, context)

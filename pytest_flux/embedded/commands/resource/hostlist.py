@@ -13,6 +13,7 @@ from pytest_flux.embedded.commands.argument_values import integer
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.text_file import read_stdin
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.hostlist import decode_host_lines, decode_hostlist, encode_hostlist, host_order
@@ -173,6 +174,7 @@ def _excluded(hosts: list[str], text: str) -> list[str]:
     if len(left) < len(hosts):
         return left
     try:
+        # flux-core has split the text as a hostlist by now, so no release minds the order or empty elements.
         indices = set(decode_idset(text))
     except ProtocolError:
         return hosts
@@ -182,7 +184,7 @@ def _excluded(hosts: list[str], text: str) -> list[str]:
 def _nth(hosts: list[str], text: str) -> list[str]:
     from_end = text.startswith("-")
     try:
-        indices = decode_idset(text.removeprefix("-"))
+        indices = decode_site_idset(text.removeprefix("-"))
     except ProtocolError as error:
         raise CommandError(f"IDset(): Invalid argument: {text.removeprefix('-')}{limit_note(error)}") from None
     if from_end:

@@ -17,6 +17,7 @@ from pytest_flux.embedded.commands.event_format import OPTIONS as FORMAT_OPTIONS
 from pytest_flux.embedded.commands.event_format import EventFormatter
 from pytest_flux.embedded.commands.format import Format, find_format, hidden_queues
 from pytest_flux.embedded.text_file import parse_json, read_stdin, read_text
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.config_tables import queue_tables
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
@@ -362,7 +363,7 @@ class _Targets:
         hosts = decode_hostlist(flux.getattr("hostlist"))
         self._hosts: frozenset[str] = frozenset()
         try:
-            self._ranks = frozenset(decode_idset(text))
+            self._ranks = frozenset(decode_site_idset(text))
         except ValueError:
             try:
                 self._hosts = frozenset(decode_hostlist(text))

@@ -10,12 +10,14 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.text_file import read_input, read_stdin
+from pytest_flux.environment import site_environ
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.constraint import Node as ConstraintNode
 from pytest_flux.protocol.constraint import compile_constraint
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.hostlist import decode_hostlist
 from pytest_flux.protocol.hwloc import Topology
-from pytest_flux.protocol.idset import decode_idset, encode_idset
+from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.limits import MAX_NODES, limit_note
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.resource_set import Node, ResourceSet, is_property, mask_of, resources_from_config
@@ -66,7 +68,7 @@ def encode(options: Options, context: Context) -> int:
 
 def _mask(ids: str) -> int:
     try:
-        return mask_of(ids)
+        return mask_of(ids, site_environ.release())
     except ProtocolError as error:
         raise CommandError(f"invalid idset '{ids[:80]}': {error}") from None
 
@@ -81,7 +83,7 @@ def _ranks_and_hosts(options: Options) -> tuple[list[int], list[str]]:
         hosts = hosts if hostlist is not None else [socket.gethostname()]
         return list(range(len(hosts))), hosts
     try:
-        ranks = decode_idset(text, limit=MAX_NODES)
+        ranks = decode_site_idset(text, limit=MAX_NODES)
     except ProtocolError as error:
         raise CommandError(f"Failed to decode ranks='{text}' as idset{limit_note(error)}") from None
     if hostlist is None:
@@ -99,7 +101,7 @@ def _with_properties(resources: ResourceSet, settings: list[str]) -> ResourceSet
         if unfit := [letter for letter in name if not is_property(letter)]:
             raise CommandError(f"failed to assign properties: invalid character '{unfit[0]}' in property \"{name}\"")
         try:
-            ranks = frozenset(decode_idset(text, limit=MAX_NODES)) if colon else frozenset(resources)
+            ranks = frozenset(decode_site_idset(text, limit=MAX_NODES)) if colon else frozenset(resources)
         except ProtocolError as error:
             raise CommandError(f"failed to assign properties: {error}") from None
         unknown = sorted(ranks - resources.nodes.keys())
@@ -135,7 +137,7 @@ def _read(least: int = 1, command: str = "") -> list[ResourceSet]:
             raise CommandError(f"Failed to read an R object: '[' or '{{' expected near '{rest[0]}'")
         try:
             value, position = decoder.raw_decode(text, position)
-            found.append(ResourceSet.decode(value))
+            found.append(ResourceSet.decode(value, site_environ.release()))
         except ProtocolError as error:
             raise CommandError(f"Failed to decode R on stdin: {error}") from None
         except (ValueError, RecursionError) as error:
@@ -247,7 +249,7 @@ def decode(options: Options, context: Context) -> int:
 
 def _ranks(text: str, error_message: str) -> list[int]:
     try:
-        return decode_idset(text, limit=MAX_NODES)
+        return decode_site_idset(text, limit=MAX_NODES)
     except ProtocolError as error:
         raise CommandError(error_message + limit_note(error)) from None
 
@@ -291,7 +293,9 @@ def parse_config(options: Options, context: Context) -> int:
         raise CommandError("Config file error: resource.config or resource.path must be defined")
     try:
         resources = (
-            resources_from_config(table["config"]) if "config" in table else load_resources(str(table["path"]))
+            resources_from_config(table["config"], site_environ.release())
+            if "config" in table
+            else load_resources(str(table["path"]), site_environ.release())
         )
         if "scheduling" in table:
             resources.scheduling = load_json(table["scheduling"])

@@ -14,7 +14,7 @@ from pytest_flux.embedded.commands.arguments import ArgumentCommand
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.programs.env import become
 from pytest_flux.embedded.text_file import read_text
-from pytest_flux.protocol.idset import decode_idset
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.text import numbered_lines, split_words
@@ -45,7 +45,7 @@ def parse_line(text: str, number: int) -> Line | None:
     if len(words) < 2 and (not words or words[0] == "*"):
         return None
     try:
-        ranks = None if words[0] == "*" else tuple(decode_idset(words[0]))
+        ranks = None if words[0] == "*" else tuple(decode_site_idset(words[0]))
     except ValueError as error:
         raise ValueError(f"line {number}: invalid idset: {words[0]}{limit_note(error)}") from None
     return Line(ranks, words[1:]) if words[1:] else None
@@ -95,7 +95,7 @@ def _ranks(options: Options, context: Context) -> Iterable[int] | None:
     if text is None:
         return None
     try:
-        return decode_idset(text)
+        return decode_site_idset(text)
     except ValueError as error:
         raise context.command.parser().usage_error(
             f"argument -n/--dry-run: invalid IDset value: '{text}'{limit_note(error)}"

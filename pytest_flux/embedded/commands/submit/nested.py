@@ -27,8 +27,9 @@ from pytest_flux.embedded.commands.submit.request import (
 )
 from pytest_flux.embedded.commands.submit.submit import attach, print_jobspec, submit_one
 from pytest_flux.embedded.text_file import read_stdin, read_text
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.fluid import f58
-from pytest_flux.protocol.idset import decode_idset, encode_idset
+from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.json_value import merge_tables
 from pytest_flux.protocol.options import Option, OptionExit
 from pytest_flux.protocol.text import split_words, with_newlines
@@ -104,7 +105,7 @@ def _add_brokers(request: Request, config: dict[str, Any], brokers: int, nodes: 
         raise ValueError("--add-brokers may only be specified with -N, --nnodes")
     request.values["taskmap"] = [f"manual:[[0,1,{1 + brokers},1],[1,{nodes - 1},1,1]]"]
     resource = config.setdefault("resource", {})
-    excluded = decode_idset(resource.get("exclude", ""))
+    excluded = decode_site_idset(resource.get("exclude", ""))
     resource["exclude"] = encode_idset({*excluded, *range(1, brokers + 1)})
 
 

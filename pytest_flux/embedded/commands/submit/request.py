@@ -13,8 +13,8 @@ from pytest_flux.embedded.commands.argument_values import json_or_text
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.submit.inheritance import filter_environment, filter_limits
 from pytest_flux.embedded.text_file import parse_json, read_text
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.duration import parse_duration
-from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.options import Option, OptionExit
 
 TYPE_CHECKING = False
@@ -447,7 +447,7 @@ def _attributes(request: Request) -> dict[str, Any]:
 def is_idset(text: str) -> bool:
     """Return whether the argument of ``--input`` is a set of task ranks, not a file."""
     try:
-        decode_idset(text)
+        decode_site_idset(text)
     except ValueError:
         return False
     return True

@@ -25,9 +25,9 @@ from pytest_flux.embedded.commands.submit.request import (
 )
 from pytest_flux.embedded.commands.submit.watch import Destination, Progress, WatchSession
 from pytest_flux.embedded.text_file import read_bytes, read_input, read_stdin_bytes
+from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
-from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.job_state import SUBMISSION_FLAGS, URGENCIES
 from pytest_flux.protocol.limits import limit_note
 from pytest_flux.protocol.options import Option, OptionExit
@@ -92,7 +92,7 @@ def copies_of(request: Request) -> list[int | None]:
     if not text:
         return [None]
     try:
-        return list(decode_idset(text))
+        return list(decode_site_idset(text))
     except ValueError as error:
         raise ValueError(f"IDset(): Invalid argument: {text}{limit_note(error)}") from None
 

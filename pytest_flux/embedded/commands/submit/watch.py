@@ -384,11 +384,8 @@ def _query_of(options: Options, context: Context) -> tuple[Query, bool]:
     words = {word for text in options.all("filter") for word in text.split(",")}
     every = options.has("all") or (options.has("since") and not words)
     if options.has("since"):
-        text = options.get("since") or ""
         try:
-            query.since = parse_since(text)
-        except ValueError:
-            raise CommandError(f"--since: invalid value '{text}'", 2) from None
+            query.since = parse_since(options.get("since") or "")
         except CommandError as error:
             raise CommandError(str(error), 2) from None
     if options.has("active") or every:

@@ -48,7 +48,7 @@ def test_flux_commands_set_pythonpath(instance: FluxInstance) -> None:
     links = output(instance, "flux", "config", "builtin", "python_path").rstrip()
     shown = instance.run(["flux", "env"], **bare).stdout
     value = next(line for line in shown.splitlines() if line.startswith("export PYTHONPATH="))
-    assert value.startswith(f'export PYTHONPATH="{links}:')
+    assert value.startswith(f"export PYTHONPATH='{links}:")
     assert instance.run(["flux", "env", "printenv", "PYTHONPATH"], **bare).stdout.startswith(f"{links}:")
     script = "import os; print(os.environ['PYTHONPATH'])"
     assert instance.run(["flux", "python", "-c", script], **bare).stdout.startswith(f"{OURS}:")

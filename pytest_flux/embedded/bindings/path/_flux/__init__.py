@@ -52,11 +52,13 @@ def _try_c_module() -> bool:
     if sys.version_info < (3, 10):  # noqa: UP036 - any Python may import this file
         return True
     _load()
+    from pytest_flux.embedded.bindings.process_list import hide_new_fields
     from pytest_flux.environment.bindings_choice import keeps_c_module
 
     if not keeps_c_module():
         return False
     _record_c_module()
+    hide_new_fields()
     return True
 
 
@@ -84,6 +86,8 @@ def _load() -> None:
 if not _hand_over():
     _load()
     __path__ = pkgutil.extend_path(__path__, __name__)
+    from pytest_flux.embedded.bindings import process_list as _process_list
     from pytest_flux.embedded.bindings import rlimits as _rlimits
 
+    _process_list.hide_new_fields()
     _rlimits.keep_signed()
