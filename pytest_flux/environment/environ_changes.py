@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from weakref import WeakSet
 
+from pytest_flux.environment import uri_author
 from pytest_flux.system.unpatched import os
 
 IMPLICIT = "PYTEST_FLUX_IMPLICIT"
@@ -82,6 +83,7 @@ def outside_implicit_blocks(environ: Mapping[str, str]) -> dict[str, str]:
     """The same for the blocks that a test has not asked for, which must not affect the jobs of other instances."""
     result = _without(environ, [block for block in open_blocks() if block.is_implicit])
     result.pop(IMPLICIT, None)
+    result.pop(uri_author.VARIABLE, None)
     return result
 
 
@@ -98,5 +100,8 @@ def assign(name: str, value: str | None) -> None:
     """Set a variable, or remove it if ``value`` is None."""
     if value is None:
         os.environ.pop(name, None)
+    elif name == "FLUX_URI":
+        with uri_author.unchanged():
+            os.environ[name] = value
     else:
         os.environ[name] = value

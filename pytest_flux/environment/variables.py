@@ -45,6 +45,7 @@ INTERNAL = {
     "Jobs and programs of a test": {
         "PYTEST_FLUX_SUBMITTER": "Marks the jobs of this test in an instance that others use too.",
         "PYTEST_FLUX_IMPLICIT": "Set if a program has the instance only because its test runs inside it.",
+        "PYTEST_FLUX_URI_AUTHOR": "Outside pytest, whether ``start()`` or the script itself has set ``FLUX_URI``.",
         "PYTEST_FLUX_STARTED_BY": "The test or fixture that started a process, so that its teardown can end it.",
         "PYTEST_FLUX_RUN_*": "Marks the descendants of one call of ``run()``, so that its timeout can kill them.",
         "PYTEST_FLUX_OF_LAUNCHER_*": "A value of the MPI launcher that has started pytest, which job shells remove.",

@@ -181,10 +181,7 @@ class FluxInstance(Hinting):
 
     def __enter__(self) -> FluxInstance:
         self.start()
-        with contextlib.ExitStack() as block:
-            if self.lifecycle.is_entered_by_block():
-                block.enter_context(self._environ(is_implicit=True))
-            self._with_blocks.append(block.pop_all())
+        self._with_blocks.append(self.lifecycle.enter_block(self._entered))
         return self
 
     def __exit__(
@@ -197,6 +194,7 @@ class FluxInstance(Hinting):
         finally:
             if self._with_blocks:
                 self._with_blocks.pop().close()
+            self.lifecycle.leave()
             self.lifecycle.host.block_ended(self.lifecycle)
 
     @property
@@ -216,11 +214,14 @@ class FluxInstance(Hinting):
             self._check_and_stop(sys._getframe(1).f_code if sys.exc_info()[1] is None else None)
         if not self.lifecycle.is_of_fixture:
             self.lifecycle.findings.withheld = ("job-limit",)
+        was_running = self.lifecycle.is_running
         self.lifecycle.start()
         if environ_changes.open_blocks():
             from pytest_flux.instance.environ_blocks import follow_restart
 
             follow_restart(self.lifecycle)
+        if not was_running:
+            self.lifecycle.enter_until_stop()
         _host.current().instance_started(self)
 
     def stop(self) -> None:
@@ -228,7 +229,10 @@ class FluxInstance(Hinting):
 
         The errors of stand-ins, faults and conditions are also raised here.
         """
-        self._check_and_stop(sys._getframe(1).f_code if sys.exc_info()[1] is None else None)
+        try:
+            self._check_and_stop(sys._getframe(1).f_code if sys.exc_info()[1] is None else None)
+        finally:
+            self.lifecycle.leave()
 
     def _check_and_stop(self, caller: CodeType | None) -> None:
         """``caller`` is None if an exception is being handled, which an error of a fault must not replace."""
@@ -386,15 +390,12 @@ class FluxInstance(Hinting):
         Blocks in several threads may overlap. The process has only one environment, which is that of the newest
         open block. If the instance is restarted, its open blocks get the new address.
         """
-        with self._environ(is_implicit=False):
-            yield
-
-    def _environ(self, *, is_implicit: bool) -> contextlib.AbstractContextManager[object]:
         from pytest_flux.instance.environ_blocks import entering
 
         # This may wait for the instance, so do it before other threads have to wait for us.
         self.lifecycle.run.variables()
-        return entering(self.lifecycle, lambda: self._entered(os.environ), is_implicit=is_implicit)
+        with entering(self.lifecycle, lambda: self._entered(os.environ)):
+            yield
 
     def path(self, path: str | os.PathLike[str]) -> Path:
         """Return the Path through which the test creates or reads a file of the sandbox, such as ``/p/scratch/in``.

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
 from pytest_flux import _host, findings
@@ -463,9 +463,15 @@ class Lifecycle:
 
     # -- the environment of programs
 
-    def is_entered_by_block(self) -> bool:
-        """Whether a ``with`` block must enter the instance by itself. In a test, the plugin does that."""
-        return False
+    def enter_block(self, add_variables: Callable[[Mapping[str, str]], dict[str, str]]) -> ExitStack:
+        """Let a script's plain commands reach the instance until the result is closed. In tests, the plugin does."""
+        return ExitStack()
+
+    def enter_until_stop(self) -> None:
+        """Like :meth:`enter_block`, but until :meth:`leave`."""
+
+    def leave(self) -> None:
+        """Undo :meth:`enter_until_stop`, because the script has stopped the instance."""
 
     def update_command(self) -> None:
         """Tell the `flux` command of the pytest run that this process has entered or left the instance."""

@@ -183,7 +183,7 @@ def _describe(uri: str, pool: str, remedy: str) -> Finding:
     fact = f"a task was sent to a {pool} whose workers were started outside this environ() block"
     # Without a URI, Flux connects to the system instance.
     uri = uri or SYSTEM_URI
-    is_missing = uri.startswith("local://") and not os.path.exists(uri.removeprefix("local://"))
+    is_missing = dead_uri.is_missing(uri)
     if is_missing and (uri == SYSTEM_URI or dead_uri.is_dead(uri)):
         return Finding("worker-without-instance", f"{fact}, so they cannot find the instance", remedy, is_guess=True)
     target = "an instance that has stopped" if is_missing else "another instance"

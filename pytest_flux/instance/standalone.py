@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import atexit
-import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux import _host
 from pytest_flux.clock import reports
 from pytest_flux.embedded import pedantic
-from pytest_flux.environment import environ_changes
+from pytest_flux.instance import script_blocks
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.preparation import with_capable_broker
@@ -29,6 +29,10 @@ _PASS = "pytest_flux.start() ignores pytest's options, so pass it"
 class StandaloneLifecycle(Lifecycle):
     """An instance that is stopped when the program exits, if it is still running."""
 
+    def __init__(self, settings: Settings) -> None:
+        super().__init__(settings)
+        self._until_stop = ExitStack()
+
     def begin(self) -> None:
         """Start the instance without waiting for it. Raises InstanceError."""
         remedies = {"needs-owner": f"{_PASS} role='guest'"}
@@ -38,10 +42,19 @@ class StandaloneLifecycle(Lifecycle):
         _running.add(self)
         super().begin()
 
-    def is_entered_by_block(self) -> bool:
-        """Outside pytest, the main thread enters it, unless that is inside a block of ``environ()``."""
-        is_main = _host.current() is _host.NO_HOST and threading.current_thread() is threading.main_thread()
-        return is_main and all(block.is_implicit for block in environ_changes.open_blocks()[-1:])
+    def enter_block(self, add_variables: Callable[[Mapping[str, str]], dict[str, str]]) -> ExitStack:
+        """Outside pytest, the main thread enters the instance."""
+        return script_blocks.enter(self, add_variables, _chosen_uri())
+
+    def enter_until_stop(self) -> None:
+        """Plain commands get the rights of the user, even if the view of the owner has started the instance."""
+        self._until_stop.push(self.enter_block(FluxInstance(lifecycle=self)._entered))
+
+    def leave(self) -> None:
+        """The instance that the script has chosen may have shared variables with this one, so enter it again."""
+        self._until_stop.close()
+        if (uri := _chosen_uri()) and (chosen := _find_running(uri)):
+            chosen.enter_until_stop()
 
     def _end(self) -> str | None:
         kept = super()._end()
@@ -64,6 +77,14 @@ def list_running() -> list[StandaloneLifecycle]:
     return list(_running)
 
 
+def _find_running(uri: str) -> StandaloneLifecycle | None:
+    return next((each for each in list_running() if each.is_running and each.uri == uri), None)
+
+
+def _chosen_uri() -> str | None:
+    return script_blocks.chosen_uri(lambda uri: _find_running(uri) is not None)
+
+
 @atexit.register
 def _stop_all() -> None:
     for lifecycle in list_running():
@@ -79,7 +100,8 @@ def start(size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> Flux
     the keywords. Inside a test, the instance inherits the test's ``sandbox`` and ``sandbox_copy``, unless you pass
     ``sandbox=``. Raises SettingsError for an invalid setting, and InstanceError if the instance fails.
 
-    Plain commands reach the instance inside a ``with`` block of the main thread. In a test, they need no block.
+    If the main thread has started it, plain commands reach the instance until ``stop()`` or the end of the ``with``
+    block, unless you assign ``FLUX_URI`` yourself.
     """
     instance = make_standalone(with_size(size, given))
     instance.start()

@@ -167,6 +167,7 @@ class _Blocks:
             if index < len(self._open):
                 self._open[index].inherit(block)
             else:
+                block.keep_uri_of_script(os.environ)
                 values = block.ending_values()
                 # A thread may still be inside the block, so it must not see the user's address even for a moment.
                 self._uri.assign(values.pop("FLUX_URI", os.environ.get("FLUX_URI")))

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 from pytest_flux import _host
-from pytest_flux.environment import environ_changes
+from pytest_flux.environment import environ_changes, uri_author
 from pytest_flux.environment.login_shell import keep_directories, kept_directories
 from pytest_flux.environment.site_environ import HOSTS_FILE
 from pytest_flux.system.unpatched import os
@@ -37,7 +37,7 @@ class Block(environ_changes.Change):
         self._programs = {program for each in self._lifecycles for program in each.injected.programs}
 
     def must_not_see(self, uri: str | None) -> bool:
-        """Whether the block is abandoned, and this FLUX_URI could lead the rest of its code to the user's own Flux."""
+        """Whether the block is abandoned, and this FLUX_URI could lead its remaining code to the user's own Flux."""
         is_own = uri and uri == self.inside.get("FLUX_URI")
         return self.is_user_uri is not None and not is_own and self.is_user_uri(uri)
 
@@ -51,8 +51,18 @@ class Block(environ_changes.Change):
             return self.undone(name, value)
         return self.original[name]
 
+    def keep_uri_of_script(self, environ: Mapping[str, str | None]) -> None:
+        """If a script has assigned the FLUX_URI of ``environ`` inside this block, leave it in place at the end."""
+        is_of_script = self.is_implicit and uri_author.VARIABLE in self.inside
+        uri, author = environ.get("FLUX_URI"), environ.get(uri_author.VARIABLE)
+        if is_of_script and author != uri_author.BLOCK and uri and uri != self.original.get("FLUX_URI"):
+            for name in ("FLUX_URI", uri_author.VARIABLE):
+                self.original.pop(name, None)
+                self.assigned.pop(name, None)
+
     def inherit(self, earlier: Block) -> None:
         """Take over the restoration of a block that has ended first."""
+        earlier.keep_uri_of_script({**self.inside, **self.original})
         for name, value in earlier.assigned.items():
             self.original[name] = earlier.restored(name, self.original.get(name, value))
         self.assigned = earlier.assigned | self.assigned

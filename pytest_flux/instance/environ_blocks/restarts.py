@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, MutableMapping
 from itertools import dropwhile
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.environment import environ_changes
+from pytest_flux.environment import environ_changes, uri_author
 from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.instance.process_pools import note_restart
 from pytest_flux.system.unpatched import os
@@ -45,8 +45,9 @@ def replace_paths(paths: Mapping[str, str], blocks: list[Block], open_blocks: li
     tables: list[MutableMapping[str, Any]] = [os.environ, newer[0].inside, newer[0].assigned]
     for block in newer[1:]:
         tables += [block.original, block.inside, block.assigned]
-    for table in tables:
-        table.update({name: move(table[name]) for name in names if table.get(name)})
+    with uri_author.unchanged():
+        for table in tables:
+            table.update({name: move(table[name]) for name in names if table.get(name)})
     environ_changes.note_move(move)
 
 

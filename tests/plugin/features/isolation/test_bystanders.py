@@ -1,0 +1,60 @@
+"""A late clean-up spares the user's jobs, in an allocation and on a login node."""
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def users_broker(engine):
+    return engine
+
+
+def test_a_script_keeps_the_address_that_it_has_assigned(cluster):
+    source = """if True:
+        import os, pytest_flux
+        from probes import probe
+
+        with pytest_flux.start(broker="embedded"):
+            pass
+        probe("control")
+        with pytest_flux.start(broker="embedded") as flux:
+            os.environ["FLUX_URI"] = flux.uri
+        probe("late")
+    """
+    cluster.add_jobs("control", "late")
+    assert cluster.python("-Werror", "-c", source).ret == 0
+    assert cluster.reached() == {"control"}
+
+
+def test_unittest_runs_inside_the_instance_of_its_setup(cluster, pytester):
+    source = """
+        import unittest, pytest_flux
+        from probes import probe
+
+        class Tool(unittest.TestCase):
+            def setUp(self):
+                self.addCleanup(probe, "control")
+                self.addCleanup(pytest_flux.start(broker="embedded").stop)
+
+            def tearDown(self): probe("teardown")
+            def test_it(self): probe("test")
+    """
+    pytester.makepyfile(test_tool=source)
+    cluster.add_jobs("test", "teardown", "control")
+    assert cluster.python("-Werror", "-m", "unittest").ret == 0
+    assert cluster.reached() == {"control"}
+
+
+def test_exit_handlers_miss_the_users_flux_if_the_instance_was_not_stopped(cluster):
+    source = """if True:
+        import atexit
+        from probes import probe
+
+        atexit.register(probe, "exit")
+        import pytest_flux
+        pytest_flux.start(broker="embedded")
+    """
+    cluster.add_jobs("exit")
+    assert cluster.python("-Werror", "-c", source).ret == 0
+    assert cluster.reached() == set()
