@@ -1,4 +1,4 @@
-"""What ``api.rst`` contains, in its order. Add each new public name here, and run ``python docs/reference.py``."""
+"""The contents of the API reference. Add each new public name here, and run ``python docs/reference.py``."""
 
 from __future__ import annotations
 
@@ -23,6 +23,8 @@ class Entry:
     omit: str = ""
     only: str | None = None
     """Show these members instead."""
+    hidden_parameters: str = ""
+    """Parameters of its methods that only the package passes."""
     inherits: bool = False
     """Also show the members of the base classes."""
     shows_all_fields: bool = False
@@ -35,15 +37,14 @@ INTRODUCTION = """\
 API reference
 =============
 
-.. docs/reference.py generates this page from the docstrings of the names in docs/api_contents.py.
+.. docs/reference.py generates these pages from the docstrings of the names in docs/api_contents.py.
 
-You can `rely on <upgrading.rst#compatibility-promises>`_ the names on this page, and on their
+You can `rely on <upgrading.rst#compatibility-promises>`_ the names on these pages, and on their
 `aliases <jobs.rst#aliases>`_. The public modules are ``pytest_flux``, ``pytest_flux.faults`` and
 ``pytest_flux.bindings``. All other modules and attributes are internal, and may change in any release.
 
 The package is fully typed, and each class in a public signature has a public name. Protocols, such as ``HasId``, have
-none, because any object with their attributes will do. ``env=``, ``input=``, ``stop()`` and ``name`` each have
-`two meanings <glossary.rst#names-with-several-meanings>`_, depending on the method or class.
+none, because any object with their attributes will do.
 """
 _ID = {"id": "The job id, as an integer."}
 _STATES = """\
@@ -55,8 +56,8 @@ _FAULTS = """\
 ``ImpossibleFault`` and ``NothingDue``. So ``from pytest_flux.faults import *`` imports all names in the repr of a
 day, which is Python code."""
 _TYPES = """\
-The classes in this section annotate functions that pass keywords on, as in ``**settings: Unpack[SettingsKeywords]``.
-The keys of the first three are the `settings <reference.rst#settings>`_."""
+The classes on this page annotate functions that pass keywords on, as in ``**settings: Unpack[SettingsKeywords]``.
+The keys of the first three are the `settings <../reference.rst#settings>`_."""
 _EXCEPTIONS = (
     "PytestFluxError InstanceError SettingsError JobFailed JobTimeout JobLookupError ProgramFailed ProgramTimeout "
     "ClockError NothingDue Broken ImpossibleFault BindingsError"
@@ -101,7 +102,7 @@ SECTIONS: dict[str, list[Entry | str]] = {
         Entry("start"),
         Entry(
             "Settings",
-            text="The `settings <reference.rst#settings>`_ of an instance, each as a keyword and an attribute.",
+            text="The `settings <../reference.rst#settings>`_ of an instance, each as a keyword and an attribute.",
             only="has_fake_nodes",
         ),
     ],
@@ -121,7 +122,7 @@ SECTIONS: dict[str, list[Entry | str]] = {
         Entry("bad_days"),
         Entry("BadDay", inherits=True, omit="instance_settings"),
         Entry("Fault", only=""),
-        Entry("Faults", omit="close"),
+        Entry("Faults", omit="close", hidden_parameters="caught_in"),
         *(
             Entry(f"faults.{name}", is_constructed=True, only="")
             for name in sorted(kind.__name__ for kind in faults.KINDS)
@@ -145,7 +146,7 @@ SECTIONS: dict[str, list[Entry | str]] = {
         Entry("AsyncFlux", is_constructed=True),
     ],
     "Python bindings": [
-        "These functions make ``import flux`` work `outside the plugin's fixtures <python.rst#outside-tests>`_.",
+        "These functions make ``import flux`` work `outside the plugin's fixtures <../python.rst#outside-tests>`_.",
         Entry("bindings.enable"),
         Entry("bindings.directory"),
         Entry("bindings.check"),
@@ -178,9 +179,6 @@ SECTIONS: dict[str, list[Entry | str]] = {
         Entry("Connection", is_constructed=True, omit="abandon announce wait_for"),
         Entry("Rpc"),
         Entry("Jobs"),
-    ],
-    "Protocol classes": [
-        "These represent Flux's messages and KVS objects. You need them only with the low-level client.",
         Entry(
             "Message",
             only="errnum sequence json text",
@@ -201,4 +199,4 @@ SECTIONS: dict[str, list[Entry | str]] = {
         Entry("TreeObject", only="json value"),
     ],
 }
-"""The entries of each section, and the paragraphs between them."""
+"""The entries of each page, and the paragraphs between them."""

@@ -1,7 +1,9 @@
-"""Render ``api.rst`` from the docstrings of the public names. ``reference.py`` writes the result.
+"""Render ``api.rst`` and ``api/`` from the docstrings of the public names. ``reference.py`` writes the result.
 
-The page is plain reStructuredText, without the directives of Sphinx, so that it can be read in a clone. Signatures
-come from the source, so they show defaults as they are written, and are the same on every version of Python.
+The pages are plain reStructuredText, so that they can be read in a clone. Each name is a heading, which gives it an
+anchor there and on the site, and ``conf.py`` links the classes in signatures. Signatures come from the source, so
+they show defaults as they are written, and are the same on every version of Python. A docstring, or a paragraph of
+one, that starts with "Internal:" is left out.
 """
 
 from __future__ import annotations
@@ -22,7 +24,8 @@ from typing import NamedTuple
 
 CONTENTS = runpy.run_path(str(Path(__file__).with_name("api_contents.py")))
 Entry = CONTENTS["Entry"]
-WIDTH = 118
+_SIGNATURE_WIDTH = 80
+"""The site shows this many columns without a scroll bar."""
 
 type Function = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -35,22 +38,30 @@ class Member(NamedTuple):
     function: Function | None = None
 
 
-def render() -> str:
-    """The text of the page."""
-    parts = [CONTENTS["INTRODUCTION"], "".join(itertools.starmap(_overview, CONTENTS["SECTIONS"].items()))]
-    for title, section in CONTENTS["SECTIONS"].items():
-        parts.append(_heading(title, "-"))
-        for each in section:
-            if isinstance(each, str):
-                parts.append(each + "\n")
-            else:
-                parts.extend(_entry(each))
+def render() -> dict[str, str]:
+    """The text of each page, by file."""
+    pages = {f"api/{_slug(title)}.rst": _page(title, section) for title, section in CONTENTS["SECTIONS"].items()}
+    overview = "".join(itertools.starmap(_overview, CONTENTS["SECTIONS"].items()))
+    toctree = ".. toctree::\n   :hidden:\n\n" + "".join(f"   {page.removesuffix('.rst')}\n" for page in pages)
+    return {"api.rst": "\n".join([CONTENTS["INTRODUCTION"], overview, toctree]), **pages}
+
+
+def _slug(title: str) -> str:
+    return "-".join(re.findall(r"[a-z0-9]+", title.lower()))
+
+
+def _page(title: str, section: list[Entry | str]) -> str:
+    parts = [_heading(title, "="), ".. docs/reference.py generates this page from docstrings.\n"]
+    for each in section:
+        parts.extend([each + "\n"] if isinstance(each, str) else _entry(each))
     return "\n".join(parts)
 
 
 def _overview(title: str, section: list[Entry | str]) -> str:
-    listed = ", ".join(f"``{each.name}``" for each in section if not isinstance(each, str))
-    return textwrap.fill(f"* `{title}`_: {listed}", WIDTH, subsequent_indent="  ") + "\n"
+    page = f"api/{_slug(title)}.rst"
+    names = [each.name for each in section if not isinstance(each, str)]
+    links = ",\n".join(f"    `{name} <{page}#pytest-flux-{_slug(name)}>`__" for name in names)
+    return f"`{title} <{page}>`__\n{links}\n"
 
 
 def _heading(text: str, line: str) -> str:
@@ -64,7 +75,7 @@ def _resolve(entry: Entry) -> object:
 
 def _entry(entry: Entry) -> Iterator[str]:
     thing = _resolve(entry)
-    yield _heading(f"pytest_flux.{entry.name}", "~")
+    yield _heading(f"pytest_flux.{entry.name}", "-")
     if inspect.isclass(thing):
         if issubclass(thing, BaseException):
             yield f"A subclass of {' and '.join(f'``{base.__name__}``' for base in thing.__bases__)}.\n"
@@ -72,40 +83,45 @@ def _entry(entry: Entry) -> Iterator[str]:
             yield _literal(thing.__name__, _constructor(thing), "")
     elif inspect.isfunction(thing):
         function = _definition(inspect.unwrap(thing))
-        yield _literal(function.name, _parameters(function), _result(function))
+        yield _literal(entry.name, _parameters(function), _result(function))
     yield plain(entry.text or inspect.cleandoc(thing.__doc__)) + "\n"
     for name, member in _members(entry).items():
-        yield _member(f"{entry.name}.{name}", member)
+        yield _member(entry, name, member)
 
 
-def _member(name: str, member: Member) -> str:
-    text = plain(member.text)
+def _member(entry: Entry, name: str, member: Member) -> str:
+    title = f"{entry.name}.{name}"
     if member.function is None:
-        term = f"{name}: {member.annotation}" if member.annotation else name
+        parts = [_heading(title, "~"), _block(f"{name}: {member.annotation}") if member.annotation else ""]
     else:
         if isinstance(member.function, ast.AsyncFunctionDef):
             name = f"async {name}"
-        parameters, result = _parameters(member.function), _result(member.function)
-        term = f"{name}({', '.join(parameters)}){result}"
-        if len(term) > WIDTH - 4:
-            term = f"{name}(...)"
-            text = f"{_literal(member.function.name, parameters, result)}\n{text}"
-    if not text:
-        return f"* ``{term}``\n"
-    return f"``{term}``\n{textwrap.indent(text, '    ')}\n"
+        hidden = entry.hidden_parameters.split()
+        parameters = [each for each in _parameters(member.function) if each.partition(":")[0] not in hidden]
+        if parameters[-1:] == ["*"]:
+            parameters.pop()
+        parts = [_heading(f"{title}()", "~"), _literal(name, parameters, _result(member.function))]
+    if member.text:
+        parts.append(plain(member.text) + "\n")
+    return "\n".join(filter(None, parts))
 
 
 def _literal(name: str, parameters: list[str], result: str) -> str:
     """A signature as a literal block, with one parameter on each line if it is long."""
     signature = f"{name}({', '.join(parameters)}){result}"
-    if len(signature) > WIDTH - 20:
+    if len(signature) > _SIGNATURE_WIDTH:
         signature = f"{name}(\n{''.join(f'    {each},\n' for each in parameters)}){result}"
+    return _block(signature)
+
+
+def _block(signature: str) -> str:
     return f".. code-block:: text\n\n{textwrap.indent(signature, '    ')}\n"
 
 
 def plain(docstring: str) -> str:
     """A docstring without roles, which only Sphinx could resolve, and with code marked as in pages."""
-    text = re.sub(r":(?:meth|func):`~?(?:pytest_flux\.)?([^`]+)`", r"``\1()``", docstring)
+    text = "\n\n".join(part for part in docstring.split("\n\n") if not part.startswith("Internal:"))
+    text = re.sub(r":(?:meth|func):`~?(?:pytest_flux\.)?([^`]+)`", r"``\1()``", text)
     text = re.sub(r":(?:class|attr|mod|exc|data):`~?(?:pytest_flux\.)?([^`]+)`", r"``\1``", text)
     return re.sub(r"(?<![`\w])`([^`<>]+)`(?![`_\w])", r"``\1``", text)
 
@@ -188,7 +204,8 @@ def _parameters(function: Function) -> list[str]:
     parameters = list(map(_parameter, positional, defaults, strict=True))
     if any(each.arg != "self" for each in arguments.posonlyargs):
         parameters.insert(len(arguments.posonlyargs), "/")
-    if arguments.vararg:
+    # Some functions accept further arguments only to reject them with a helpful message.
+    if arguments.vararg and _source(arguments.vararg.annotation) != "NoReturn":
         parameters.append(f"*{_parameter(arguments.vararg)}")
     elif arguments.kwonlyargs:
         parameters.append("*")
@@ -203,7 +220,8 @@ def _parameter(argument: ast.arg, default: ast.expr | None = None) -> str:
     if argument.annotation:
         text += f": {_source(argument.annotation)}"
     if default:
-        text += f" = {_source(default)}"
+        value = _source(default)
+        text += f" = {'...' if value.startswith('_') else value}"
     return text
 
 

@@ -8,6 +8,7 @@ file or section that does not exist is a warning.
 from __future__ import annotations
 
 import os
+import re
 from pathlib import Path
 
 from docutils import nodes
@@ -80,8 +81,24 @@ def resolve_files(app: Sphinx, doctree: nodes.document) -> None:
             _log.warning("link to %s, which does not exist", uri, location=link)
 
 
+def link_signatures(app: Sphinx, doctree: nodes.document) -> None:
+    """In the API reference, turn the names of classes in signatures into links."""
+    if not app.env.docname.startswith("api/"):
+        return
+    links = dict(re.findall(r"`([A-Z]\w+) <api/(\S+)>`__", (ROOT / "docs/api.rst").read_text(encoding="utf-8")))
+    for block in list(doctree.findall(nodes.literal_block)):
+        if block.get("language") == "text":
+            words = re.split(r"(\w+)", block.astext())
+            parts = (
+                nodes.reference("", word, refuri=links[word]) if word in links else nodes.Text(word) for word in words
+            )
+            # Sphinx keeps the links of a block whose source differs from its text.
+            block.replace_self(nodes.literal_block("", "", *parts))
+
+
 def setup(app: Sphinx) -> None:
     """Register the resolvers."""
     app.connect("doctree-read", label_sections)
+    app.connect("doctree-read", link_signatures, priority=50)
     # Before Sphinx collects the files to download.
     app.connect("doctree-read", resolve_files, priority=100)

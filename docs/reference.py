@@ -363,7 +363,7 @@ def render() -> dict[str, str]:
     return {
         "../pytest_flux/instance/setting_table/generated.py": TYPED_SETTINGS["render"](),
         "reference.rst": _reference(),
-        "api.rst": API["render"](),
+        **API["render"](),
         "troubleshooting.rst": SYMPTOMS["render"](),
         "findings.rst": _findings(),
         "embedded.rst": _embedded(),

@@ -62,11 +62,15 @@ def interface() -> Iterator[tuple[str, str]]:
             yield "flux-start", f"-{option.key}"
 
 
+def api_pages() -> str:
+    """The text of the API reference."""
+    return "\n".join(page.read_text(encoding="utf-8") for page in sorted((DOCS / "api").glob("*.rst")))
+
+
 def names_on_api_page() -> set[str]:
-    """The objects that ``docs/api.rst`` describes, such as ``start``, ``Job`` and ``Job.wait``."""
-    page = (DOCS / "api.rst").read_text(encoding="utf-8")
-    headings = re.findall(r"(?m)^pytest_flux\.([\w.]+)\n~", page)
-    return {*headings, *re.findall(r"(?m)^(?:\* )?``(?:async )?([A-Z]\w+\.\w+).*``$", page)}
+    """The objects that the API reference describes, such as ``start``, ``Job`` and ``Job.wait``."""
+    pages = api_pages()
+    return {*re.findall(r"(?m)^pytest_flux\.([\w.]+)\n-", pages), *re.findall(r"(?m)^([\w.]+)(?:\(\))?\n~", pages)}
 
 
 def documented_names(shown: set[str]) -> set[str]:

@@ -23,6 +23,7 @@ from pytest_flux.launcher.flux_start import OPTIONS
 from pytest_flux.plugin.settings.interface import MARKER
 from pytest_flux.plugin.settings.resolve_settings import FRESH
 from tests.release_check.versions import released
+from tests.surface import api_pages
 
 ROOT = Path(__file__).parent.parent
 DOCS = ROOT / "docs"
@@ -115,11 +116,16 @@ def test_the_index_of_symptoms_leads_to_every_page_that_explains_some() -> None:
     assert "    * ``flux: command not found``\n" in index
 
 
-def test_the_api_page_shows_signatures_and_docstrings() -> None:
-    page = (DOCS / "api.rst").read_text(encoding="utf-8")
-    assert "``FluxInstance.kill(rank: int | None = None) -> None``\n    Kill the instance immediately" in page
-    assert "``FluxInstance.size: int``\n    The number of brokers." in page
-    assert re.findall(r"\.\. auto\w+::|:\w+:`", page) == []
+def test_the_api_pages_show_signatures_and_docstrings() -> None:
+    pages = api_pages()
+    signature = r"FluxInstance.kill\(\)\n~+\s+.. code-block:: text\s+kill\(rank: int \| None = None\) -> None"
+    assert re.search(rf"{signature}\s+Kill the instance immediately", pages)
+    assert re.search(r"FluxInstance.size\n~+\s+.. code-block:: text\s+size: int\s+The number of brokers.", pages)
+    assert re.findall(r"\.\. auto\w+::|:\w+:`", pages) == []
+
+
+def test_the_api_pages_show_nothing_internal() -> None:
+    assert re.findall(r"(?m)^    .*[ (\[]_[A-Za-z]\w*.*|.*(?:Internal:|NoReturn|caught_in).*", api_pages()) == []
 
 
 def test_only_what_works_is_listed_as_supported() -> None:
@@ -237,6 +243,9 @@ def test_site_builds_without_a_warning(tmp_path: Path) -> None:
     assert 'href="contributing.html"' in index
     assert 'href="maintaining/releasing.html"' in index
     assert "Running tests" in (tmp_path / "contributing.html").read_text(encoding="utf-8")
+    jobs = (tmp_path / "api/jobs.html").read_text(encoding="utf-8")
+    assert 'id="job-wait"' in jobs
+    assert re.search(r'\) -&gt; <a [^>]*href="#pytest-flux-jobresult"', jobs)
     assert 'id="changelog"' in (tmp_path / "changelog.html").read_text(encoding="utf-8")
     # An option whose two hyphens have become a dash cannot be copied.
     pages = "".join(page.read_text(encoding="utf-8") for page in tmp_path.rglob("*.html"))

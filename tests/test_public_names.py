@@ -13,6 +13,7 @@ from tests.signatures import classes_of_function, classes_of_member
 from tests.surface import (
     DOCS,
     MODULES,
+    api_pages,
     attributes,
     classes,
     documented_names,
@@ -35,14 +36,19 @@ def read(path):
 
 
 def test_the_api_page_has_the_names_of_the_public_modules():
-    listed = set(re.findall(r"(?m)^(pytest_flux\.[\w.]+)\n~", read(DOCS / "api.rst")))
+    listed = set(re.findall(r"(?m)^(pytest_flux\.[\w.]+)\n-", api_pages()))
     # The page describes these once, under their shorter names.
     listed |= {f"{faults.__name__}.{name}" for name in faults.__all__ if f"pytest_flux.{name}" in listed}
     assert listed == of_package()
 
 
 def test_guides_and_examples_use_only_public_names():
-    pages = [*DOCS.glob("*.rst"), DOCS.parent / "README.rst", *DOCS.parent.glob("examples/*/*.py")]
+    pages = [
+        *DOCS.glob("*.rst"),
+        *DOCS.glob("api/*.rst"),
+        DOCS.parent / "README.rst",
+        *DOCS.parent.glob("examples/*/*.py"),
+    ]
     text = "\n".join(map(read, pages))
     modules = sorted((module.__name__ for module in MODULES), reverse=True)
     used = set(re.findall(rf"\b(?:{'|'.join(map(re.escape, modules))})\.[A-Za-z]\w*", text))
@@ -83,8 +89,8 @@ def classes_in_signatures(documented):
     for function in filter(inspect.isfunction, [*public, *fixtures, *specs]):
         yield function.__name__, classes_of_function(function)
     # These classes are shown with their parameters, or are exceptions.
-    page = read(DOCS / "api.rst")
-    constructed = re.findall(r"(?m)^pytest_flux\.(\w+)\n~+\n\n(?:\.\. code-block|A subclass of)", page)
+    page = api_pages()
+    constructed = re.findall(r"(?m)^pytest_flux\.(\w+)\n-+\n\n(?:\.\. code-block|A subclass of)", page)
     for kind in classes():
         members = {name for name in attributes(kind) if f"{kind.__name__}.{name}" in documented}
         members |= {name for name in dir(kind) if name.endswith("__") and name != "__init__"}

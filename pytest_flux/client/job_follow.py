@@ -66,7 +66,7 @@ class JobResult(Hinting):
     equals 0 only if the job succeeded, although Flux can end a job whose return code is 0. In a set or as a dict key
     it counts as its return code only, so write ``result.status in {"FAILED", "TIMEOUT"}``.
 
-    :meth:`add` updates the result with each event; the result is complete once the job is inactive. ``values`` has
+    The result is complete once the job is inactive. ``values`` has
     the members of flux-core's result object: ``id``, ``t_submit``, ``t_run``, ``t_cleanup``, ``waitstatus``,
     ``exception_occurred``, and if that is true ``exception_type``, ``exception_note`` and ``exception_severity``.
     Members that are not known yet are absent.
@@ -110,7 +110,7 @@ class JobResult(Hinting):
         return hash(self.returncode)
 
     def add(self, event: Event) -> None:
-        """Update the result with one event of the job's main log."""
+        """Internal: update the result with one event of the job's main log."""
         name, context = event["name"], event.get("context", {})
         self._state = next_state(self._state, name, context)
         if name == "submit":

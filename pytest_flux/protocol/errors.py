@@ -19,7 +19,7 @@ class ProtocolError(ValueError, PytestFluxError):
 class FluxError(OSError, PytestFluxError):
     """An error response (RFC 6, "Response Messages"): a Linux errno, and the response's text, if it has one.
 
-    Services raise FluxError to answer a request with an error. Clients raise it when they receive an error response.
+    Internal: services raise FluxError to answer a request with an error.
     """
 
     __module__ = "pytest_flux"

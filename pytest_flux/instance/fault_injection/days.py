@@ -28,11 +28,16 @@ def settings_for_faults(attrs: Mapping[str, object]) -> dict[str, Any]:
     return {"broker": "embedded", "clock": "manual", "exit_timeout": _NEVER, "attrs": attrs}
 
 
-class _HasFaults(Protocol):
+class HasFaults(Protocol):
+    """An instance, as far as a bad day uses it."""
+
     @property
-    def faults(self) -> Faults: ...
+    def faults(self) -> Faults:
+        """The faults of the instance."""
+
     @property
-    def clock(self) -> InstanceClock: ...
+    def clock(self) -> InstanceClock:
+        """The clock of the instance."""
 
 
 def check_settings(function: str, settings: Mapping[str, Any]) -> None:
@@ -132,7 +137,7 @@ class Day:
         return settings
 
     @contextmanager
-    def happen(self, flux: _HasFaults, *always: Condition, stretch: bool | Delay = False) -> Iterator[None]:
+    def happen(self, flux: HasFaults, *always: Condition, stretch: bool | Delay = False) -> Iterator[None]:
         """Cause the faults in ``flux``, which is already running. Other arguments: see ``BadDay.instance``."""
         faults = flux.faults
         try:

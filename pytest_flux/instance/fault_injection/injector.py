@@ -179,7 +179,7 @@ class Faults:
     def check(self, *, caught_in: CodeType | tuple[CodeType, ...] | None = None) -> None:
         """Check the conditions now, and raise the first error of a condition or fault, if there was one.
 
-        An error that has already reached a function whose code is, or is in, ``caught_in`` is not raised again.
+        Internal: an error that has already reached the code in ``caught_in`` is not raised again.
         """
         if self._successor is not None:
             self._successor.check(caught_in=caught_in)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 from pytest_flux.client import nodes
 from pytest_flux.client.kvs import PRIMARY, Kvs
+from pytest_flux.client.nodes import Nodes
 from pytest_flux.client.resources import ResourceList
 from pytest_flux.instance.fault_injection.base import REASON, Lasting
 from pytest_flux.instance.fault_injection.target import Instance, Settings
@@ -38,7 +39,7 @@ class OfNodes(Lasting):
     ``node``.
     """
 
-    rank: nodes.Nodes | None = None
+    rank: Nodes | None = None
     host: str | Iterable[str] | None = None
     queue: str | None = None
     job: JobSelector | None = None
