@@ -12,6 +12,7 @@ from pytest_flux.client.control_connection import SPARE
 from pytest_flux.client.hints import EMBEDDED_MARKER
 from pytest_flux.clock.clock import Delay, seconds_of
 from pytest_flux.instance.fault_injection.target import Condition, Instance, Settings
+from pytest_flux.instance.history.sources import has_exited
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import RUN
@@ -19,8 +20,10 @@ from pytest_flux.protocol.job_state import RUN
 if TYPE_CHECKING:
     from typing import Self
 
+    from pytest_flux.client import Flux
     from pytest_flux.client.jobs import HasId
     from pytest_flux.instance.fault_injection.journal import KnownJob
+    from pytest_flux.instance.job import Job
 
     JobSelector = int | str | HasId
 
@@ -60,19 +63,21 @@ def as_text(delay: Delay) -> str:
 class IdOfJob(int):
     """An id that remembers the Job that it was taken from, because each instance has jobs with the same ids."""
 
-    job: object
+    job: Job
 
 
-def job_selector(kind: str, name: str, value: object) -> int | str:
-    """Normalize the argument that names a job. Raises TypeError or ValueError if it can never match."""
+def job_selector(kind: str, name: str, value: Any) -> int | str:  # noqa: ANN401 - of any type
+    """Normalize the argument that names a job or step. Raises TypeError or ValueError if it can never match."""
     found = getattr(value, "id", value)
     if hasattr(value, "_enclosing"):
-        if value._enclosing is not None:
+        if name == "step" and value._enclosing is None:
+            raise ValueError(f"{kind}(step={value!r}): this job runs inside no other job; pass it as job=")
+        if name != "step" and value._enclosing is not None:
             raise ValueError(
-                f"{kind}({name}={value!r}): this job runs inside job {value._enclosing}, and only the instance's own"
-                " jobs can be selected: select that job or the inner job's hosts, or call its kill() or cancel()"
+                f"{kind}({name}={value!r}): this job runs inside job {value._enclosing}; select that job or the"
+                " step's hosts, or pass the step as step= to kill(), preempt() or time_out()"
             )
-        found = IdOfJob(found)  # type: ignore[call-overload]
+        found = IdOfJob(found)
         found.job = value
     if isinstance(found, str) and found.isascii() and found.isdigit():
         found = int(found)
@@ -107,8 +112,9 @@ class Fault:
             if (delay := getattr(self, name, None)) is not None:
                 object.__setattr__(self, name, as_text(delay))
         kind = type(self).__name__
-        for name in ("after_job", "job"):
-            if (job := getattr(self, name, None)) is not None or (name == "job" and isinstance(self, OfJob)):
+        for name in ("after_job", "job", "step"):
+            is_required = name == "job" and isinstance(self, OfJob) and getattr(self, "step", None) is None
+            if (job := getattr(self, name, None)) is not None or is_required:
                 object.__setattr__(self, name, job_selector(kind, name, job))
         if self.when is not None and not callable(self.when):
             raise TypeError(f"{kind}(when={self.when!r}): expected a function that takes the instance")
@@ -131,6 +137,11 @@ class Fault:
     def jobs(self) -> list[int | str]:
         """The numbers, ids and names of the jobs that the fault depends on."""
         return [job for job in (self.after_job, getattr(self, "job", None)) if isinstance(job, (int, str))]
+
+    @property
+    def needs_journal(self) -> bool:
+        """Whether the fault depends on a job or a step."""
+        return bool(self.jobs) or getattr(self, "step", None) is not None
 
     @property
     def is_fatal(self) -> bool:
@@ -250,3 +261,48 @@ class OfJob(Fault):
     def hit(self, flux: Instance, job_id: int) -> None:
         """Let this fault happen to a job."""
         raise NotImplementedError
+
+
+@dataclass(frozen=True, kw_only=True, repr=False)
+class OfJobOrStep(OfJob):
+    """A fault that ends a job, or a step: a job inside a batch job or allocation.
+
+    ``step`` takes the same values as ``job``. Its number counts the steps of all jobs in the order of submission, and
+    a name also selects a step inside another step. With both keywords, only the steps of ``job`` count.
+    """
+
+    job: JobSelector | None = None  # type: ignore[assignment] # the step takes its place
+    step: JobSelector | None = None
+
+    def __post_init__(self) -> None:
+        if self.job is None and self.step is None:
+            raise TypeError(f"{type(self).__name__}(): expected job=, step= or both")
+        super().__post_init__()
+
+    @property
+    def jobs(self) -> list[int | str]:
+        """Those of ``Fault.jobs``, and the outermost job around a step that is given as a Job."""
+        if not isinstance(self.step, IdOfJob):
+            return super().jobs
+        outermost: Any = self.step.job
+        while outermost._enclosing is not None:
+            outermost = outermost._enclosing
+        return [*super().jobs, job_selector(type(self).__name__, "job", outermost)]
+
+    @property
+    def job_id(self) -> int:
+        """The id of the job or step in its own instance, once the fault is aimed."""
+        return int(self.step) if isinstance(self.step, IdOfJob) else super().job_id
+
+    def connect(self, flux: Instance) -> Flux:
+        """The connection to that instance."""
+        return self.step.job._source.connect() if isinstance(self.step, IdOfJob) else flux.client
+
+    def begin(self, flux: Instance) -> None:
+        """Cause the fault. Raises TooLate if the job has finished, or the instance of the step has exited."""
+        try:
+            super().begin(flux)
+        except OSError as error:
+            if self.step is not None and has_exited(error):
+                raise TooLate(FINISHED) from None
+            raise

@@ -276,6 +276,8 @@ class Faults:
         if (journal := self._plan.journal) is not None:
             with waiting.real_time, suppress(OSError):
                 journal.read()
+            with waiting.real_time:
+                self._plan.forget_steps()
             self._plan.note_jobs()
             self._plan.journal = None
             journal.close()
@@ -348,8 +350,10 @@ class Faults:
                 raise ValueError(f"{fault!r}: {selected.job!r} is a job of another instance")
         try:
             fault.validate(self._flux)
-            for job in fault.jobs:
-                self._follow_jobs().validate(job)
+            if fault.needs_journal:
+                journal = self._follow_jobs()
+                for job in fault.jobs:
+                    journal.validate(job)
         except ValueError as error:
             raise ImpossibleFault(f"{fault!r}: {error}") from None
         if fault.when is not None:

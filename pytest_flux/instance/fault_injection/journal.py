@@ -32,6 +32,8 @@ class KnownJob:
     name: str = ""
     is_mock: bool = False
     is_of_other_user: bool = False
+    is_instance: bool = False
+    t_submit: float = 0.0
     state: int = NEW
     has_started: bool = False
     has_succeeded: bool = False
@@ -80,7 +82,7 @@ class Journal:
         self._jobs = dict(sorted(self._jobs.items()))
         self._purged = client.jobs.stats().get("inactive_purged", 0) if count_purged else 0
         # We cannot know the positions of purged jobs among the others.
-        self._first_certain = self._purged + len(self._own_jobs()) + 1 if self._purged else 1
+        self._first_certain = self._purged + len(self.own_jobs()) + 1 if self._purged else 1
 
     def fileno(self) -> int:
         """The descriptor that becomes readable when :meth:`read` has something to do."""
@@ -126,6 +128,9 @@ class Journal:
                 del self._jobs[job.id]
             elif name == "submit":
                 job.is_of_other_user = context.get("userid") in SIMULATED_USERIDS
+                job.t_submit = event["timestamp"]
+            elif name == "memo" and "uri" in context:
+                job.is_instance = True
             elif name == "start":
                 job.has_started = True
             elif name == "finish":
@@ -136,12 +141,16 @@ class Journal:
         self.has_events = True
         self.has_real_events = self.has_real_events or not job.is_mock
 
-    def _own_jobs(self) -> list[KnownJob]:
+    def own_jobs(self) -> list[KnownJob]:
         """The jobs that can be named. Those that the run has not submitted are only found by id."""
         jobs = [job for job in self._jobs.values() if not job.is_of_other_user]
         if self._selection is None:
             return jobs
         return [job for job in jobs if job.id > self._selection.before_run and self._selection.is_own(job.id)]
+
+    def numbered_jobs(self, selection: Selection | None) -> list[KnownJob]:
+        """The jobs that numbers count."""
+        return [job for job in self.own_jobs() if selection is None or selection.has_number(job.id)]
 
     def validate(self, wanted: int | str) -> None:
         """Raise ValueError if :meth:`find` can never return a job for ``wanted``."""
@@ -156,7 +165,7 @@ class Journal:
 
     def has_started(self, wanted: int | str, selection: Selection | None = None) -> bool:
         """Whether the job with this number or id, or any job of this name, has started. It may have finished."""
-        if any(job.name == wanted and job.has_started for job in self._own_jobs()):
+        if any(job.name == wanted and job.has_started for job in self.own_jobs()):
             return True
         job = self.find(wanted, selection)
         return job is not None and job.has_started
@@ -174,7 +183,7 @@ class Journal:
         A name selects the oldest job of that name that is not already ending.
         """
         if isinstance(wanted, str):
-            for job in self._own_jobs():
+            for job in self.own_jobs():
                 if job.name == wanted and job.state < CLEANUP and not job.is_doomed:
                     return job
             # A name such as "fit" is also a well-formed id, so we cannot tell the two apart in advance.
@@ -183,7 +192,7 @@ class Journal:
             return None
         if wanted >= FIRST_ID:
             return self._jobs.get(wanted)
-        jobs = [job for job in self._own_jobs() if selection is None or selection.has_number(job.id)]
+        jobs = self.numbered_jobs(selection)
         index = wanted - self._purged - 1
         return jobs[index] if index < len(jobs) else None
 

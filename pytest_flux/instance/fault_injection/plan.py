@@ -6,7 +6,7 @@ import heapq
 import itertools
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING
@@ -17,8 +17,9 @@ from pytest_flux.clock.conditions import is_true
 from pytest_flux.clock.driving.patches import is_followed
 from pytest_flux.findings.error_chain import chain_of
 from pytest_flux.findings.exceptions import describe
-from pytest_flux.instance.fault_injection.base import Fault, Lasting, OfJob, TooLate
+from pytest_flux.instance.fault_injection.base import Fault, IdOfJob, Lasting, OfJob, OfJobOrStep, TooLate
 from pytest_flux.instance.fault_injection.started_programs import count_started_programs
+from pytest_flux.instance.fault_injection.steps import Steps
 from pytest_flux.instance.fault_injection.target import (
     Condition,
     Instance,
@@ -34,6 +35,7 @@ from pytest_flux.system.acting_for import acting_for
 
 if TYPE_CHECKING:
     from pytest_flux.instance.fault_injection.journal import Journal, KnownJob, Selection
+    from pytest_flux.instance.job import Job
 
 History = list[tuple[datetime, str]]
 """What has happened: times, each with a fault and "begins" or "ends"."""
@@ -66,6 +68,8 @@ class Entry:
     is_expected: bool
     obstacle: str = "its time never came"
     job: KnownJob | None = None
+    # If ``job`` is a step, the Job through which it is reached.
+    step: Job | None = None
     place: str = ""
     idle_mark: int | None = None
     was_skipped: bool = False
@@ -106,6 +110,7 @@ class Plan:
         self.entries: list[Entry] = []
         self.conditions: list[Invariant] = []
         self.journal: Journal | None = None
+        self._steps: Steps | None = None
         self.is_over = False
         self._flux = flux
         # The time from which ``at=`` counts; None until the test uses the faults, and again after a restart.
@@ -121,6 +126,12 @@ class Plan:
     def due(self) -> float | None:
         """The time of the next timed action, if there is one."""
         return self._timed[0][0] if self._timed else None
+
+    @property
+    def journals(self) -> list[Journal]:
+        """The journal of the instance, if we follow it, and those of the nested instances that faults look into."""
+        journal, steps = self.journal, self._steps
+        return [*([] if journal is None else [journal]), *([] if steps is None else steps.journals)]
 
     @property
     def wants_events(self) -> bool:
@@ -146,7 +157,7 @@ class Plan:
     def add(self, fault: Fault, now: float, *, is_expected: bool, counts_from_now: bool = False) -> Entry:
         """Plan a fault, and cause it immediately if it is due."""
         entry = Entry(fault, fault, is_expected)
-        if fault.jobs and (selection := self._flux.lifecycle.selection) is not None:
+        if fault.needs_journal and (selection := self._flux.lifecycle.selection) is not None:
             entry.selection = selection.frozen()
         self.entries.append(entry)
         start = now if counts_from_now else self.note_use()
@@ -169,8 +180,8 @@ class Plan:
         before = len(self.history)
         if self.wants_events or (self.due is not None and self.due <= now + 1e-6):
             self.catch_up()
-        if self.journal is not None:
-            self.journal.has_events = self.journal.has_real_events = False
+        for journal in self.journals:
+            journal.has_events = journal.has_real_events = False
         while self._timed and self._timed[0][0] <= now + 1e-6:
             heapq.heappop(self._timed)[2]()
         for entry in list(self._waiting):
@@ -180,8 +191,9 @@ class Plan:
 
     def catch_up(self) -> None:
         """Bring our knowledge of the jobs up to date."""
-        if self.journal is not None and not self.is_over:
-            self.journal.catch_up()
+        if not self.is_over:
+            for journal in self.journals:
+                journal.catch_up()
 
     def check_conditions(self, *, in_background: bool = False) -> None:
         """Raise Broken if a condition is false. A condition that has failed is not called again.
@@ -255,9 +267,15 @@ class Plan:
         """Before the journal is closed, record the jobs that each fault depends on."""
         for entry in self.entries:
             ids = [self._jobs.id_named_by(wanted) for wanted in entry.fault.jobs]
-            if entry.job is not None:
+            if entry.job is not None and entry.step is None:
                 ids.append(entry.job.id)
             entry.job_ids = tuple(filter(None, ids))
+
+    def forget_steps(self) -> None:
+        """Close the journals of nested instances."""
+        steps, self._steps = self._steps, None
+        if steps is not None:
+            steps.close()
 
     def continue_after_restart(self, highest_jobid: float, time_lost: float) -> None:
         """Adapt the plan to new brokers. They have the jobs up to ``highest_jobid``, and their clock has moved on."""
@@ -321,6 +339,8 @@ class Plan:
             return f"job {fault.after_job!r} never started"
         if fault.when is not None and not is_true(fault.when(self._flux), f"{type(fault).__name__}(when=)"):
             return "its condition was never true"
+        if isinstance(fault, OfJobOrStep) and fault.step is not None:
+            return self._find_obstacle_of_step(entry, fault)
         if (wanted := getattr(fault, "job", None)) is not None:
             job = self._jobs.find(_as_selector(wanted), entry.selection)
             if job is None:
@@ -330,12 +350,37 @@ class Plan:
             entry.job = job
         return ""
 
+    def _find_obstacle_of_step(self, entry: Entry, fault: OfJobOrStep) -> str:
+        wanted = _as_selector(fault.step)
+        if fault.job is not None:
+            if (job := self._jobs.find(_as_selector(fault.job), entry.selection)) is None:
+                return f"there was no job {fault.job!r} to look into"
+            jobs = [job]
+        elif isinstance(wanted, IdOfJob):
+            jobs = [job for job in [self._jobs.find(fault.jobs[-1])] if job is not None]
+        elif isinstance(wanted, str):
+            jobs = self._jobs.own_jobs()
+        else:
+            jobs = self._jobs.numbered_jobs(entry.selection)
+        self._steps = self._steps or Steps(self._flux.settings.timeout)
+        step = self._steps.find(wanted, [self._flux.job(job.id) for job in jobs if job.is_instance])
+        if step is None:
+            return f"there was no step {wanted!r} to hit"
+        if not fault.can_hit(step.known):
+            return "the step never started"
+        entry.job, entry.step = step.known, step.job
+        return ""
+
     @property
     def _jobs(self) -> Journal:
         assert self.journal is not None
         return self.journal
 
     def _choose_target(self, entry: Entry) -> None:
+        if entry.step is not None:
+            assert isinstance(entry.fault, OfJobOrStep)
+            entry.bound = replace(entry.fault, step=entry.step)
+            return
         try:
             entry.bound = entry.fault.aim(
                 self._flux, entry.job.id if entry.job else None, self._lasting_of_same_kind(entry)

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.clock.clock import InstanceClock
     from pytest_flux.instance.fault_injection.journal import Selection
+    from pytest_flux.instance.job import Job
 
 Condition = Callable[[Any], object]
 """A user-supplied function. It receives the user's whole instance, which we only pass on."""
@@ -23,10 +24,6 @@ class _Broker(Protocol):
     def kill(self, signum: int = ..., /) -> None: ...
     def wait(self) -> object: ...
     def start(self) -> object: ...
-
-
-class _Job(Protocol):
-    def kill(self, signum: int, /) -> None: ...
 
 
 class Settings(Protocol):
@@ -90,7 +87,7 @@ class Instance(Protocol):
     def lifecycle(self) -> _Lifecycle: ...  # noqa: D102
     @property
     def faults(self) -> Any: ...  # noqa: ANN401, D102 - the injector imports this module
-    def job(self, jobid: int, /) -> _Job: ...  # noqa: D102
+    def job(self, jobid: int, /) -> Job: ...  # noqa: D102
     def rpc(  # noqa: D102
         self, topic: str, payload: dict[str, Any] | None = ..., *, rank: int = ..., timeout: float | None = ...
     ) -> dict[str, Any]: ...

@@ -161,9 +161,9 @@ class Watcher:
         return has_acted
 
     def _has_urgent_events(self) -> bool:
-        journal = self._plan.journal
-        return journal is not None and (
+        return any(
             journal.has_real_events or (journal.has_events and not is_followed(self._uri))
+            for journal in self._plan.journals
         )
 
     def _confirm_updates(self, updates: int) -> None:
@@ -173,16 +173,20 @@ class Watcher:
 
     def _wait_and_read(self, timeout: float | None, client: Flux | None = None) -> None:
         """Wait for a message or for :meth:`update`, and read what has arrived."""
-        journal, poll = self._plan.journal, select.poll()
+        # The test's thread may close the journal of a nested instance that has exited.
+        with self._lock:
+            journals = {journal.fileno(): journal for journal in self._plan.journals}
+        poll = select.poll()
         poll.register(self._wakeup[0], select.POLLIN)
-        for source in (client, journal):
-            if source is not None:
-                poll.register(source.fileno(), select.POLLIN)
+        if client is not None:
+            poll.register(client.fileno(), select.POLLIN)
+        for descriptor in journals:
+            poll.register(descriptor, select.POLLIN)
         ready = dict(poll.poll(None if timeout is None else timeout * 1000))
         if self._wakeup[0] in ready:
             os.read(self._wakeup[0], 4096)
         if client is not None and client.fileno() in ready:
             client.dispatch()
-        if journal is not None and journal.fileno() in ready:
+        for descriptor in journals.keys() & ready.keys():
             with self._lock:
-                journal.read()
+                journals[descriptor].read()

@@ -272,12 +272,12 @@ class NestedJobs(JobSource):
         try:
             return super().ids()
         except OSError as error:
-            if not _has_exited(error):
+            if not has_exited(error):
                 raise
         return in_order(_times_of(self._read_archive()))
 
     def _archived(self, jobid: int, error: OSError) -> job_archive.Record | None:
-        return self._read_archive().get(jobid) if _has_exited(error) else super()._archived(jobid, error)
+        return self._read_archive().get(jobid) if has_exited(error) else super()._archived(jobid, error)
 
     def _find_uri(self) -> str | None:
         if self._uri is None:
@@ -291,6 +291,16 @@ class NestedJobs(JobSource):
                 self._uri = uri if is_remote else local_uri(uri)
                 self._purged = PurgedFile(_rundir(local_uri(uri)))
         return self._uri
+
+    def connect_when_ready(self, timeout: float) -> Flux:
+        """Wait for the instance to start. Raises TimeoutError, and LookupError if the job finishes without one."""
+
+        def starts_instance(flux: Flux) -> bool:
+            return any(nested_uri([event]) for event in flux.jobs.watch(self._jobid, timeout=timeout))
+
+        if self._uri is None and not self._parent.ask(self._jobid, starts_instance):
+            raise LookupError("it has finished without starting an instance")
+        return self.connect()
 
     def _events_of_job(self) -> list[Event]:
         log = self._parent.ask(self._jobid, lambda flux: flux.jobs.lookup(self._jobid, "eventlog")["eventlog"])
@@ -403,7 +413,7 @@ def _rundir(uri: str) -> str:
     return os.path.dirname(uri.removeprefix("local://"))
 
 
-def _has_exited(error: OSError) -> bool:
+def has_exited(error: OSError) -> bool:
     """Whether an error means that a nested instance has exited, or has unloaded its job manager to do so."""
     if isinstance(error, FluxError):
         return error.errnum == errno.ENOSYS

@@ -43,10 +43,10 @@ def journal_of(*jobs, config=None, purged=0):
     for index, job in enumerate(jobs):
         answer = job if isinstance(job, dict) else {"events": job}
         pairs = [(event, {}) if isinstance(event, str) else event for event in answer["events"]]
-        events = [{"name": name, "context": context} for name, context in pairs]
+        events = [{"name": name, "context": context, "timestamp": 1.0} for name, context in pairs]
         answers.append({**answer, "id": FIRST_ID + index, "events": events})
     client = mock.Mock()
-    client.rpc.return_value.get.side_effect = [{"value": "0.88.0"}, config or {}, *answers, {"id": -1}, *[{}] * 9]
+    client.rpc.return_value.get.side_effect = [config or {}, *answers, {"id": -1}, *[{}] * 9]
     client.rpc.return_value.is_ready.return_value = False
     client.jobs.stats.return_value = {"inactive_purged": purged}
     return Journal(client, count_purged=True), client

@@ -15,7 +15,7 @@ from tests.instance.fault_injection.fakes import Instance
 
 @pytest.fixture
 def plan():
-    plan = mock.Mock(due=None, wants_events=False, affects_clients=False, is_over=False, journal=None)
+    plan = mock.Mock(due=None, wants_events=False, affects_clients=False, is_over=False, journals=[])
     plan.act.return_value = False
     return plan
 
@@ -66,7 +66,7 @@ def test_an_urgent_event_stops_time_once(watcher, plan, wants_events):
     def update(*_):
         watcher._updates += 1
 
-    plan.wants_events, plan.journal = wants_events, SimpleNamespace(has_real_events=True)
+    plan.wants_events, plan.journals = wants_events, [SimpleNamespace(has_real_events=True)]
     requests = run_rounds(watcher, None, None, on_wait=update)
     assert [request.get("time") for request in requests] == ([None, 0, 0] if wants_events else [None] * 3)
     assert watcher._applied == watcher._updates - 1 == (not wants_events)
@@ -83,7 +83,7 @@ def test_an_urgent_event_stops_time_once(watcher, plan, wants_events):
     ],
 )
 def test_events_of_mock_jobs_are_not_urgent_under_follow(watcher, plan, monkeypatch, events, is_followed, is_urgent):
-    plan.journal = events and SimpleNamespace(has_events=events[0], has_real_events=events[1])
+    plan.journals = [SimpleNamespace(has_events=events[0], has_real_events=events[1])] if events else []
     monkeypatch.setattr(module, "is_followed", lambda _: is_followed)
     assert bool(watcher._has_urgent_events()) == is_urgent
 
@@ -153,9 +153,9 @@ def test_a_condition_may_change_the_plan(watcher, monkeypatch):
 @pytest.mark.parametrize("ready", [0, 1])
 def test_only_the_connection_with_input_is_read(watcher, plan, ready):
     pipes = os.pipe(), os.pipe()
-    client, plan.journal = (mock.Mock(**{"fileno.return_value": pipe[0]}) for pipe in pipes)
+    client, *plan.journals = (mock.Mock(**{"fileno.return_value": pipe[0]}) for pipe in pipes)
     os.write(pipes[ready][1], b"x")
     watcher._wait_and_read(0, client)
     for descriptor in (*pipes[0], *pipes[1]):
         os.close(descriptor)
-    assert (client.dispatch.called, plan.journal.read.called) == (ready == 0, ready == 1)
+    assert (client.dispatch.called, plan.journals[0].read.called) == (ready == 0, ready == 1)

@@ -9,7 +9,16 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.client.jobs import signal_number
 from pytest_flux.client.own_requests import own_requests
-from pytest_flux.instance.fault_injection.base import REASON, STARTED, ImpossibleFault, Lasting, OfJob, TooLate
+from pytest_flux.instance.fault_injection.base import (
+    REASON,
+    STARTED,
+    IdOfJob,
+    ImpossibleFault,
+    Lasting,
+    OfJob,
+    OfJobOrStep,
+    TooLate,
+)
 from pytest_flux.instance.fault_injection.target import Instance, time_of
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
@@ -17,11 +26,12 @@ from pytest_flux.protocol.job_state import NEW, RUN, URGENCY_HOLD
 from pytest_flux.system.unpatched import signal, time
 
 if TYPE_CHECKING:
+    from pytest_flux.client import Flux
     from pytest_flux.instance.fault_injection.journal import KnownJob
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
-class kill(OfJob):  # noqa: N801
+class kill(OfJobOrStep):  # noqa: N801
     """A job's tasks receive a signal. The default is SIGKILL, which Linux sends when memory runs out."""
 
     signal: int | str = 9
@@ -51,41 +61,42 @@ class kill(OfJob):  # noqa: N801
         """Send the signal, once the tasks exist."""
         # The event log that Job.kill() reads may lag behind the journal.
         with suppress(LookupError):
-            flux.client.jobs.wait_event(job_id, "start", timeout=flux.settings.timeout)
-        flux.job(job_id).kill(signal_number(self.signal))
+            self.connect(flux).jobs.wait_event(job_id, "start", timeout=flux.settings.timeout)
+        job = self.step.job if isinstance(self.step, IdOfJob) else flux.job(job_id)
+        job.kill(signal_number(self.signal))
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
-class preempt(OfJob):  # noqa: N801
+class preempt(OfJobOrStep):  # noqa: N801
     """A job is preempted by a more important one: it gets a ``preempt`` exception."""
 
     def hit(self, flux: Instance, job_id: int) -> None:
         """Raise the exception."""
         payload = {"id": job_id, "type": "preempt", "severity": 0, "note": REASON}
-        flux.rpc("job-manager.raise", payload)
+        self.connect(flux).rpc("job-manager.raise", payload).get(flux.settings.timeout)
 
     def wait_until_visible(self, flux: Instance, deadline: float) -> None:
         """Wait until the job's event log has the exception."""
-        _wait_for_exception(flux, self.job_id, deadline)
+        _wait_for_exception(self.connect(flux), self.job_id, deadline)
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
-class time_out(OfJob):  # noqa: N801
+class time_out(OfJobOrStep):  # noqa: N801
     """A job reaches its time limit: it gets a ``timeout`` exception."""
 
     def hit(self, flux: Instance, job_id: int) -> None:
         """Let the job's allocation expire now. The time limit that the job has requested stays as it is."""
         event = {"id": job_id, "name": "resource-update", "context": {"expiration": time_of(flux)}}
-        flux.rpc("job-manager.post-event.post", event)
+        self.connect(flux).rpc("job-manager.post-event.post", event).get(flux.settings.timeout)
 
     def wait_until_visible(self, flux: Instance, deadline: float) -> None:
         """Wait until the job's event log has the exception."""
-        _wait_for_exception(flux, self.job_id, deadline)
+        _wait_for_exception(self.connect(flux), self.job_id, deadline)
 
 
-def _wait_for_exception(flux: Instance, job_id: int, deadline: float) -> None:
+def _wait_for_exception(client: Flux, job_id: int, deadline: float) -> None:
     """Wait for a fatal exception, unless the job finishes first. Raises TimeoutError."""
-    for event in flux.client.jobs.watch(job_id, timeout=max(deadline - time.monotonic(), 0)):
+    for event in client.jobs.watch(job_id, timeout=max(deadline - time.monotonic(), 0)):
         if event["name"] == "finish" or (event["name"] == "exception" and event["context"]["severity"] == 0):
             return
 
