@@ -138,6 +138,28 @@ SAME_ANSWERS = Change(
 FULLY_TESTED = Change("0.88", "The oldest release on which our longer tests are checked")
 
 # Jobs and their shells.
+TIME_LIMIT_SIGNAL = Change(
+    "0.90",
+    "``--signal=SIG@0`` and ``exec.timelimit_signal`` replace SIGALRM",
+    site="Every job gets SIGALRM at its time limit, even with ``--signal=SIG@0``.",
+)
+CONSTRAINED_GPUS = Change(
+    "0.90",
+    "GPUs are numbered from 0 under ``exec.sdexec-constrain-resources``",
+    site="``exec.sdexec-constrain-resources`` does not renumber the GPUs of a job.",
+)
+SDEXEC_NEEDS_SERVICE = Change("0.90", "Constraints and properties of sdexec need ``exec.service``")
+GPU_ENV = Change(
+    "0.92",
+    "``ROCR_VISIBLE_DEVICES`` for AMD GPUs, and the shell option ``gpu-env``",
+    site="Tasks always get ``CUDA_VISIBLE_DEVICES``, and ``-o gpu-env`` has no effect.",
+)
+SAFE_TMPDIR = Change(
+    "0.92",
+    "``FLUX_JOB_TMPDIR`` has a random suffix, and a job does not get an unsafe ``TMPDIR``",
+    site="``FLUX_JOB_TMPDIR`` has no random suffix, and a job keeps a ``TMPDIR`` that others can modify.",
+)
+SAFE_FILE_PATHS = Change("0.92", "The files of archives and jobspecs cannot leave their target directory")
 
 # Queues, resources and the job manager.
 VIRTUAL_QUEUES = Change(

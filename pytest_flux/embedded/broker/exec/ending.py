@@ -8,8 +8,12 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from pytest_flux.embedded.broker.exec.options import DEBUG, ERROR, NOTICE, exit_timeout, signal_options, verbosity
+from pytest_flux.environment import site_environ
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.duration import format_duration, parse_duration
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.jobspec import system_attributes
+from pytest_flux.protocol.json_value import unpack
 from pytest_flux.protocol.wait_status import exit_code, signal_text
 from pytest_flux.reactor.clock import Timer
 from pytest_flux.reactor.reactor import Reactor
@@ -91,6 +95,22 @@ def is_time_limit(kind: str, expiration: float, now: float) -> bool:
     """
     # Allow a difference of a second, because the clock may be slightly behind the timer.
     return kind == "timeout" and 0 < expiration < now + 1
+
+
+def time_limit_signal(jobspec: dict[str, Any]) -> int:
+    """The signal that a job gets at its time limit. Raises ProtocolError, in flux-core's words."""
+    if not site_environ.has(changes.TIME_LIMIT_SIGNAL):
+        return signal.SIGALRM.value
+    system = system_attributes(jobspec)
+    try:
+        unpack(system, {"exec": dict}, strict=False)
+        unpack(system.get("exec", {}), {"timelimit_signal": int}, strict=False)
+    except ProtocolError as error:
+        raise ProtocolError(f"error parsing system.exec: {error}") from None
+    signum: int = system.get("exec", {}).get("timelimit_signal", signal.SIGALRM.value)
+    if not 0 < signum < signal.NSIG:
+        raise ProtocolError(f"invalid system.exec.timelimit_signal={signum}")
+    return signum
 
 
 class KillLadder:

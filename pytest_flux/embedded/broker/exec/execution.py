@@ -33,7 +33,14 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker import races
-from pytest_flux.embedded.broker.exec.ending import ExitPolicy, KillLadder, LimitWarning, is_time_limit, kill_config
+from pytest_flux.embedded.broker.exec.ending import (
+    ExitPolicy,
+    KillLadder,
+    LimitWarning,
+    is_time_limit,
+    kill_config,
+    time_limit_signal,
+)
 from pytest_flux.embedded.broker.exec.fake_nodes import ProcessLimit
 from pytest_flux.embedded.broker.exec.guest import Guest, Streams
 from pytest_flux.embedded.broker.exec.limit_report import report_limit
@@ -525,6 +532,7 @@ class Execution:
             "kill_timeout": self._ladder.timeout,
             "kill_count": self._ladder.count,
             "kill_shell_count": self._ladder.shell_count,
+            "timelimit_signal": time_limit_signal(self._work.jobspec),
             "total_shells": len(self._ranks),
             "active_shells": len(self._active),
             "active_ranks": encode_idset(self._active),
@@ -547,7 +555,7 @@ class Execution:
             self._enter(State.ENDING)
         signum = kill_config(self._config).term_signal
         if is_time_limit(kind, self._expiration, self._reactor.clock.time()):
-            signum = signal.SIGALRM
+            signum = time_limit_signal(self._work.jobspec)
         if self._not_ready:
             # The shells have not started their tasks, and ignore signals until then. So kill the shells directly.
             self._command(Destroy(int(signum)))

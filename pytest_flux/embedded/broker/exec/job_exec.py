@@ -11,7 +11,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.core import owner_rights
-from pytest_flux.embedded.broker.exec.ending import is_time_limit
+from pytest_flux.embedded.broker.exec.ending import is_time_limit, time_limit_signal
 from pytest_flux.embedded.broker.exec.execution import Execution, method_of
 from pytest_flux.embedded.broker.exec.fake_nodes import ProcessLimit
 from pytest_flux.embedded.broker.exec.guest import Guest
@@ -48,6 +48,7 @@ _METHOD_OPTIONS = {
     "service": str,
     "mock_exception": str,
     "sdexec-test-expected-cpus": str,
+    "test-constrained-resources": int,
     "barrier-timeout": float,
 }
 """Options in a jobspec, below the name of the method."""
@@ -176,7 +177,7 @@ class MockExecution:
         self._in_exception = True
         self._exception_status = wait_status
         is_late = is_time_limit(kind, self._expiration, self._reactor.clock.time())
-        self._complete(self._status_of_loss or (signal.SIGALRM if is_late else signal.SIGTERM))
+        self._complete(self._status_of_loss or (time_limit_signal(self._work.jobspec) if is_late else signal.SIGTERM))
 
     def kill(self, signum: int) -> None:
         """End the job as if the signal had killed its tasks: the job shell's exit code is then 128 + ``signum``."""
@@ -324,6 +325,8 @@ class JobExec:
                 environment = signed_environment(self._kvs.lookup(kvs_key(job_id, "J")))
             jobspec = full_jobspec(jobspec, environment)
             work = Work(job_id, userid, jobspec, resources, callbacks, lambda: self._ended(job_id))
+            if not self._accepts_signal(work):
+                return
             execution = self._executions[job_id] = self._make(work)
             if isinstance(execution, Execution):
                 self._real[job_id] = execution
@@ -336,6 +339,19 @@ class JobExec:
         except Exception as error:  # noqa: BLE001
             # Unchecked jobspecs, schedulers and damaged stores can cause any kind of error. End only this job.
             self._fail(job_id, callbacks, error)
+
+    def _accepts_signal(self, work: Work) -> bool:
+        """Whether the signal for a job's time limit is valid. If not, end the job."""
+        try:
+            time_limit_signal(work.jobspec)
+        except ProtocolError as error:
+            guest = Guest(self._kvs, self._reactor, work, quiet=True)
+            guest.log("init")
+            work.callbacks.exception("exec", 0, f"{error}: {os.strerror(errno.EINVAL)}")
+            guest.log("done")
+            guest.end(work.release)
+            return False
+        return True
 
     def _fail(self, job_id: int, callbacks: Callbacks, error: Exception) -> None:
         """End a job that could not start. The exception also ends shells that are already running."""

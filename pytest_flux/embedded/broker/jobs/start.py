@@ -40,7 +40,7 @@ class Executor(Protocol):
         """Run a job. Its environment is in ``job.environment``, or after a restart, in the signed jobspec, J."""
 
     def terminate(self, job_id: int, kind: str, wait_status: int | None) -> None:
-        """After a fatal exception, end the tasks: with SIGALRM for "timeout", else SIGTERM; then with SIGKILL."""
+        """After a fatal exception, end the tasks: with the time limit's signal or SIGTERM, then with SIGKILL."""
 
     def expiration(self, job_id: int, expiration: float) -> None:
         """Apply a new time limit; 0 means none."""

@@ -22,6 +22,7 @@ from pytest_flux.client.kvs import PRIMARY, WAITCREATE, Kvs, value_of
 from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.commands.command import Command, CommandError, Context, explaining, reason
 from pytest_flux.embedded.commands.content.content import BlobClient
+from pytest_flux.embedded.extraction import make_parents, split_path
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.blobref import blobref_of
 from pytest_flux.protocol.duration import parse_duration
@@ -53,9 +54,12 @@ def describe_file(path: str, *, chunk_size: int, small: int, store: StoreChunk) 
         os.fsencode(path).decode()
     except UnicodeDecodeError:
         raise ValueError(f"{path}: flux-core cannot archive a file whose name is not UTF-8") from None
+    names = split_path(path)
+    if ".." in names:
+        raise ValueError(f"{path}: path contains '..'")
     status = os.lstat(path)
     mode = status.st_mode
-    file: FileObject = {"path": path.lstrip("/") or "."}
+    file: FileObject = {"path": "/".join(names) or "."}
     times = {"mtime": int(status.st_mtime), "ctime": int(status.st_ctime), "mode": mode}
     if stat.S_ISLNK(mode):
         return {**file, "data": os.readlink(path), **times}
@@ -101,9 +105,9 @@ class Extraction:
             raise ValueError(f"{path}: unknown file type (mode=0{mode:o})")
         if stat.S_ISLNK(mode) and not isinstance(data, str):
             raise ValueError(f"{path}: missing symlink data")
-        if parent := os.path.dirname(path):
-            os.makedirs(parent, exist_ok=True)
-        if stat.S_ISDIR(mode) and os.path.isdir(path):
+        # This also drops a trailing slash, with which the calls below would follow a link.
+        path = make_parents("", path) or "."
+        if stat.S_ISDIR(mode) and os.path.isdir(path) and not os.path.islink(path):
             return
         if os.path.lexists(path):
             if not self._overwrite:
@@ -196,7 +200,10 @@ class _Archive:
     def load(self, flags: int = 0, timeout: float | None = None) -> list[FileObject]:
         """Return the files. Raises CommandError."""
         try:
-            return list(json.loads(value_of(self.kvs.lookup(self.key, flags).get(timeout)).value()))
+            files = json.loads(value_of(self.kvs.lookup(self.key, flags).get(timeout)).value())
+            if isinstance(files, dict):
+                return [{"path": path, **file} for path, file in files.items()]
+            return list(files)
         except TimeoutError:
             raise CommandError(f"{self.key}: key was not created within timeout window") from None
         except FluxError as error:

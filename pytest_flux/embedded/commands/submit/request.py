@@ -12,8 +12,11 @@ from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.commands.argument_values import json_or_text
 from pytest_flux.embedded.commands.command import CommandError
 from pytest_flux.embedded.commands.submit.inheritance import filter_environment, filter_limits
+from pytest_flux.embedded.extraction import split_path
 from pytest_flux.embedded.text_file import parse_json, read_text
+from pytest_flux.environment import site_environ
 from pytest_flux.environment.site_idset import decode_site_idset
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.options import Option, OptionExit
 
@@ -55,7 +58,7 @@ COMMON = (
     Option("label-io", "l", usage="Prefix output lines with the task rank"),
     Option("cwd", argument="DIRECTORY", usage="Run in this directory"),
     Option("flags", argument="FLAGS", usage="Submission flags: debug, waitable, novalidate"),
-    Option("signal", argument="[SIG][@TIME]", usage="Send a signal this long before the time limit (USR1@60s)"),
+    Option("signal", argument="[SIG][@TIME]", usage="Signal before the time limit (USR1@60s); @0 replaces ALRM"),
     Option("dry-run", usage="Print the jobspec only"),
     Option("quiet", usage="Do not print the job's id"),
     Option("list-plugins", hidden=True),
@@ -465,7 +468,7 @@ def apply_options(jobspec: Jobspec, request: Request) -> None:
     if limits:
         make.set_option(jobspec, "rlimit", dict(limits))
     if request.get("signal"):
-        make.set_option(jobspec, "signal", _signal(request.get("signal") or ""))
+        _set_signal(jobspec, request.get("signal") or "")
     taskmap = request.get("taskmap")
     if taskmap is not None:
         make.set_option(jobspec, "taskmap", _uri(taskmap, "taskmap"))
@@ -512,7 +515,7 @@ def parse_fsd(text: str) -> float:
     return seconds
 
 
-def _signal(text: str) -> dict[str, Any]:
+def _set_signal(jobspec: Jobspec, text: str) -> None:
     from pytest_flux.embedded.commands.jobs.common import parse_signal
 
     name, _, time = text.partition("@")
@@ -521,7 +524,10 @@ def _signal(text: str) -> dict[str, Any]:
         left = _number(time or "60")
     except ValueError as error:
         raise ValueError(f"--signal={text}: {error}") from None
-    return {"signum": number, "timeleft": left}
+    if left == 0 and site_environ.has(changes.TIME_LIMIT_SIGNAL):
+        make.set_attribute(jobspec, "exec.timelimit_signal", number)
+    else:
+        make.set_option(jobspec, "signal", {"signum": number, "timeleft": left})
 
 
 def _number(text: str) -> float:
@@ -590,6 +596,10 @@ def _add_file(jobspec: Jobspec, argument: str) -> None:
     base, _, digits = name.partition(":")
     mode = int(digits, 8) if equals and digits and set(digits) <= set("01234567") else 0
     name = base if mode else name
+    parts = split_path(name)
+    if name.startswith("/") or not parts or ".." in parts:
+        raise ValueError(f"--add-file={argument}: invalid file name: {name}")
+    name = "/".join(parts)
     if "\n" in data:
         make.add_file(jobspec, name, data, mode=mode or 0o600)
         return
