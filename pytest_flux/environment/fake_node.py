@@ -16,6 +16,9 @@ HOST = "PYTEST_FLUX_FAKE_HOST"
 RANK = "PYTEST_FLUX_FAKE_RANK"
 """The rank of the node in the instance that started the task."""
 
+GPU_VENDOR = "PYTEST_FLUX_FAKE_GPUS"
+"""The vendor of the node's GPUs, unless that is NVIDIA. A nested broker has no topology that could tell."""
+
 CONDENSED_HOSTS = "PYTEST_FLUX_FAKE_HOSTS"
 """For the only broker of a condensed instance: the hostlist of all its nodes."""
 

@@ -79,6 +79,11 @@ def _is_ours(path: str) -> bool:
     return stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid() and not status.st_mode & 0o022
 
 
+def random_suffix() -> str:
+    """Six letters and digits, such as mkdtemp(3) chooses."""
+    return "".join(_LETTERS[byte % len(_LETTERS)] for byte in os.urandom(6))
+
+
 def make_temporary_directory(parent: str, prefix: str = "") -> str:
     """Make a new directory ``parent/flux-XXXXXX``, or ``parent/PREFIXXXXXXX``, with mode 0700.
 
@@ -87,7 +92,7 @@ def make_temporary_directory(parent: str, prefix: str = "") -> str:
     prefix = prefix or _prefix(os.environ)
     path = ""
     for _ in range(_ATTEMPTS):
-        path = f"{parent}/{prefix}" + "".join(_LETTERS[byte % len(_LETTERS)] for byte in os.urandom(6))
+        path = f"{parent}/{prefix}{random_suffix()}"
         try:
             make_directory(path)
         except FileExistsError:

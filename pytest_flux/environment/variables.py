@@ -51,6 +51,7 @@ INTERNAL = {
         "PYTEST_FLUX_OF_LAUNCHER_*": "A value of the MPI launcher that has started pytest, which job shells remove.",
         "PYTEST_FLUX_STAND_INS": "A file that lists the stand-ins, for jobs whose environment is older than those.",
         "PYTEST_FLUX_STAND_INS_OF": "In a shared instance, the test or fixture whose stand-ins a job gets.",
+        "PYTEST_FLUX_TMPDIRS": "The temporary directories of the run, which job shells trust whatever their modes.",
         "PYTEST_FLUX_SPOOL": "The directory in which nested instances record their jobs.",
         "PYTEST_FLUX_ARCHIVER": "The Python that records the jobs of a nested flux-core instance.",
     },
@@ -71,6 +72,7 @@ INTERNAL = {
         "PYTEST_FLUX_MODELLED_HOSTS": "The host names that ``ssh``, ``scp`` and ``sftp`` refuse.",
         "PYTEST_FLUX_FAKE_HOST": "The host name of this fake node.",
         "PYTEST_FLUX_FAKE_RANK": "The rank of this fake node.",
+        "PYTEST_FLUX_FAKE_GPUS": "The vendor of this fake node's GPUs, unless that is NVIDIA.",
         "PYTEST_FLUX_FAKE_HOSTS": "The nodes of a nested instance that runs as a single broker.",
     },
     "Guests": {

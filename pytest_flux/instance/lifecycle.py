@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux import _host, findings
 from pytest_flux.client.timeouts import to_seconds
-from pytest_flux.environment import child_environment
+from pytest_flux.environment import child_environment, machine_tmpdirs
 from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.environment.ownership.rule import STARTED_BY
@@ -509,6 +509,7 @@ class Lifecycle:
             from pytest_flux.client.environment import complete_for_real_brokers
 
             complete_for_real_brokers(result, self.run.variables())
+        machine_tmpdirs.add_to(result, _host.current().facts().base_directory)
         self.history.add_to(result)
         self.injected.listing.add_to(result, self.run)
         if owners := self.present_owners():

@@ -1,6 +1,7 @@
-"""Make the job shells of real brokers run ``missing-directory.lua``, even for a job that has cleared its environment.
+"""Make the job shells of real brokers keep a job out of ``/tmp``, even if it has cleared its environment.
 
-Other jobs, including those of nested and attached instances, find that script through ``FLUX_SHELL_RC_PATH``.
+``missing-directory.lua`` and ``safe-tmpdir.lua`` do that. Other jobs, including those of nested and attached
+instances, find these scripts through ``FLUX_SHELL_RC_PATH``.
 """
 
 from __future__ import annotations

@@ -17,6 +17,11 @@ if TYPE_CHECKING:
 
 _COMPUTING = ("CUDA", "NVML", "OpenCL", "RSMI")
 
+NVIDIA, AMD = "nvidia", "amd"
+"""The vendors of GPUs, as the shell option ``gpu-env`` names them."""
+
+_PCI_VENDORS = {"10de": NVIDIA, "1002": AMD}
+
 
 class Topology:
     """The objects of a node. Raises ProtocolError if the XML does not come from hwloc."""
@@ -48,6 +53,12 @@ class Topology:
             if backend in _COMPUTING and not (known and once):
                 found.append((address, backend))
         return [address for address, _ in found]
+
+    def gpu_vendors(self) -> list[str | None]:
+        """The vendor of each gpu; None if it is another one, or unknown."""
+        # The attribute reads "CLASS [VENDOR:DEVICE] ...".
+        kinds = {one.get("pci_busid"): one.get("pci_type", "") for one in self.objects("pcidev")}
+        return [_PCI_VENDORS.get(kinds.get(address, "").partition("[")[2][:4]) for address in self.gpus()]
 
     def cores_with(self, cpus: Iterable[int]) -> int:
         """The number of cores that have at least one of these CPUs, which are numbered as in the operating system."""

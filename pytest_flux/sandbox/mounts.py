@@ -146,7 +146,7 @@ def _connect_copy(mounts: Mounts, name: str) -> None:
         del mounts.kinds[real]
     elif path != real and mounts.kind_of(path) == PRIVATE:
         # A private directory hides the link by which the user has named the copy.
-        os.makedirs(os.path.dirname(mounts.storage + path), exist_ok=True)
+        _make_directories(os.path.dirname(mounts.storage + path))
         os.symlink(os.path.relpath(real, os.path.dirname(path)), mounts.storage + path)
 
 
@@ -162,7 +162,7 @@ def _limit_mounts(mounts: Mounts, needed: list[str]) -> None:
         if len(mounts.kinds) <= _MAX_MOUNTS:
             return
         mounts.kinds[directory] = CROWDED
-        os.makedirs(mounts.storage + directory, exist_ok=True)
+        _make_directories(mounts.storage + directory)
         needed_here = [path for path in needed if is_within(path, directory)]
         for path in entries[directory]:
             if any(is_within(each, path) for each in needed_here):
@@ -178,7 +178,7 @@ def _add(mounts: Mounts, path: str, kind: str) -> None:
     if kind == READABLE and (path in mounts.kinds or present not in (PRIVATE, REBUILT)):
         return
     if kind == PRIVATE:
-        os.makedirs(mounts.storage + path, exist_ok=True)
+        _make_directories(mounts.storage + path)
         existing = path
         while not os.path.isdir(existing):
             existing = os.path.dirname(existing)
@@ -186,6 +186,13 @@ def _add(mounts: Mounts, path: str, kind: str) -> None:
             _rebuild(mounts, existing)
     if kind != present:
         mounts.kinds[path] = kind
+
+
+def _make_directories(path: str) -> None:
+    """Like ``os.makedirs()``, but no umask may make any of them writable by others: a job's TMPDIR may lie below."""
+    if not os.path.isdir(path):
+        _make_directories(os.path.dirname(path))
+        os.makedirs(path, 0o755, exist_ok=True)
 
 
 def _extend(mounts: Mounts, directory: str) -> None:

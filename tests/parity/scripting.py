@@ -35,6 +35,7 @@ DIRECTORY = Path(__file__).parent / "scripts"
 
 _VARYING = (
     (re.compile(r"ƒ[1-9A-HJ-NP-Za-km-z]+"), "ID"),
+    (re.compile(r"(?<=-ID)-[A-Za-z0-9]{6}(?=/)"), ""),
     (re.compile(r"^[A-Z][a-z]{2} [ \d]\d \d\d:\d\d:\d\d\.\d{6} \S+ \d{4} ", re.MULTILINE), ""),
     (re.compile(r"/[^\s:']*/flux-[A-Za-z0-9]{6}\b"), "RUNDIR"),
     (re.compile(r"\b\d+\.\d+s"), "TIME"),

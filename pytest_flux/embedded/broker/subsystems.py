@@ -377,7 +377,9 @@ class Subsystems:
         if self.existing.shells is None:
             from pytest_flux.embedded.broker.exec.shells import Shells
 
-            self.existing.shells = Shells(self._reactor, self._router, self._attributes, self._make_shell_rexec)
+            self.existing.shells = Shells(
+                self._reactor, self._router, self._attributes, self._config, self._make_shell_rexec
+            )
         return self.existing.shells
 
     def _make_shell_rexec(self, userid: int) -> ShellRexec:

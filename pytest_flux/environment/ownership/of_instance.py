@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from pytest_flux.environment.ownership.paths import belongs_to
+from pytest_flux.environment.ownership.paths import belongs_to, spellings_of
 from pytest_flux.environment.ownership.process import Process, identify
 from pytest_flux.environment.ownership.rule import (
     BESIDE,
@@ -25,9 +25,13 @@ from pytest_flux.system import process_table
 from pytest_flux.system.unpatched import os
 
 
-def marks_of(rundir: str) -> tuple[str, str]:
+def marks_of(rundir: str) -> list[str]:
     """The marks of an instance's programs, and of its jobs. They also match any instance in a subdirectory."""
-    return f"FLUX_START_URI=local://{rundir}/", f"FLUX_JOB_TMPDIR={rundir}/"
+    return [f"FLUX_START_URI=local://{rundir}/", *_marks_of_jobs(rundir)]
+
+
+def _marks_of_jobs(rundir: str) -> list[str]:
+    return [f"FLUX_JOB_TMPDIR={each}/" for each in spellings_of(rundir)]
 
 
 def find_processes(rundirs: Sequence[str]) -> list[Process]:
@@ -38,7 +42,7 @@ def find_processes(rundirs: Sequence[str]) -> list[Process]:
 
 def find_jobs(rundir: str) -> list[Process]:
     """Return the processes of an instance's jobs."""
-    return find_marked(marks_of(rundir)[1:], [rundir]) if os.path.isabs(rundir) else []
+    return find_marked(_marks_of_jobs(rundir), [rundir]) if os.path.isabs(rundir) else []
 
 
 def find_programs(rundirs: Sequence[str], started_by: str) -> list[Process]:
@@ -53,14 +57,15 @@ def find_programs(rundirs: Sequence[str], started_by: str) -> list[Process]:
 def find_marked(marks: Sequence[str], rundirs: Sequence[str]) -> list[Process]:
     """Return the processes that have one of ``marks``, and that the instances in ``rundirs`` may end."""
     has_marked = Owner(marks).has_marked
-    job_directories = tuple(f"{rundir}/{job_directory.PREFIX}" for rundir in rundirs)
+    parents = [each for rundir in rundirs for each in spellings_of(rundir)]
+    job_directories = tuple(f"{parent}/{job_directory.PREFIX}" for parent in parents)
 
     def is_ours(pid: int) -> bool:
         job = variable_of(pid, "FLUX_JOB_TMPDIR")
         if job.startswith(job_directories):
             return True
         # A nested instance moves from its job's directory to our rundir if the path is too long for sockets.
-        if os.path.dirname(os.path.dirname(job)) in rundirs and os.getpid() in process_table.ancestors_of(pid):
+        if os.path.dirname(os.path.dirname(job)) in parents and os.getpid() in process_table.ancestors_of(pid):
             return True
         of_flux = [each for each in lineage(pid, os.getpid()) if is_part_of_flux(each)]
         if any(_is_of_unrelated_instance(each, rundirs) for each in (pid, *of_flux)):

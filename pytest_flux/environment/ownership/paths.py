@@ -9,9 +9,17 @@ from pytest_flux.protocol import job_directory
 from pytest_flux.system.unpatched import os
 
 
+def spellings_of(rundir: str) -> list[str]:
+    """The paths with which the directory of a job may begin. Newer job shells of flux-core resolve links."""
+    return list(dict.fromkeys([rundir, os.path.realpath(rundir)])) if os.path.isabs(rundir) else [rundir]
+
+
 def belongs_to(path: str, rundir: str) -> bool:
     """Whether a socket's URI or a job's directory is that of the instance in ``rundir``, or of one nested in it."""
-    path = path.removeprefix("local://")
+    return any(_is_below(path.removeprefix("local://"), each) for each in spellings_of(rundir))
+
+
+def _is_below(path: str, rundir: str) -> bool:
     if not path.startswith(f"{rundir}/"):
         return False
     name, _, rest = path.removeprefix(rundir).lstrip("/").partition("/")

@@ -115,8 +115,8 @@ def test_the_command_is_not_removed_through_a_link_to_the_users_bin(tmp_path, is
 
 def test_files_that_resemble_the_directory_of_a_job_stay(tmp_path):
     session = claimed(tmp_path)
-    similar = {"jobtmp-mine", "jobtmp-0-f2.saved", "old-jobtmp-0-f2"}
-    for name in ("jobtmp-0-f2", *similar):
+    similar = {"jobtmp-mine", "jobtmp-0-f2.saved", "jobtmp-0-f2-old", "jobtmp-0-f2-aB3xYz-old", "old-jobtmp-0-f2"}
+    for name in ("jobtmp-0-f2", "jobtmp-0-ƒ2-aB3xYz", *similar):
         make_directory(tmp_path / name)
     (tmp_path / "jobtmp-0-f3").touch(0o600)
     session.remove()

@@ -44,6 +44,12 @@ def test_a_relative_rundir_identifies_no_instance(start, rundir, find):
     assert (find(rundir), find("run"), find("")) == ([ours.process], [], [])
 
 
+def test_a_job_may_name_the_target_of_a_linked_rundir(start, rundir, tmp_path):
+    (tmp_path / "link").symlink_to(rundir)
+    job = start(**in_job(os.path.realpath(rundir), "f1-aB3xYz"))
+    assert find_jobs(str(tmp_path / "link")) == [job.process]
+
+
 def test_a_program_beside_the_instance_is_no_job(start, rundir):
     job = start(**in_job(rundir))
     start(**beside(rundir))

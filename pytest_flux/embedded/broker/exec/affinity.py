@@ -1,4 +1,4 @@
-"""The processors and gpus of each task: the shell options ``cpu-affinity`` and ``gpu-affinity``."""
+"""The processors of each task: the shell option ``cpu-affinity``."""
 
 from __future__ import annotations
 
@@ -163,22 +163,3 @@ def _cpu_set(text: str, budget: Budget) -> Cpus:
     except ValueError:
         return frozenset()
     return frozenset(cpus)
-
-
-def gpu_environ(options: dict[str, Any], node: Node, local_id: int, ntasks: int) -> dict[str, str]:
-    """The environment variables that tell a task's libraries which gpus to use."""
-    option = options.get("gpu-affinity", "on")
-    if option == "off":
-        return {}
-    gpus = ids_of(node.gpus)
-    visible = ",".join(map(str, gpus)) or "-1"
-    if option == "per-task":
-        each = len(gpus) // ntasks
-        visible = ",".join(map(str, gpus[local_id * each : (local_id + 1) * each]))
-    elif isinstance(option, str) and option.startswith("map:"):
-        try:
-            visible = ",".join(map(str, sorted(cpu_map(option[4:], ntasks)[local_id])))
-        except ShellFailure as failure:
-            error_message = (ERROR, f"failed to parse gpu map {option[4:]}", "gpu-affinity")
-            raise plugin_failure("gpu-affinity", failure.messages[0], error_message) from None
-    return {"CUDA_VISIBLE_DEVICES": visible}

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import Any
 
 from pytest_flux.embedded.broker.exec.options import ShellFailure
-from pytest_flux.environment import scratch
+from pytest_flux.embedded.broker.exec.unsafe_tmpdir import find_danger
+from pytest_flux.environment import machine_tmpdirs, scratch, site_environ
+from pytest_flux.environment.temporary_rundir import random_suffix
+from pytest_flux.findings.pitfalls import explain
+from pytest_flux.protocol import changes, job_directory
 from pytest_flux.protocol.jobspec import system_attributes
-from pytest_flux.protocol.json_value import value_at
 from pytest_flux.system.directories import discard_tree
 
 _MAX_SPARE = 64
@@ -20,25 +24,46 @@ def can_enter(directory: str) -> bool:
 
 
 def make_tmpdir(jobspec: dict[str, Any], cwd: str | None = None) -> str | None:
-    """Create the TMPDIR of a job if necessary, and return its path; None if it is unset or cannot be created.
+    """Create the TMPDIR of a job if necessary, and return its path; None if it is unset or cannot be used.
 
     ``cwd`` replaces the job's directory. If that is missing, a relative TMPDIR needs a second call, with ``cwd``.
     """
-    wanted = value_at(jobspec, "attributes", "system", "environment", "TMPDIR")
-    if not wanted or not isinstance(wanted, str):
+    environ = system_attributes(jobspec).get("environment", {})
+    wanted = environ.get("TMPDIR")
+    if not isinstance(wanted, str):
         return None
     cwd = cwd or str(system_attributes(jobspec).get("cwd", os.curdir))
     path = os.path.join(cwd, wanted)
     if not os.path.isabs(wanted) and not can_enter(cwd):
         return path
     try:
-        os.mkdir(path, 0o700)
-    except FileExistsError:
-        # As in flux-core, even a file stays the job's TMPDIR.
-        pass
+        if site_environ.has(changes.SAFE_TMPDIR):
+            return path if _make_safely(os.path.join(os.path.realpath(cwd), wanted), environ) else None
+        if not wanted:
+            return None
+        # Even a file stays the job's TMPDIR.
+        with suppress(FileExistsError):
+            os.mkdir(path, 0o700)
     except OSError:
         return None
     return path
+
+
+def _make_safely(path: str, environ: dict[str, Any]) -> bool:
+    """Create a directory unless it is unsafe, and return whether it can be used. Raises OSError."""
+    if path.rstrip("/") == "/tmp":
+        return True
+    exempt, danger = machine_tmpdirs.read(environ), None
+    if not os.path.lexists(path):
+        danger = find_danger(os.path.dirname(path.rstrip("/")), exempt)
+        if danger is None:
+            # The shell of another rank may be faster.
+            with suppress(FileExistsError):
+                os.mkdir(path, 0o700)
+    danger = danger or find_danger(path, exempt)
+    if danger is not None:
+        explain(f"a job gets TMPDIR=/tmp instead of {path}, because {danger}; use a private directory (mode 700)")
+    return danger is None and os.path.isdir(path)
 
 
 class Directories:
@@ -55,15 +80,13 @@ class Directories:
     def make(self, job: str, shell: int, tmpdir: str) -> str:
         """Create a directory, in the rundir or, if that fails, in ``tmpdir``. Raises ShellFailure.
 
-        In ``tmpdir``, the directory gets a random name, so that other users cannot create it in advance. (flux-core
-        accepts an existing directory.)
+        In ``tmpdir``, the name is random even at an older site, so that other users cannot create it in advance.
         """
-        name = f"jobtmp-{shell}-{job}"
-        try:
+        random_name = job_directory.make_name(shell, job, random_suffix())
+        name = random_name if site_environ.has(changes.SAFE_TMPDIR) else job_directory.make_name(shell, job)
+        with suppress(OSError):
             return self._make_in_rundir(f"{self._rundir}/{name}")
-        except OSError:
-            pass
-        path = f"{tmpdir}/{name}-{os.urandom(8).hex()}"
+        path = f"{tmpdir}/{random_name}"
         try:
             os.mkdir(path, 0o700)
         except OSError as error:
@@ -87,7 +110,7 @@ class Directories:
                 discard_tree(path)
             elif path.startswith(self._rundir) and len(self._spare) < _MAX_SPARE:
                 self._made += 1
-                spare = f"{self._scratch}/.jobtmp-{self._rank}-{self._made}"
+                spare = f"{self._scratch}/.{job_directory.PREFIX}{self._rank}-{self._made}"
                 os.rename(path, spare)
                 self._spare.append(spare)
             else:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.exec import options
@@ -86,6 +86,7 @@ class Shell:
         self,
         reactor: Reactor,
         attributes: Attributes,
+        config: Mapping[str, Any],
         rank: int,
         directories: Directories,
         processes: ShellProcesses,
@@ -97,6 +98,7 @@ class Shell:
     ) -> None:
         self.reactor = reactor
         self.attributes = attributes
+        self._config = config
         self._rank = rank
         self.job_id = job_id
         self.jobspec = jobspec
@@ -161,7 +163,7 @@ class Shell:
                 self._prepare_usage()
             if not shell and adds_first_task(self.options):
                 self.output.log(WARNING, "pty: adding pty to rank 0 for interactive support", "pty")
-            self._setup.prepare(has_tmpdir=tmpdir is not None)
+            self._setup.prepare(self._config, has_tmpdir=tmpdir is not None)
             if (path := self._setup.input_path) is not None and is_stream(path):
                 explain(f"a job has {path} as its input file, which Flux's job shell cannot open; omit the option")
                 text = f"error opening input file '{path}': {os.strerror(errno.ENXIO)}"

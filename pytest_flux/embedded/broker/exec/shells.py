@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -105,8 +105,14 @@ class Shells:
     """
 
     def __init__(
-        self, reactor: Reactor, router: Router, attributes: Attributes, make_rexec: Callable[[int], ShellRexec]
+        self,
+        reactor: Reactor,
+        router: Router,
+        attributes: Attributes,
+        config: Mapping[str, Any],
+        make_rexec: Callable[[int], ShellRexec],
     ) -> None:
+        self._config = config
         self._make_rexec = make_rexec
         self._rexecs: dict[int, ShellRexec] = {}
         self._reactor = reactor
@@ -144,6 +150,7 @@ class Shells:
         shell = self._shells.setdefault(job_id, {})[rank] = Shell(
             self._reactor,
             self._attributes,
+            self._config,
             rank,
             self._directories,
             self._processes,

@@ -7,11 +7,11 @@ import errno
 import json
 import os
 import resource
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.embedded.broker.exec import libpmi, options, spectrum
+from pytest_flux.embedded.broker.exec import gpus, libpmi, options, spectrum
 from pytest_flux.embedded.broker.exec.affinity import (
     Cpus,
     affinity_choice,
@@ -19,7 +19,6 @@ from pytest_flux.embedded.broker.exec.affinity import (
     bind_tasks,
     describe_affinity,
     describe_fake_affinity,
-    gpu_environ,
     processors,
 )
 from pytest_flux.embedded.broker.exec.condensing import starts_instance
@@ -39,10 +38,11 @@ from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.embedded.broker.exec.task_command import with_path_stand_in
 from pytest_flux.embedded.broker.resource import discovery
+from pytest_flux.embedded.extraction import make_parents
 from pytest_flux.embedded.stderr_copy import StderrCopy
 from pytest_flux.environment import clock_socket, following, scratch, topology
 from pytest_flux.environment.clock_socket import with_clock
-from pytest_flux.environment.fake_node import CONDENSED_HOSTS, node_environ
+from pytest_flux.environment.fake_node import CONDENSED_HOSTS, GPU_VENDOR, node_environ
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.environment.login_shell import lmod_hook
 from pytest_flux.environment.mpi_variables import remove_flagged
@@ -51,6 +51,7 @@ from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import f58_for, f58plain, parse_fluid
 from pytest_flux.protocol.hostlist import encode_hostlist
+from pytest_flux.protocol.hwloc import NVIDIA
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.resource_set import ids_of, text_of
 from pytest_flux.reactor.clock import Clock
@@ -66,6 +67,8 @@ _ALIASES = {"ofile": "nofile"}
 
 class TaskSetup:
     """Everything that the tasks of one shell get. ``text`` is the job's id, from :func:`job_text`."""
+
+    _gpus: gpus.GpuBinding
 
     def __init__(
         self,
@@ -129,7 +132,7 @@ class TaskSetup:
             # The path comes from an environment variable, which a wrapper of the broker may have changed.
             return None
 
-    def prepare(self, *, has_tmpdir: bool) -> None:
+    def prepare(self, config: Mapping[str, Any], *, has_tmpdir: bool) -> None:
         """Prepare everything for the tasks. Raises ShellFailure; minor problems are reported in the job's output.
 
         ``has_tmpdir`` says whether the job's own TMPDIR can be used.
@@ -140,7 +143,7 @@ class TaskSetup:
             self._attributes, self._job_id, self._text, self._jobspec, self._placement, self._tmpdir
         )
         if "TMPDIR" in self._environ and not has_tmpdir:
-            text = f"Unable to create TMPDIR={self._environ['TMPDIR']}, resetting TMPDIR=/tmp"
+            text = f"Unable to create or use TMPDIR={self._environ['TMPDIR']}, resetting TMPDIR=/tmp"
             self.output.log(WARNING, text, "tmpdir")
             self._environ["TMPDIR"] = "/tmp"
         if self._attributes.has_fake_nodes:
@@ -153,6 +156,8 @@ class TaskSetup:
         prefer_stand_ins(self._environ, self._jobspec["tasks"][0]["command"][0], self._cwd)
         write_files(self._jobspec, self._tmpdir)
         self._bind()
+        self._gpus = self._bind_gpus(config)
+        self._messages += self._gpus.messages
         self._limits, warnings = limits(self._options)
         if spectrum.is_selected(self._options):
             self._limits = spectrum.with_stack_limit(self._limits)
@@ -231,6 +236,16 @@ class TaskSetup:
         if chosen.is_dry:
             self.job_cpus, self.cpus = None, [None] * ntasks
 
+    def _bind_gpus(self, config: Mapping[str, Any]) -> gpus.GpuBinding:
+        ids = ids_of(self._node.gpus)
+        self._environ.pop(GPU_VENDOR, None)
+        if not self._attributes.has_fake_nodes:
+            vendor = gpus.vendor_of_machine(ids)
+        elif (vendor := gpus.vendor_of_fake_node(config, self._rank)) != NVIDIA:
+            self._environ[GPU_VENDOR] = vendor
+        is_constrained = gpus.is_constrained(self._jobspec, config)
+        return gpus.GpuBinding(self._jobspec, ids, vendor, self._local_size, is_constrained=is_constrained)
+
     def _find_input(self) -> str | None:
         if not options.reads_file(self._options):
             return None
@@ -263,10 +278,8 @@ class TaskSetup:
             **self._environ,
             "FLUX_TASK_LOCAL_ID": str(index),
             "FLUX_TASK_RANK": str(rank),
-            **gpu_environ(self._options, self._node, index, self._local_size),
         }
-        if self._options.get("gpu-affinity") != "off":
-            environ.setdefault("CUDA_DEVICE_ORDER", "PCI_BUS_ID")
+        self._gpus.apply(environ, index)
         if spectrum.is_selected(self._options):
             environ["OMPI_COMM_WORLD_RANK"] = str(rank)
         expanded = self._options.get("env-expand")
@@ -354,7 +367,7 @@ def write_files(jobspec: dict[str, Any], directory: str) -> None:
         return
     for name, file in files.items():
         try:
-            _write_file(os.path.join(directory, str(file.get("path", name))), file)
+            _write_file(make_parents(directory, str(file.get("path", name))), file)
         except (OSError, ValueError, TypeError, AttributeError) as error:
             raise ShellFailure(f"shell_init: {name}: {error}") from None
 
@@ -362,7 +375,6 @@ def write_files(jobspec: dict[str, Any], directory: str) -> None:
 def _write_file(path: str, file: dict[str, Any]) -> None:
     mode = int(file.get("mode", 0o100600))
     data, encoding = file.get("data", ""), file.get("encoding")
-    os.makedirs(os.path.dirname(path), exist_ok=True)
     if mode & 0o170000 == 0o120000:
         os.symlink(data, path)
         return

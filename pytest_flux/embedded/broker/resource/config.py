@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 import os
 import sys
-from functools import lru_cache
+from collections.abc import Mapping
+from functools import cache, lru_cache
 from itertools import chain
 from typing import Any, NamedTuple
 
@@ -301,6 +302,28 @@ def _add_fake_nodes(kind: object, nodes: dict[int, Node], bits: Budget) -> tuple
     for number in range(count):
         nodes[first + number] = model._replace(hostname=f"{prefix}{number}")
     return range(first, first + count), names
+
+
+def fake_gpu_vendor(config: Mapping[str, Any], rank: int) -> str | None:
+    """The vendor of a fake node's gpus, if the valid ``[fake-resources]`` of ``config`` names its topology."""
+    table = config.get("fake-resources") or {}
+    for kind in table.get("kinds", [table]):
+        rank -= kind.get("nnodes", 0)
+        if rank < 0:
+            return _gpu_vendor_in(kind["hwloc-xml-path"]) if "hwloc-xml-path" in kind else None
+    return None
+
+
+@cache
+def _gpu_vendor_in(path: str) -> str | None:
+    """The vendor of the first gpu. Cached, because every job asks."""
+    from pytest_flux.protocol.hwloc import Topology
+
+    try:
+        return next(iter(Topology(_load_text(path)).gpu_vendors()), None)
+    except OSError, ProtocolError:
+        # The file has been removed since the start.
+        return None
 
 
 def _node_of_topology(path: object) -> Node:

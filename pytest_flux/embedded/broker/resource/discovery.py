@@ -8,12 +8,14 @@ from __future__ import annotations
 import functools
 import glob
 import os
+from contextlib import suppress
 
 from pytest_flux.embedded.broker.core.files import read_regular
 from pytest_flux.embedded.broker.resource import cgroup
 from pytest_flux.embedded.text_file import note
 from pytest_flux.environment.topology import THIS_SYSTEM, XML_FILE
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.hwloc import AMD, NVIDIA, Topology
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.limits import MAX_CONFIG_FILE
 from pytest_flux.protocol.resource_set import Node
@@ -28,6 +30,7 @@ def forget() -> None:
     """Discard the cached results, which a fork with another binding or environment must not inherit."""
     cores.cache_clear()
     described_node.cache_clear()
+    gpu_vendors.cache_clear()
 
 
 @functools.cache
@@ -90,10 +93,8 @@ def described_node(*, norestrict: bool) -> Node | None:
     path = os.environ.get(XML_FILE)
     if not path:
         return None
-    from pytest_flux.protocol.hwloc import Topology
-
     try:
-        topology = Topology(decode_text(read_regular(path, MAX_CONFIG_FILE), path))
+        topology = _load_topology(path)
         node = topology.node(topology.hostname() or "")
         count = node.cores.bit_count() if norestrict or _is_other_system() else topology.cores_with(allowed_cpus())
         if count:
@@ -105,12 +106,30 @@ def described_node(*, norestrict: bool) -> Node | None:
     return None
 
 
+def _load_topology(path: str) -> Topology:
+    return Topology(decode_text(read_regular(path, MAX_CONFIG_FILE), path))
+
+
+@functools.cache
+def gpu_vendors() -> list[str | None]:
+    """The vendor of each gpu, in the topology or else in this machine; None if it is unknown."""
+    path = os.environ.get(XML_FILE)
+    if path:
+        # described_node() reports a file that cannot be used.
+        with suppress(OSError, ProtocolError):
+            return _load_topology(path).gpu_vendors()
+    return [*[NVIDIA] * _nvidia_count(), *[AMD] * _rocm_count()]
+
+
 def gpu_count(*, norestrict: bool = False) -> int:
     """The number of gpus that the drivers report."""
     if (described := described_node(norestrict=norestrict)) is not None:
         return described.gpus.bit_count()
-    nvidia = len(glob.glob("/proc/driver/nvidia/gpus/*")) or len(glob.glob("/dev/nvidia[0-9]*"))
-    return nvidia + _rocm_count()
+    return _nvidia_count() + _rocm_count()
+
+
+def _nvidia_count() -> int:
+    return len(glob.glob("/proc/driver/nvidia/gpus/*")) or len(glob.glob("/dev/nvidia[0-9]*"))
 
 
 def _rocm_count() -> int:

@@ -10,16 +10,18 @@ import pytest
 
 from pytest_flux.embedded.broker.exec.job_tmpdir import Directories
 from pytest_flux.embedded.broker.exec.options import ShellFailure
+from pytest_flux.environment import site_environ
 
 
 def test_job_tmpdirs_are_in_the_rundir_and_reused(tmp_path: Path) -> None:
     directories = Directories(str(tmp_path), 0)
     first = directories.make("f1", 0, "/no-such-path")
-    assert first == f"{tmp_path}/jobtmp-0-f1"
+    assert first.startswith(f"{tmp_path}/jobtmp-0-f1-")
     inode = os.stat(first).st_ino
     directories.remove(first)
     second = directories.make("f2", 0, "/no-such-path")
-    assert (second, os.stat(second).st_ino) == (f"{tmp_path}/jobtmp-0-f2", inode)
+    assert second.startswith(f"{tmp_path}/jobtmp-0-f2-")
+    assert os.stat(second).st_ino == inode
     (Path(second) / "file").touch()
     directories.remove(second)
     directories.destroy()
@@ -27,7 +29,9 @@ def test_job_tmpdirs_are_in_the_rundir_and_reused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("obstacle", ["missing", "link", "directory"])
-def test_an_existing_path_is_not_used_as_a_job_tmpdir(tmp_path: Path, obstacle: str) -> None:
+def test_an_existing_path_is_not_used_as_a_job_tmpdir(tmp_path: Path, obstacle: str, monkeypatch) -> None:
+    # Only an older site has names that can be guessed.
+    monkeypatch.setenv(site_environ.VERSION, "0.88.0")
     rundir, tmpdir, bait = (tmp_path / name for name in ("rundir", "tmp", "bait"))
     for directory in (tmpdir, bait):
         directory.mkdir()

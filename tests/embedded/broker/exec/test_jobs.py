@@ -38,7 +38,7 @@ def test_the_environment_of_tasks(runner: Runner) -> None:
         assert environ["FLUX_TASK_LOCAL_ID"] == "0"
         assert environ["FLUX_KVS_NAMESPACE"] == f"job-{ended.id}"
         assert environ["FLUX_URI"] == runner.instance.uri.replace("local-0", f"local-{rank}")
-        assert environ["FLUX_JOB_TMPDIR"].endswith(f"/jobtmp-{rank}-{name}")
+        assert f"/jobtmp-{rank}-{name}-" in environ["FLUX_JOB_TMPDIR"]
         assert not os.path.exists(environ["FLUX_JOB_TMPDIR"])
         assert environ["CUDA_VISIBLE_DEVICES"] == "-1"
 
@@ -432,7 +432,7 @@ def test_the_tmpdir_of_a_job(runner: Runner, tmp_path: Path, place: str) -> None
     tmpdir = str(tmp_path / ("a" if place == "made" else "file/b"))
     ended = runner.run("sh", "-c", "test -d $TMPDIR && echo $TMPDIR", environment={**os.environ, "TMPDIR": tmpdir})
     assert ended.text() == f"{tmpdir if place == 'made' else '/tmp'}\n"
-    warning = f"Unable to create TMPDIR={tmpdir}, resetting TMPDIR=/tmp"
+    warning = f"Unable to create or use TMPDIR={tmpdir}, resetting TMPDIR=/tmp"
     assert ended.messages == ([] if place == "made" else [warning])
 
 
@@ -444,7 +444,7 @@ def test_job_ids_in_ascii(runner: Runner, tmp_path: Path) -> None:
     name = f58plain(ended.id)
     found = _environ((tmp_path / name).read_text())
     assert (found["FLUX_JOB_ID"], found["FLUX_JOB_ID_PATH"]) == (name, f"/{name}")
-    assert found["FLUX_JOB_TMPDIR"].endswith(f"/jobtmp-0-{name}")
+    assert f"/jobtmp-0-{name}-" in found["FLUX_JOB_TMPDIR"]
     assert found["FLUX_URI"] == runner.instance.uri
     ended = runner.run("flux", "broker", "flux", "getattr", "jobid", environment=environ)
     assert ended.text() == f"{f58plain(ended.id)}\n"

@@ -11,7 +11,6 @@ from pytest_flux.embedded.broker.exec.affinity import (
     bind_tasks,
     cpu_map,
     distribute_cores,
-    gpu_environ,
 )
 from pytest_flux.embedded.broker.exec.mustache import Tags, TagsOfTask, render
 from pytest_flux.embedded.broker.exec.options import ShellFailure
@@ -112,13 +111,3 @@ def test_maps() -> None:
     for text in ("", "x", "0x0"):
         with pytest.raises(ShellFailure):
             cpu_map(text, 1)
-
-
-def test_gpus() -> None:
-    node = Node("a", 1, 0b1101)
-    assert gpu_environ({}, node, 0, 1) == {"CUDA_VISIBLE_DEVICES": "0,2,3"}
-    assert gpu_environ({}, Node("a", 1, 0), 0, 1) == {"CUDA_VISIBLE_DEVICES": "-1"}
-    assert gpu_environ({"gpu-affinity": "off"}, node, 0, 1) == {}
-    assert gpu_environ({"gpu-affinity": "per-task"}, node, 1, 3) == {"CUDA_VISIBLE_DEVICES": "2"}
-    assert gpu_environ({"gpu-affinity": "map:3;0"}, node, 1, 2) == {"CUDA_VISIBLE_DEVICES": "0"}
-    assert gpu_environ({"gpu-affinity": "map:1,0"}, node, 1, 2) == {"CUDA_VISIBLE_DEVICES": "0,1"}
