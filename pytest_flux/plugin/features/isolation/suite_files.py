@@ -3,13 +3,15 @@
 The result must not depend on which of the suite's tests are selected. So besides pytest's arguments, we read the
 top-level directory that contains each, and all that a plain ``pytest`` would collect. Without an ini file, the root
 may be a home directory, so of that we read only its own files and the directories whose names start with "test".
+
+Other directories may hold either unselected tests or a large amount of data: those that an option ignores, and those
+beside the selected ones if no ini file defines the suite. We read them if a shallow look shows tests.
 """
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Container, Iterable, Iterator
-from contextlib import suppress
 from fnmatch import fnmatch
 from glob import escape, glob
 from importlib.util import find_spec
@@ -18,10 +20,12 @@ from pathlib import Path  # noqa: TID251 - runs before any test
 
 import pytest
 
+from pytest_flux.plugin.features.isolation import directories
+from pytest_flux.plugin.features.isolation.directories import is_directory, is_python_file, list_entries
 from pytest_flux.plugin.session import pytest_private
 from pytest_flux.system.unpatched import os
 
-_SIGNS_OF_ENVIRONMENT = frozenset({"pyvenv.cfg", "conda-meta"})
+_USUAL_TEST_FILES = ("conftest.py", "test_*.py", "*_test.py")
 
 
 def files_of_suite(config: pytest.Config, args: list[str], options_with_value: Container[str]) -> Iterator[Path]:
@@ -54,6 +58,20 @@ def files_of_suite(config: pytest.Config, args: list[str], options_with_value: C
     yield from walk.around(places)
     if not places and not (of_ini and start == root):
         yield from walk.around([start])
+    if not _is_defined_by_ini(config):
+        yield from walk.beside(places or [start])
+
+
+def _is_defined_by_ini(config: pytest.Config) -> bool:
+    """Whether the project's ini file says where its tests are. An option that overrides this only selects tests."""
+    options = vars(pytest_private.early_options(config))
+    is_replaced = options.get("inifilename") or options.get("rootdir") or _is_overridden(config, "testpaths")
+    return config.inipath is not None and not is_replaced
+
+
+def _is_overridden(config: pytest.Config, key: str) -> bool:
+    overrides = vars(pytest_private.early_options(config)).get("override_ini") or ()
+    return any(override.partition("=")[0] == key for override in overrides)
 
 
 def _absolute(config: pytest.Config, word: str) -> Path:
@@ -89,9 +107,15 @@ class _Walk:
         options = vars(pytest_private.early_options(config))
         self._config = config
         self._testpaths = testpaths
-        self._excluded = ["__pycache__", *config.getini("norecursedirs")]
+        self._excluded = ["__pycache__"]
+        self._ignored_patterns: list[str] = []
+        if _is_overridden(config, "norecursedirs"):
+            self._ignored_patterns += config.getini("norecursedirs")
+        else:
+            self._excluded += config.getini("norecursedirs")
+        self._test_files = [*_USUAL_TEST_FILES, *config.getini("python_files")]
         self._ignored = {*doubtful, *(_absolute(config, word) for word in options.get("ignore") or ())}
-        self._ignored_globs = [str(_absolute(config, word)) for word in options.get("ignore_glob") or ()]
+        self._ignored_patterns += [str(_absolute(config, word)) for word in options.get("ignore_glob") or ()]
         self._real_root = Path(os.path.realpath(config.rootpath))
         self._seen: set[Path] = set()
         self._projects: set[Path] = set()
@@ -119,14 +143,27 @@ class _Walk:
             return checkouts[0]
         return root if place.is_relative_to(self._config.invocation_params.dir) else None
 
+    def beside(self, places: list[Path]) -> Iterator[Path]:
+        """The other tests of the project, which may lie above the root directory, as after ``cd tests/unit``."""
+        starts = dict.fromkeys(place if os.path.isdir(place) else place.parent for place in places)
+        chains = [chain for start in starts if (chain := directories.enclosing(start))]
+        for level in dict.fromkeys(level for chain in chains for level in chain):
+            entries = list_entries(level)
+            yield from self.below(Path(each) for each in entries if is_python_file(each))
+            others = [each for each in self._subdirectories(entries) if not directories.is_project(each)]
+            yield from self.below(self._with_tests(others))
+        for *_, top in chains:
+            is_inner = directories.is_named_tests(top) and not directories.is_project(top)
+            yield from self.project(top.parent if is_inner else top)
+
     def project(self, directory: Path) -> Iterator[Path]:
         """The files directly in a directory, and those in its ``test*`` directories."""
         if directory in self._projects:
             return
         self._projects.add(directory)
-        entries = _list(directory)
-        yield from self.below(Path(each) for each in entries if each.name.endswith(".py") and _is_file(each))
-        yield from self.below(Path(each) for each in entries if each.name.startswith("test") and _is_directory(each))
+        entries = list_entries(directory)
+        yield from self.below(Path(each) for each in entries if is_python_file(each))
+        yield from self.below(Path(each) for each in entries if each.name.startswith("test") and is_directory(each))
 
     def below(self, places: Iterable[Path]) -> Iterator[Path]:
         """The Python files at and below these places, except in the directories that pytest skips."""
@@ -144,31 +181,53 @@ class _Walk:
             directory, real = pending.pop()
             if real in self._seen:
                 continue
-            entries = _list(directory)
-            if directory != top and not _SIGNS_OF_ENVIRONMENT.isdisjoint(entry.name for entry in entries):
+            entries = list_entries(directory)
+            if directory != top and directories.is_environment(entries):
                 continue
             self._seen.add(real)
             for entry in entries:
-                if entry.name.endswith(".py") and _is_file(entry):
-                    if self._is_new(real / entry.name):
-                        yield Path(entry)
-                elif _is_directory(entry) and not self._is_skipped(Path(entry)):
-                    target = Path(os.path.realpath(entry)) if entry.is_symlink() else real / entry.name
-                    # A link to a parent of the project would lead to all its neighbours.
-                    if target not in self._real_root.parents:
-                        pending.append((Path(entry), target))
+                if is_python_file(entry) and self._is_new(real / entry.name):
+                    yield Path(entry)
+            children = self._subdirectories(entries)
+            ignored = [child for child in children if self._is_ignored(child)]
+            skipped = set(ignored).difference(self._with_tests(ignored))
+            links = {entry.name for entry in entries if entry.is_symlink()}
+            for child in (child for child in children if child not in skipped):
+                target = Path(os.path.realpath(child)) if child.name in links else real / child.name
+                pending.append((child, target))
+
+    def _subdirectories(self, entries: list[os.DirEntry[str]]) -> list[Path]:
+        """The directories in a listing that may belong to the suite."""
+        found = []
+        for entry in filter(is_directory, entries):
+            # A link to a parent of the project would lead to all its neighbors.
+            leads_out = entry.is_symlink() and Path(os.path.realpath(entry)) in self._real_root.parents
+            if not leads_out and not self._is_excluded(Path(entry)):
+                found.append(Path(entry))
+        return found
+
+    def _with_tests(self, siblings: list[Path]) -> Iterator[Path]:
+        """The directories that show tests. They share one shallow look, because a pattern may match thousands."""
+        for directory in siblings:
+            listings = max(1, directories.MAX_LISTINGS // len(siblings))
+            if directories.shows_tests(directory, listings, self._is_test_file, self._is_excluded):
+                yield directory
 
     def _is_new(self, real: Path) -> bool:
         is_new = real not in self._seen
         self._seen.add(real)
         return is_new
 
-    def _is_skipped(self, directory: Path) -> bool:
-        if any(_is_match(directory, pattern) for pattern in self._excluded):
-            return True
-        if directory not in self._ignored and not any(fnmatch(str(directory), each) for each in self._ignored_globs):
+    def _is_test_file(self, path: Path) -> bool:
+        return any(_is_match(path, pattern) for pattern in self._test_files)
+
+    def _is_excluded(self, directory: Path) -> bool:
+        return any(_is_match(directory, pattern) for pattern in self._excluded)
+
+    def _is_ignored(self, directory: Path) -> bool:
+        """Whether an option ignores the directory, and its place does not show that it belongs to the tests."""
+        if directory not in self._ignored and not any(_is_match(directory, each) for each in self._ignored_patterns):
             return False
-        # `--ignore=tests/flux` only deselects tests, like -k.
         root = self._config.rootpath
         names = directory.relative_to(root).parts if directory.is_relative_to(root) else directory.parts[-1:]
         is_of_tests = any(name.startswith("test") for name in names)
@@ -176,28 +235,11 @@ class _Walk:
 
 
 def _looks_like_tests(directory: Path) -> bool:
-    return directory.name.startswith("test") or any(
-        os.path.exists(directory / name) for name in ("conftest.py", "__init__.py")
-    )
+    return directory.name.startswith("test") or directories.has_conftest_or_init(directory)
 
 
-def _is_match(directory: Path, pattern: str) -> bool:
-    """Match a pattern of ``norecursedirs`` as pytest does."""
+def _is_match(path: Path, pattern: str) -> bool:
+    """Match a pattern of ``norecursedirs`` or ``python_files`` as pytest does."""
     if os.sep not in pattern:
-        return fnmatch(directory.name, pattern)
-    return fnmatch(str(directory), pattern if os.path.isabs(pattern) else f"*{os.sep}{pattern}")
-
-
-def _list(directory: Path) -> list[os.DirEntry[str]]:
-    with suppress(OSError), os.scandir(directory) as entries:
-        return list(entries)
-    return []
-
-
-def _is_file(entry: os.DirEntry[str]) -> bool:
-    """The listing has the answer, except for a link, which may be broken in any way."""
-    return os.path.isfile(entry) if entry.is_symlink() else entry.is_file()
-
-
-def _is_directory(entry: os.DirEntry[str]) -> bool:
-    return os.path.isdir(entry) if entry.is_symlink() else entry.is_dir()
+        return fnmatch(path.name, pattern)
+    return fnmatch(str(path), pattern if os.path.isabs(pattern) else f"*{os.sep}{pattern}")

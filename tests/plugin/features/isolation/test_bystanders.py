@@ -2,6 +2,8 @@
 
 import pytest
 
+from tests.plugin.features.isolation.files import write
+
 pytestmark = pytest.mark.slow
 
 
@@ -58,3 +60,21 @@ def test_exit_handlers_miss_the_users_flux_if_the_instance_was_not_stopped(clust
     cluster.add_jobs("exit")
     assert cluster.python("-Werror", "-c", source).ret == 0
     assert cluster.reached() == set()
+
+
+@pytest.mark.parametrize(
+    ("top", "has_ini", "start", "arguments"),
+    [(".", True, ".", ["--ignore=integration"]), ("tests", False, "tests/unit", [])],
+    ids=["ignore", "subdirectory"],
+)
+@pytest.mark.parametrize("is_user", [True, False])
+def test_selecting_tests_keeps_the_isolation(cluster, pytester, top, has_ini, start, arguments, is_user):
+    test = f"import os, probes\ndef test_sum(): os.chdir({str(pytester.path)!r}); probes.probe('test')"
+    other = "def test_job(flux_instance): pass" if is_user else "def test_other(): pass"
+    write(pytester.path / top, {"unit/test_sum.py": test, "integration/test_jobs.py": other})
+    if has_ini:
+        pytester.makeini("[pytest]")
+    cluster.add_jobs("test")
+    result = cluster.python("-m", "pytest", *arguments, prefix=["env", "-C", start], PYTHONPATH=str(pytester.path))
+    result.assert_outcomes(passed=1)
+    assert cluster.reached() == (set() if is_user else {"test"})

@@ -5,6 +5,7 @@ import os
 import pytest
 
 from pytest_flux.plugin.features.isolation import suite_files
+from pytest_flux.plugin.features.isolation.directories import MAX_LISTINGS
 from pytest_flux.plugin.features.isolation.suite_scan import finds_use
 from tests.plugin.features.isolation.files import write
 
@@ -70,15 +71,26 @@ def test_signs_in_the_ini_file(pytester, line):
         ("checks/test_z.py", ["-otestpaths=che* tests", "tests"], True),
         ("other/test_z.py", [], True),
         ("other/test_z.py", ["tests"], True),
-        ("other/test_z.py", ["tests", "-otestpaths=tests"], False),
-        ("other/test_z.py", ["-otestpaths=tests"], False),
+        ("other/test_z.py", ["tests", "-otestpaths=tests"], True),
+        ("other/test_z.py", ["-otestpaths=tests"], True),
+        ("other/test_z.py", ["tests/unit", "--rootdir=tests/unit"], True),
+        ("other/test_z.py", ["tests/unit", "-c", os.devnull], True),
+        ("other/test_z.py", ["--deselect=other", "-ktest_a"], True),
         ("tests/build/test_z.py", [], False),
         ("tests/build/test_z.py", ["tests/build"], True),
         ("python/lib/test_z.py", [], False),
         ("tests/test_z.py", ["-onorecursedirs=. build"], True),
-        ("other/old/test_z.py", ["-onorecursedirs=other/old"], False),
-        ("runs/1/test_z.py", ["--ignore=runs"], False),
-        ("runs/1/test_z.py", ["--ignore-glob=r*"], False),
+        ("other/old/test_z.py", ["-onorecursedirs=other/old"], True),
+        ("other/old/script.py", ["-onorecursedirs=other/old"], False),
+        ("runs/1/script.py", ["--ignore=runs"], False),
+        ("runs/1/script.py", ["--ignore-glob=r*"], False),
+        ("runs/.cache/test_z.py", ["--ignore=runs"], False),
+        ("python/lib/test_z.py", ["--ignore=python"], False),
+        ("other/test_z.py", ["--ignore=other"], True),
+        ("other/a/b/c/d/z_test.py", ["--ignore-glob=*oth*"], True),
+        ("other/conftest.py", ["--ignore", "other/"], True),
+        ("other/check_z.py", ["--ignore=other", "-opython_files=check_*.py"], True),
+        ("tests/flux/helper.py", ["--ignore=tests/flux"], True),
         ("tests/flux/test_z.py", ["--ignore=tests/flux"], True),
         ("src/tests/flux/test_z.py", ["--ignore", "src/tests/flux"], True),
         ("checks/flux/test_z.py", ["--ignore=checks/flux", "-otestpaths=checks"], True),
@@ -91,6 +103,63 @@ def test_files_of_the_suite(pytester, user, arguments, is_found):
     assert finds(pytester, *arguments) == is_found
 
 
+@pytest.mark.parametrize("line", ["testpaths = tests", "norecursedirs = other/old"])
+def test_the_ini_file_says_what_belongs_to_the_suite(pytester, line):
+    files = {"pytest.ini": f"[pytest]\n{line}", "tests/test_a.py": "", "other/old/test_z.py": "import pytest_flux"}
+    write(pytester.path, files)
+    assert not finds(pytester)
+
+
+@pytest.mark.parametrize(
+    ("start", "arguments", "others", "user", "is_found"),
+    [
+        ("tests/unit", [], [], "tests/cluster/test_z.py", True),
+        ("tests/unit", ["test_a.py"], [], "tests/support/helper.py", True),
+        ("tests/unit", [], [], "conftest.py", True),
+        ("tests/unit", [], [], "test_cluster/test_z.py", True),
+        ("tests/unit", [], [], "neighbor/test_z.py", False),
+        ("tests/unit", [], [".git"], "integration/test_z.py", True),
+        ("src/a/checks/unit", [], [".git"], "src/a/checks/cluster/test_z.py", True),
+        ("checks/unit", [], ["checks/conftest.py"], "checks/cluster/test_z.py", True),
+        (".", ["tests"], ["conftest.py", "tests/test_b.py"], "integration/test_z.py", True),
+        ("unit", [], ["setup.py"], "integration/test_z.py", True),
+        ("unit", [], [".git"], "data/script.py", False),
+        ("unit", [], [".git", "neighbor/setup.py"], "neighbor/test_z.py", False),
+        ("unit", [], [], "neighbor/test_z.py", False),
+        ("tests/mine", [], ["tests/mine/.git"], "tests/neighbor/test_z.py", False),
+    ],
+)
+def test_the_rest_of_a_suite_without_an_ini_file(pytester, monkeypatch, start, arguments, others, user, is_found):
+    project = pytester.mkdir("project")
+    write(project, {f"{start}/test_a.py": "", **dict.fromkeys(others, ""), user: "import pytest_flux"})
+    monkeypatch.chdir(project / start)
+    assert finds(pytester, *arguments) == is_found
+
+
+def test_a_home_directory_under_git_is_no_project(pytester, monkeypatch):
+    write(pytester.path, {".git": "", "mine/test_a.py": "", "neighbor/test_z.py": "import pytest_flux"})
+    monkeypatch.setenv("HOME", str(pytester.path))
+    monkeypatch.chdir("mine")
+    assert not finds(pytester)
+
+
+@pytest.fixture
+def listed(monkeypatch):
+    """The directories that the scan lists."""
+    paths, scandir = [], suite_files.os.scandir
+    monkeypatch.setattr(suite_files.os, "scandir", lambda path: paths.append(os.path.realpath(path)) or scandir(path))
+    return paths
+
+
+@pytest.mark.parametrize("has_tests", [False, True])
+def test_the_look_at_ignored_data_is_shallow(pytester, listed, has_tests):
+    files = {f"other/data/{number}/output/log": "" for number in range(2 * MAX_LISTINGS)}
+    user = "test_z.py" if has_tests else "script.py"
+    write(pytester.path, {"pytest.ini": "", **files, f"other/flux/a/b/{user}": "import pytest_flux"})
+    assert finds(pytester, "--ignore=other") == has_tests
+    assert has_tests or sum("/other" in path.removeprefix(str(pytester.path)) for path in listed) == MAX_LISTINGS
+
+
 def test_the_value_of_a_conftests_option_is_not_taken_for_the_suite(pytester):
     write(pytester.path, {"data/input.txt": "", "tests/test_a.py": "import pytest_flux"})
     assert finds(pytester, "data") is True
@@ -100,7 +169,7 @@ def test_the_value_of_a_conftests_option_is_not_taken_for_the_suite(pytester):
 @pytest.mark.parametrize(("keywords", "is_found"), [("", False), ("action='store_true'", True), ("**more", True)])
 def test_only_the_word_after_a_flag_is_a_path(pytester, monkeypatch, directory, keywords, is_found):
     conftest = f"more = {{}}\ndef pytest_addoption(parser): parser.addoption('--data', {keywords})"
-    files = {"pytest.ini": "", "tests/conftest.py": conftest, f"{directory}/deep/test_z.py": "import pytest_flux"}
+    files = {"pytest.ini": "", "tests/conftest.py": conftest, f"{directory}/deep/script.py": "import pytest_flux"}
     write(pytester.mkdir("project"), files)
     monkeypatch.chdir("project")
     arguments = ["-c", "pytest.ini", "tests", "--data", directory]
@@ -132,14 +201,10 @@ def test_neighbours_of_a_project_without_an_ini_file(pytester, monkeypatch, star
     assert finds(pytester, str(pytester.path / test)) == is_found
 
 
-def test_each_directory_is_listed_once_despite_links(pytester, monkeypatch):
+def test_each_directory_is_listed_once_despite_links(pytester, listed):
     write(pytester.path, {"pytest.ini": "", **{f"tests/{number}/test_a.py": "" for number in range(20)}})
     for name, target in {"loop": ".", "parent": "../..", "broken": "broken", "twin": "1"}.items():
         (pytester.path / "tests" / name).symlink_to(target)
-    listed, scandir = [], suite_files.os.scandir
-    monkeypatch.setattr(
-        suite_files.os, "scandir", lambda path: listed.append(os.path.realpath(path)) or scandir(path)
-    )
     assert not finds(pytester, "tests/1", "tests/2/test_a.py")
     below = [path for path in listed if path != str(pytester.path)]
     assert len(below) == len(set(below)) == 21
