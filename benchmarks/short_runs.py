@@ -2,7 +2,7 @@
 
 Run as ``python -m benchmarks.short_runs --flux FLUX [PYTHON ...]`` on an idle machine. FLUX is the command of a bare
 flux-core. Each PYTHON has pytest-flux installed, and gets a column; the default is this interpreter. All candidates
-run in turn, so a machine that slows down slows all of them. ``--write`` puts the table into ``docs/speed.rst``.
+run in turn, so a machine that slows down slows all of them.
 """
 
 from __future__ import annotations
@@ -48,19 +48,24 @@ def command_lines(environ: Mapping[str, str]) -> list[Candidate]:
     return [([flux, *command.replace("ID", job).split()], environ) for command in COMMANDS]
 
 
-def compare(what: str, candidates: Sequence[Candidate], rounds: int) -> list[str]:
-    """The cells of a row. flux-core is the first candidate."""
+def compare(what: str, candidates: Sequence[Candidate], rounds: int) -> tuple[str, list[float]]:
+    """The title of a row, and the median time of each candidate."""
     # The first round warms up the caches.
     times = [[pairs.run(*each) for each in candidates] for _ in range(rounds + 1)][1:]
-    theirs, *ours = map(statistics.median, zip(*times, strict=True))
+    return f"``{what}``", [statistics.median(each) for each in zip(*times, strict=True)]
+
+
+def format_row(title: str, times: Sequence[float]) -> list[str]:
+    """The cells of a row. The first time is that of flux-core."""
+    theirs, *ours = times
     cells = [
         f"{speed_page.format_seconds(each)} ({speed_page.format_number(theirs / each)} times as fast)"
         for each in ours
     ]
-    return [f"``{what}``", speed_page.format_seconds(theirs), *cells]
+    return [title, speed_page.format_seconds(theirs), *cells]
 
 
-def measure(starts: Sequence[Sequence[str]], rounds: int) -> Iterator[list[str]]:
+def measure(starts: Sequence[Sequence[str]], rounds: int) -> Iterator[tuple[str, list[float]]]:
     """The rows of the table. Commands get more rounds, because they are shorter."""
     for arguments in STARTS:
         yield compare(f"flux-start {arguments}", [([*start, *arguments.split()], None) for start in starts], rounds)
@@ -76,17 +81,14 @@ def main() -> None:
     parser.add_argument("pythons", nargs="*", metavar="PYTHON", default=[sys.executable])
     parser.add_argument("--flux", required=True, help="the flux command of a bare flux-core")
     parser.add_argument("--rounds", type=int, default=11)
-    parser.add_argument("--write", action="store_true", help="also put the table into docs/speed.rst")
     options = parser.parse_args()
     titles, starts = ["Command", "flux-core"], [[options.flux, "start"]]
     for python in options.pythons:
         titles.append(f"Python {subprocess.check_output([python, '-P', '-c', _PREPARE], text=True).strip()}")
         starts.append([os.path.join(os.path.dirname(python), "flux-start"), "--broker=embedded"])
     machine = f"Measured in one run on {speed_page.describe_cpu()}, with {speed_page.describe_flux(options.flux)}."
-    text = f"{machine}\n\n{speed_page.render([titles, *measure(starts, options.rounds)])}"
-    print(text, end="")
-    if options.write:
-        speed_page.write("benchmarks.short_runs", text)
+    rows = [format_row(title, times) for title, times in measure(starts, options.rounds)]
+    print(f"{machine}\n\n{speed_page.render([titles, *rows])}", end="")
 
 
 if __name__ == "__main__":

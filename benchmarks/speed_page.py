@@ -1,4 +1,4 @@
-"""Write the tables of ``docs/speed.rst``."""
+"""Write the table of ``docs/speed.rst``, and its headline in the README."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ import subprocess
 from pathlib import Path
 
 PAGE = Path(__file__).parent.parent / "docs" / "speed.rst"
+README = PAGE.parent.parent / "README.rst"
+_BEGIN = ".. benchmarks.table writes from here\n"
 _END = ".. to here\n"
 
 
@@ -43,8 +45,16 @@ def render(table: list[list[str]]) -> str:
     return "".join("  ".join(map(str.ljust, line, widths, strict=True)).rstrip() + "\n" for line in lines)
 
 
-def write(module: str, text: str) -> None:
-    """Replace the text between the markers of a benchmark module."""
-    begin = f".. {module} writes from here\n"
-    before, after = PAGE.read_text(encoding="utf-8").split(begin)
-    PAGE.write_text(f"{before}{begin}\n{text}\n{after[after.index(_END) :]}", encoding="utf-8")
+def write(text: str) -> None:
+    """Replace the text between the markers of the page."""
+    before, after = PAGE.read_text(encoding="utf-8").split(_BEGIN)
+    PAGE.write_text(f"{before}{_BEGIN}\n{text}\n{after[after.index(_END) :]}", encoding="utf-8")
+
+
+def write_headline(seconds: float) -> None:
+    """Replace the time of a test with its own instance in the README."""
+    text = README.read_text(encoding="utf-8")
+    text, count = re.subn(r"(its own embedded instance takes\s)[\d.]+ m?s", rf"\g<1>{format_seconds(seconds)}", text)
+    if count != 1:
+        raise RuntimeError(f"{README}: expected one sentence with the time of a test, found {count}")
+    README.write_text(text, encoding="utf-8")

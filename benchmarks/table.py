@@ -1,10 +1,10 @@
-"""Measure the second table of ``docs/speed.rst``, and write it. ``--only`` also offers further measurements.
+"""Measure the table of ``docs/speed.rst``, and write it. ``--only`` also offers further measurements.
 
-Run as ``python -m benchmarks.table --flux FLUX`` on an idle machine; it takes about five minutes. The two sides of a
+Run as ``python -m benchmarks.table --flux FLUX`` on an idle machine; it takes about three minutes. The two sides of a
 row are measured one after the other or in turns, so compare them by their ratio.
 
-The page is written after each row. If a measurement fails or hangs, its rows are left out, the others go on, and the
-exit code is 1. ``--only`` and ``--smoke`` print their rows, and leave the page alone.
+If a measurement fails or hangs, the others go on, the page is left alone, and the exit code is 1. ``--only`` and
+``--smoke`` also only print their rows.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from benchmarks import (
     preset,
     replay,
     scale,
+    short_runs,
     speed_page,
     stand_ins,
     submitting,
@@ -72,7 +73,7 @@ class Row(NamedTuple):
         """The text of each column."""
         if not self.beside:
             return [self.what, format_seconds(self.ours), "", ""]
-        ratio = format_number(self.ours / self.theirs)
+        ratio = f"{format_number(self.theirs / self.ours)} times as fast"
         return [self.what, format_seconds(self.ours), f"{self.beside}: {format_seconds(self.theirs)}", ratio]
 
 
@@ -92,6 +93,12 @@ def fixture_rows(setup: Setup) -> Iterator[Row]:
             ours = measure(setup.size(100, 2), "--flux-broker=embedded", option)
             theirs = measure(setup.size(8, 2), "--flux-broker=system", option, path=os.path.dirname(setup.flux))
         yield Row(f"a test with {what}", statistics.median(ours), "flux-core", statistics.median(theirs))
+
+
+def short_rows(setup: Setup) -> Iterator[Row]:
+    """A short instance, and the commands that tools run most."""
+    for what, (theirs, ours) in short_runs.measure([(setup.flux, "start"), FLUX_START], setup.size(11)):
+        yield Row(what, ours, "flux-core", theirs)
 
 
 def start_rows(setup: Setup) -> Iterator[Row]:
@@ -201,11 +208,12 @@ def replay_rows(setup: Setup) -> Iterator[Row]:
 MEASUREMENTS = {
     function.__name__.removesuffix("_rows"): function
     for function in (
-        *(unused_rows, fixture_rows, start_rows, coverage_rows, job_rows, data_rows),
+        *(unused_rows, fixture_rows, short_rows, start_rows, coverage_rows, job_rows, data_rows),
         *(tool_rows, preset_rows, polling_rows, site_rows, simulator_rows, replay_rows),
     )
 }
-ON_PAGE = ("unused", "fixture", "start", "job", "data", "replay")
+ON_PAGE = ("fixture", "short", "job")
+"""These compare with flux-core. The first row is the headline of the README."""
 
 
 def describe_machine(flux: str) -> str:
@@ -215,9 +223,12 @@ def describe_machine(flux: str) -> str:
 
 
 def write_page(machine: str, rows: list[Row]) -> None:
-    """Replace the table on the page."""
-    table = speed_page.render([["Task", "pytest-flux", "Compared with", "Ratio"], *(row.cells() for row in rows)])
-    speed_page.write("benchmarks.table", f"{machine}\n\n{table}")
+    """Replace the table on the page, and the headline."""
+    table = [["Task", "pytest-flux", "flux-core", "Times as fast"]]
+    for what, ours, _, theirs in rows:
+        table.append([what, format_seconds(ours), format_seconds(theirs), format_number(theirs / ours)])
+    speed_page.write(f"{machine}\n\n{speed_page.render(table)}")
+    speed_page.write_headline(rows[0].ours)
 
 
 def abandon(*_: object) -> None:
@@ -250,8 +261,6 @@ def main() -> int:
             for row in MEASUREMENTS[name](setup):
                 print(*row.cells(), sep=" | ", flush=True)
                 rows.append(row)
-                if not options.only and not options.smoke:
-                    write_page(machine, rows)
         except Exception:  # noqa: BLE001 - the other measurements are still wanted
             traceback.print_exc()
             failed.append(name)
@@ -260,6 +269,8 @@ def main() -> int:
     forkserver.close()
     if failed:
         print("failed:", *failed, file=sys.stderr)
+    elif not options.only and not options.smoke:
+        write_page(machine, rows)
     return int(bool(failed))
 
 
