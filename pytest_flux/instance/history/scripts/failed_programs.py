@@ -173,7 +173,8 @@ class FailedPrograms:
         reached = [(command, path)]
         seen = set(reached)
         for each, each_path in reached:
-            if _expects(self._outline_of(each_path), each):
+            outline = self._outline_of(each_path)
+            if _expects(outline, each) or (each is not command and _has_expecting_wrapper(outline, each, path)):
                 return True
             callers = [found for found in self._callers(each, each_path, caller, lines) if found not in seen]
             seen.update(callers)
@@ -186,14 +187,13 @@ class FailedPrograms:
         if not (function := command.enclosing_function):
             return [(each, other) for other in paths if other != path for each in self._runners(other, path)]
         # A function such as `run` may have a call whose failure is expected, and one whose failure is not.
-        on_stack = [
-            (each, other)
-            for other in paths
-            for line in lines
-            for each in self._outline_of(other).at(line)
-            if each.name == function
-        ]
-        return on_stack or [(each, other) for other in paths for each in self._outline_of(other).named(function)]
+        on_stack = [(each, other) for other in paths for line in lines for each in self._outline_of(other).at(line)]
+        return (
+            [(each, other) for each, other in on_stack if each.name == function]
+            # A wrapper has called the function as "$@".
+            or [(each, other) for each, other in on_stack if "$" in each.name]
+            or [(each, other) for other in paths for each in self._outline_of(other).named(function)]
+        )
 
     def _find_runners(self, script: str, path: str) -> list[Command]:
         """The commands of ``script`` that run or source the file ``path``."""
@@ -240,6 +240,14 @@ def _has_own_record(run: Run, failure: Failure, subshell: Command) -> bool:
 def _expects(outline: Outline, command: Command) -> bool:
     """Whether a command is tested, is silenced, or follows ``set +e``."""
     return outline.is_in_test(command) or _is_silenced(command, outline) or _follows_set_plus_e(command, outline)
+
+
+def _has_expecting_wrapper(outline: Outline, command: Command, script: str) -> bool:
+    """Whether a command passes ``script`` to a function that runs it as ``"$@"``, and expects its failure."""
+    if command.name not in outline.functions or not _names(list(map(_unquote, command.words)), script):
+        return False
+    calls = [each for each in outline.inside(outline.functions[command.name]) if _unquote(each.name) == "$@"]
+    return bool(calls) and all(_expects(outline, each) for each in calls)
 
 
 def _follows_set_plus_e(command: Command, outline: Outline) -> bool:

@@ -21,6 +21,8 @@ _BLOCKS = {"(": ")", "{": "}", "if": "fi", "case": "esac"} | dict.fromkeys(
 _PIPES = ("|", "|&")
 _STATUS = re.compile(r"\$\{?(?:\?|PIPESTATUS)")
 _SUBSTITUTION = re.compile(r"(?:\$\(|`)(?= ?([^ )`]+)[ )`])")
+_TIME = ("time", "-p", "--")
+"""The keyword and its options, which precede a pipeline. No command has the name of such an option."""
 _TESTS = ("[", "[[", "test")
 
 
@@ -276,7 +278,7 @@ class _Parser:
             self._function = next(self._tokens, token).text
         elif word == "!":
             self._is_negated = True
-        elif word != "time":
+        elif word not in _TIME:
             tokens = [token, *(self._through("]]") if word == "[[" else ())]
             command = self._add(token)
             command.words, command.last = [each.text for each in tokens], tokens[-1].last

@@ -7,6 +7,8 @@ import pytest
 pytestmark = pytest.mark.skipif(not shutil.which("bash"), reason="needs bash")
 
 CP = "cp absent b"
+QUIET = 'quiet() {\n"$@" 2>/dev/null\n}\n'
+RUN = 'run() {\n"$@"\n}\n'
 
 REPORTED = [
     CP,
@@ -63,6 +65,10 @@ REPORTED = [
     f'set -- {CP}; "$@"',
     f'run() {{ "$@"; }}; run {CP}',
     f'run() {{\necho "+ $*"\n"$@"\n}}\nrun grep -q x /dev/null\nrun {CP} || true\nrun {CP} 2>/dev/null\nrun {CP}',
+    f"{QUIET}{RUN}quiet run true\nrun run {CP}",
+    f"{QUIET}{RUN}quiet true\nrun bash lib",
+    f"time -p {CP}",
+    f"time -p -- {{ {CP}; }}",
     "dir=/bin name=cp; $dir/$name absent b",
     "PY=$(command -v cp); $PY absent b",
     'tool=grep; tool=cp; "$tool" absent b',
@@ -163,6 +169,12 @@ SPARED = [
     'run() {\nlocal name=$1; shift\n$name "$@"\n}\nrun mkdir .',
     'run() { timeout 60 "${@:2}"; }; run label grep -q x /dev/null',
     'run() { "$@"; }; f() { return 1; }\nrun f\nrun false\nrun test -e absent',
+    f"{QUIET}{RUN}quiet run {CP}\nrun true",
+    f'{RUN}status() {{\n"$@"\nrc=$?\n}}\nstatus run {CP}',
+    f'{RUN}allow() {{\nset +e\n"$@"\n}}\nallow run {CP}',
+    f"""{QUIET}echo '"$@"; true' >helper\nquiet bash helper {CP}""",
+    'try() { "$@" || true; }\ntry bash lib',
+    "time -p grep absent /dev/null",
     "$ABSENT grep absent /dev/null",
     "${ABSENT:-grep} absent /dev/null",
     'command=(env A=1 grep -q "a b" /dev/null); "${command[@]}"',
