@@ -14,7 +14,7 @@ from typing import IO
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.storage.database_logs import LOG_SUFFIXES, find_log
 from pytest_flux.storage.dump_archive import PIECE, Pieces, UnsupportedFormat, read_archive
-from pytest_flux.storage.errors import TrailingData
+from pytest_flux.storage.errors import CorruptData, TrailingData
 from pytest_flux.storage.tar import BLOCK, Member, TarDecoder
 from pytest_flux.system.current_process import open_descriptors
 from pytest_flux.system.unpatched import open, os
@@ -107,6 +107,8 @@ def _examine_members(file: IO[bytes]) -> str:
                     return _examine_large(content, pieces) if _is_tar(content) else ""
     except UnsupportedFormat:
         raise
+    except CorruptData as error:
+        return str(error)
     except ProtocolError as error:
         # The members can tell how much is left.
         return (len(content) >= BLOCK and _examine_content(content)) or str(error)
@@ -136,6 +138,8 @@ def _examine_large(start: bytearray, rest: Iterator[bytes]) -> str:
             for piece in rest:
                 end += piece
                 del end[:-PIECE]
+    except CorruptData as error:
+        return str(error)
     except ProtocolError as error:
         problem = str(error)
     return _examine_end(end) or problem

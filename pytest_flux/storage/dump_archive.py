@@ -17,7 +17,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.kvs_tree import TreeBuilder, walk
 from pytest_flux.protocol.treeobj import SYMLINK as LINK
 from pytest_flux.protocol.treeobj import VAL, VALREF
-from pytest_flux.storage.errors import TrailingData
+from pytest_flux.storage.errors import CorruptData, TrailingData
 from pytest_flux.storage.tar import END, FILE, SYMLINK, Member, TarDecoder, encode_member, padding
 from pytest_flux.system.replacing import replacing
 from pytest_flux.system.unpatched import open, os
@@ -69,7 +69,7 @@ def read_archive(file: IO[bytes], size_limit: int = SIZE_MAX, *, check_end: bool
     source = Pieces(file)
     remaining = iter(source)
     for received in remaining:
-        for event in decoder.receive(received):
+        for event in _decode(decoder, received, remaining):
             if isinstance(event, Member):
                 current, pieces, missing = event, [], event.size
             else:
@@ -92,6 +92,26 @@ def read_archive(file: IO[bytes], size_limit: int = SIZE_MAX, *, check_end: bool
     decoder.close()
     if check_end:
         raise _NoProperEnd(f"the archive is truncated: it has no end marker after {decoder.members} members")
+
+
+def _decode(decoder: TarDecoder, piece: bytes, rest: Iterator[bytes]) -> Iterator[Member | bytes]:
+    try:
+        yield from decoder.receive(piece)
+    except ProtocolError:
+        # Damage to a compressed stream can reach a header long before the checksum shows that values have it too.
+        if decoder.members:
+            _raise_corruption(rest)
+        raise
+
+
+def _raise_corruption(rest: Iterator[bytes]) -> None:
+    try:
+        for _ in rest:
+            pass
+    except CorruptData:
+        raise
+    except ProtocolError:
+        return
 
 
 def _continues(rest: Iterator[bytes]) -> bool:
@@ -443,7 +463,7 @@ def _decompress(file: IO[bytes], data: bytes, make: Callable[[], Any]) -> Iterat
         try:
             piece = decompressor.decompress(data, PIECE)
         except Exception as error:  # noqa: BLE001 - each library has its own
-            raise ProtocolError(f"the compressed archive is damaged ({error})") from None
+            raise CorruptData(error) from None
         data = b""
         given += len(piece)
         _check_ratio(taken, given)

@@ -17,7 +17,7 @@ from typing import IO, NamedTuple
 import cramjam
 
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.storage.errors import TrailingData
+from pytest_flux.storage.errors import CorruptData, TrailingData
 from pytest_flux.system.unpatched import open, os, tempfile
 
 _RATIO_MAX = 255
@@ -83,8 +83,8 @@ def decompress_frames(read: Callable[[int], bytes], check_ratio: Callable[[int, 
             while piece := content.read(_PIECE):
                 given += len(piece)
                 yield piece
-        if problem:
-            raise ProtocolError(problem)
+        if problem is not None:
+            raise problem
 
 
 def _number(data: bytes) -> int:
@@ -142,22 +142,21 @@ def _copy_frame(read: Callable[[int], bytes], target: IO[bytes]) -> _Extent:
     return _Extent(target.tell(), content_max, is_truncated=False)
 
 
-def _decompress_frame(frame: cramjam.File, content: cramjam.File, *, is_truncated: bool) -> str:
-    """Return "", or the reason why only a part of the frame was decompressed. Raise if that part is unreliable."""
+def _decompress_frame(frame: cramjam.File, content: cramjam.File, *, is_truncated: bool) -> ProtocolError | None:
+    """Return None, or the reason why only a part of the frame was decompressed. Raise if that part is unreliable."""
     frame.seek(0)
     try:
         cramjam.lz4.decompress_into(frame, content)
     except cramjam.DecompressionError as error:
         reason = str(error)
     else:
-        return ""
+        return None
     # cramjam uses the same exception for a full disk.
     if found := re.search(r"\(os error (\d+)\)", reason):
         number = int(found[1])
         raise OSError(number, f"cannot decompress LZ4 in {tempfile.gettempdir()} (TMPDIR): {os.strerror(number)}")
     if is_truncated and "ERROR_" not in reason:
-        return "the compressed archive is truncated"
-    problem = f"the compressed archive is damaged ({reason})"
+        return ProtocolError("the compressed archive is truncated")
     if not reason.endswith(_MALFORMED_BLOCK):
-        raise ProtocolError(problem)
-    return problem
+        raise CorruptData(reason)
+    return CorruptData(reason)

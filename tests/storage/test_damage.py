@@ -7,6 +7,8 @@ import gzip
 import io
 import lzma
 import os
+import random
+import re
 import sqlite3
 import subprocess
 import sys
@@ -172,3 +174,27 @@ def test_a_checksum_long_after_the_last_member_is_checked(tmp_path, monkeypatch,
     assert "damaged" in examine(tmp_path, damaged)
     with pytest.raises(ProtocolError, match="damaged"):
         list(read_archive(io.BytesIO(damaged), check_end=True))
+
+
+def compress_with_zstd(data):
+    return zstd.compress(data, options={zstd.CompressionParameter.checksum_flag: 1})
+
+
+@pytest.mark.parametrize("compress", [gzip.compress, compress_with_zstd])
+@pytest.mark.parametrize("limit", [PIECE, damage.EXAMINED_MAX])
+@pytest.mark.parametrize("place", ["value", "header"])
+def test_a_wrong_checksum_warns_of_altered_values(tmp_path, monkeypatch, compress, limit, place):
+    monkeypatch.setattr(damage, "EXAMINED_MAX", limit)
+    values = [random.Random(seed).randbytes(2 * PIECE) for seed in range(3)]
+    members = [tarfile.TarInfo(f"key{number}") for number in range(3)]
+    for member in members:
+        member.size = 2 * PIECE
+    whole = b"".join(member.tobuf() + value for member, value in zip(members, values, strict=True)) + bytes(1024)
+    altered = bytearray(whole)
+    altered[5000 if place == "value" else 512 + 2 * PIECE] ^= 1
+    # Both formats end with the checksum; gzip adds the size.
+    trailer = 8 if compress is gzip.compress else 4
+    data = compress(altered)[:-trailer] + compress(whole)[-trailer:]
+    assert re.search("is damaged .* may have been altered", examine(tmp_path, data))
+    with pytest.raises(ProtocolError, match="may have been altered"):
+        list(read_archive(io.BytesIO(data), check_end=True))
