@@ -102,6 +102,10 @@ class Host:
         """The name of the test that is running, for a message."""
         return "a test"
 
+    def environ_of_test(self, present: Mapping[str, str]) -> Mapping[str, str]:
+        """The environment in which the current test has got its first instance; ``present`` if that is now."""
+        return present
+
     def facts(self) -> Facts:
         """What the host has inherited and been told."""
         return Facts()

@@ -8,11 +8,14 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from pytest_flux import _host
 from pytest_flux.client import waiting
 from pytest_flux.client.handle import own_time
 from pytest_flux.environment import scratch
+from pytest_flux.environment.environ_changes import outside_implicit_blocks
 from pytest_flux.environment.site_environ import ASCII_ONLY_MARK
 from pytest_flux.findings import rejection_log
+from pytest_flux.instance import peers
 from pytest_flux.instance.history import own_jobs
 from pytest_flux.instance.history.own_jobs import OwnJobs, Submitter
 from pytest_flux.instance.history.purged import PurgedFile, PurgedRoots
@@ -102,7 +105,7 @@ class History(JobSource):
         self._engine, self.is_foreign = engine, engine is None
         # The programs of wide fixtures still submit with the mark of the earlier history.
         self.own_jobs = None if earlier is None else earlier.own_jobs
-        self._environ = dict(os.environ)
+        self._environ = _host.current().environ_of_test(outside_implicit_blocks(os.environ))
         if self.is_foreign and self.own_jobs is None:
             self.own_jobs = OwnJobs(Submitter())
         rundir = os.path.dirname(uri.removeprefix("local://"))
@@ -164,6 +167,11 @@ class History(JobSource):
     def inherited_environ(self) -> Mapping[str, str]:
         """See JobSource. This is the environment at the start of the test."""
         return self._environ
+
+    def other_rundirs(self) -> list[str]:
+        """See JobSource."""
+        # An instance that was not started for tests would have to be asked, and has no files of ours.
+        return [each.run.rundir for each in peers.running() if each.run.engine() is not None]
 
     def jobs(self, make: Callable[[int], Job], *, with_saved: bool = False) -> list[Job]:
         """Return a Job for each of :meth:`ids`. Earlier ones are reused, because they remember finished jobs."""

@@ -20,6 +20,7 @@ from pytest_flux.instance.settings import Path
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.hidden_values import Environment
 from pytest_flux.protocol.job_state import (
+    NAMED_VARIABLES,
     SUBMISSION_FLAGS,
     URGENCIES,
     URGENCY_DEFAULT,
@@ -201,6 +202,8 @@ def _jobspec(argv: list[str], how: Mapping[str, Any], environ: Mapping[str, str]
     jobspec = from_command(argv, **values)
     # A traceback may show the jobspec.
     jobspec["attributes"]["system"]["environment"] = Environment(values["environment"])
+    if named := environ.keys() & how.get("env", how.get("environment", ())):
+        set_attribute(jobspec, NAMED_VARIABLES, sorted(named))
     for path, value in _mapping("attributes", how).items():
         _add_attribute(jobspec, path, value)
     for path, value in _mapping("shell_options", how).items():

@@ -36,6 +36,7 @@ class SessionHost(_host.Host):
         self._config = config
         self._outer = outer
         self._is_configured = False
+        self._first_environ: tuple[pytest.Item | None, Mapping[str, str]] = None, {}
 
     def configure(self) -> None:
         """Start to accept findings and instances. Features cannot handle them until all options are parsed."""
@@ -125,6 +126,16 @@ class SessionHost(_host.Host):
     def current_test(self) -> str:
         item = state_of(self._config).item
         return super().current_test() if item is None else item.nodeid
+
+    def environ_of_test(self, present: Mapping[str, str]) -> Mapping[str, str]:
+        from pytest_flux.plugin.session import current
+
+        item = current.current_item(self._config)
+        if item is None or current.is_in_wide_fixture(self._config):
+            return present
+        if self._first_environ[0] is not item:
+            self._first_environ = item, present
+        return self._first_environ[1]
 
     def facts(self) -> _host.Facts:
         from pytest_flux.plugin.session import users_flux

@@ -50,6 +50,9 @@ PRIORITY_MIN, PRIORITY_MAX = 0, 4294967295
 OUR_MOCK = "pytest-flux"
 """The key in ``exec.test`` that marks the mock jobs of this package, which guests may use too."""
 
+NAMED_VARIABLES = "pytest-flux-named-variables"
+"""Our system attribute for snapshots: the variables that a submission has set, although the submitter had them."""
+
 
 class _Named(int):
     """A number that also equals its name, in any letter case. Flux's services answer ``16``; users write ``"RUN"``.

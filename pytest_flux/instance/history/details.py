@@ -19,6 +19,7 @@ from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.hidden_values import Environment
+from pytest_flux.protocol.job_state import NAMED_VARIABLES
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, set_path, system_attributes
 from pytest_flux.protocol.resource_set import ResourceSet
 
@@ -148,6 +149,7 @@ class JobDetails(Hinting):
         """A copy of the complete jobspec (RFC 14), including the environment."""
         jobspec: Jobspec = json.loads(json.dumps(self._current().jobspec))
         set_path(jobspec, "attributes.system.environment", self.env)
+        system_attributes(jobspec).pop(NAMED_VARIABLES, None)
         return jobspec
 
     @property

@@ -2,13 +2,14 @@
 
 A job inherits its submitter's whole environment, which differs between machines and runs. So a snapshot shows only
 the differences from the environment that the submitter started with, and none of those that Flux, pytest, shells
-and this package make.
+and this package make. It also shows the variables that the submission names, or it would depend on whether the user's
+shell happens to export the same value.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from pytest_flux.environment import python_path, topology
 from pytest_flux.environment.child_environment import (
@@ -16,6 +17,7 @@ from pytest_flux.environment.child_environment import (
     NODE_COMMANDS,
     SSH_COMMANDS,
     STARTUP,
+    is_for_late_stand_ins,
     is_in_any_installation,
 )
 from pytest_flux.environment.login_shell import keep_directories
@@ -33,6 +35,8 @@ _AUTOMATIC = re.compile(
     r"|(CONNECTOR|EXEC|MODULE|PMI_LIBRARY)_PATH|(TASK|HANDLE)_.*|JOB_(ID|ID_PATH|SIZE|NNODES|RANKS|TMPDIR))"
 )
 _SET_BY_JOB_SHELL = re.compile(r"TMPDIR|CUDA_DEVICE_ORDER|(CUDA|ROCR)_VISIBLE_DEVICES|(SLURM|I_MPI_PMI)_.*")
+_PERSONAL = re.compile(r"HOME|USER|LOGNAME|SHELL|TMPDIR|.*(PATH|TOKEN|SECRET|PASSWORD|PASSWD|CREDENTIAL|_KEY).*")
+"""If a submission gives one of these its inherited value, it has copied that, and a snapshot must not contain it."""
 _LIBRARIES_OF_FLUX = re.compile(r"/lib(64)?/flux(/|$)")
 _ON_SEARCH_PATHS = (
     CLOCK_COMMANDS,
@@ -46,11 +50,17 @@ _ON_SEARCH_PATHS = (
 
 
 def changes(
-    environ: Mapping[str, str], inherited: Mapping[str, str], rundirs: Sequence[str], *, is_inner: bool
+    environ: Mapping[str, str],
+    inherited: Mapping[str, str],
+    rundirs: Sequence[str],
+    named: Collection[str] = (),
+    *,
+    is_inner: bool,
 ) -> Iterator[str]:
     """Describe how ``environ`` differs from ``inherited``: ``NAME=VALUE``, ``-NAME``, or ``-*`` as for ``--env``.
 
-    ``rundirs`` are those of the job's instances. With ``is_inner``, ``inherited`` belongs to the enclosing job.
+    ``rundirs`` are those of the instances, and ``named`` are the variables that the submission has set. With
+    ``is_inner``, ``inherited`` belongs to the enclosing job.
     """
 
     def is_chosen(name: str) -> bool:
@@ -72,8 +82,14 @@ def changes(
     # A list of all removed variables would describe the machine.
     is_cleared = len(removed) > len(old) / 2
     yield from ["-*"] if is_cleared else (f"-{name}" for name in removed)
+    repeated = {name for name in named if name in old and new.get(name) == old[name]}
+    if len(repeated) > len(old) / 2:
+        # A copy of the whole environment names everything, and may contain secrets.
+        repeated = set()
     for name, entries in sorted(new.items()):
-        if is_cleared or entries != old.get(name):
+        if name in repeated and not _PERSONAL.fullmatch(name):
+            yield f"{name}={':'.join(entries)}"
+        elif is_cleared or entries != old.get(name):
             yield f"{name}={':'.join(_abbreviated(entries, old.get(name, []), f'${name}'))}"
 
 
@@ -97,6 +113,6 @@ def _without(name: str, value: str, ours: tuple[str, ...]) -> list[str]:
     entries = value.split(":") if name.endswith("PATH") else [value]
     # The command `flux` moves its own directory to the front of PATH.
     entries = [each for each in entries if name != "PATH" or not _provides_flux(each)]
-    entries = [each for each in entries if not run_command.is_of_stand_in(each)]
+    entries = [each for each in entries if not run_command.is_of_stand_in(each) and not is_for_late_stand_ins(each)]
     entries = [each for each in entries if not is_in_any_installation(each, *_ON_SEARCH_PATHS)]
     return [each for each in entries if not f"{each}/".startswith(ours) and not _LIBRARIES_OF_FLUX.search(each)]

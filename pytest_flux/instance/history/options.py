@@ -14,6 +14,7 @@ from typing import Any
 from pytest_flux.instance.history import own_jobs
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.job_state import (
+    NAMED_VARIABLES,
     SUBMISSION_FLAGS,
     URGENCY_DEFAULT,
 )
@@ -31,6 +32,7 @@ _SHOWN_ELSEWHERE = frozenset(
         "duration",
         "files",
         "job.name",
+        NAMED_VARIABLES,
         "queue",
         "shell.options",
     )

@@ -190,6 +190,10 @@ class JobSource:
         """Return the environment that jobs have if their submitter changes nothing."""
         return os.environ
 
+    def other_rundirs(self) -> list[str]:
+        """Return the run directories of the test's other instances, which may be on a job's search paths too."""
+        return []
+
     def rundirs(self) -> list[str]:
         """Return the run directories of the instance and of those that enclose it, up to that of the test."""
         return [_rundir(self.connect().uri)]

@@ -21,12 +21,14 @@ from itertools import chain
 from typing import TYPE_CHECKING
 
 from pytest_flux.instance.history import environment, options
+from pytest_flux.instance.history.stderr import lineage
 from pytest_flux.protocol import job_request
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import encode_fluid
 from pytest_flux.protocol.job_request import counted
-from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts
+from pytest_flux.protocol.job_state import NAMED_VARIABLES
+from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, system_attributes
 from pytest_flux.system.unpatched import os, tempfile
 
 if TYPE_CHECKING:
@@ -203,7 +205,9 @@ def describe_options(job: JobDetails) -> Iterator[str]:
         is_instance=_starts_instance(job),
     ):
         yield from _block(_one_line(title), text)
-    for change in environment.changes(job.env, inherited, job._source.rundirs(), is_inner=outer is not None):
+    named = system_attributes(current.jobspec).get(NAMED_VARIABLES, ())
+    rundirs = [*job._source.rundirs(), *lineage(job)[0]._source.other_rundirs()]
+    for change in environment.changes(job.env, inherited, rundirs, named, is_inner=outer is not None):
         yield _one_line(f"env: {change}")
 
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import re
+
 import pytest
 
 import pytest_flux
@@ -108,6 +111,47 @@ INHERITED = {"PATH": "/v:/u", "A": "1", "B": "2", "C": "3", "BASH_FUNC_f%%": "()
 def test_changes_of_the_environment(changed, is_inner, expected):
     environ = {name: value for name, value in (INHERITED | changed).items() if value is not None}
     assert list(environment.changes(environ, INHERITED, ["/run/1"], is_inner=is_inner)) == expected
+
+
+@pytest.mark.slow
+def test_a_named_variable_is_shown_although_it_is_exported(monkeypatch, tmp_path):
+    for name in ("THREADS", "API_TOKEN"):
+        monkeypatch.setenv(name, "1")
+    (tmp_path / "rules").write_text("THREADS=1\n")
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.stop_queue()
+        job = flux.submit(["true"], env={"THREADS": "1", "API_TOKEN": "1"})
+        for option in ("--env=THREADS=1", "--env-file=rules", "--env=THREADS", "--env='THREADS=$THREADS'"):
+            flux.run(f"flux submit {option} true", cwd=tmp_path, check=True)
+        flux.submit(["true"], environment={"THREADS": "1", "API_TOKEN": "1"})
+        flux.submit(["true"], env={**os.environ, "NEW": "8"})
+        texts = [flux.jobs[index : index + 1].summary(full=True) for index in range(7)]
+        assert [re.findall("(?:env:|attribute) (.*)", text) for text in texts] == [
+            *[["THREADS=1"]] * 3,
+            *[[]] * 2,
+            ["-*", "API_TOKEN=$API_TOKEN", "THREADS=1"],
+            ["NEW=8"],
+        ]
+        assert (
+            job.jobspec["attributes"]["system"].keys() == flux.submit(["true"]).jobspec["attributes"]["system"].keys()
+        )
+
+
+@pytest.mark.slow
+def test_it_is_the_same_in_each_instance_of_a_test(engine, monkeypatch):
+    def summarize(flux):
+        flux.submit(["true"])
+        flux.run("flux submit true", check=True)
+        return re.findall("env: (.*)", flux.wait_all()[-2:].summary(full=True))
+
+    with pytest_flux.start(broker=engine) as first:
+        first.program("solver")
+        monkeypatch.setenv("NEW", "8")
+        assert summarize(first) == ["NEW=8"] * 2
+        with pytest_flux.start(broker=engine) as second:
+            assert summarize(second) == summarize(first) == ["NEW=8"] * 2
+            with first.environ():
+                assert summarize(second) == ["NEW=8"] * 2
 
 
 def test_the_directory_of_flux_is_not_a_change(tmp_path):

@@ -17,21 +17,23 @@ _NOT_INHERITED = ("-memlock", "-ofile", "-msgqueue", "-nice", "-rtprio", "-rttim
 _UNLIMITED = ("unlimited", "infinity", "inf")
 
 
-def filter_environment(rules: Iterable[str], environ: Mapping[str, str]) -> tuple[Environment, Environment]:
-    """Apply ``--env`` rules. Return the environment, and the variables with templates that the job shell expands.
+def filter_environment(rules: Iterable[str], environ: Mapping[str, str]) -> tuple[Environment, Environment, set[str]]:
+    """Apply ``--env`` rules. Return the environment, the job shell's templates, and the names with literal values.
 
     ``-PATTERN`` removes variables, ``^FILE`` reads further rules, ``NAME=VALUE`` sets a variable, with ``$NAME``
     expanded, and ``PATTERN`` alone copies variables from our own environment. Raises ValueError.
     """
     result, templates = dict(environ), {}
+    literal: set[str] = set()
     for rule in rules:
         name, equals, value = rule.partition("=")
         if rule.startswith("-"):
             matches = _matcher(rule[1:])
             result = {key: value for key, value in result.items() if not matches(key)}
         elif rule.startswith("^"):
-            result, more = filter_environment(_read_rules(rule[1:]), result)
+            result, more, names = filter_environment(_read_rules(rule[1:]), result)
             templates.update(more)
+            literal.update(names)
         elif not equals:
             matches = _matcher(rule)
             for key in os.environ:
@@ -41,7 +43,9 @@ def filter_environment(rules: Iterable[str], environ: Mapping[str, str]) -> tupl
             templates[name] = value
         else:
             result[name] = _expand(value, result, rule)
-    return result, templates
+            if result[name] == value:
+                literal.add(name)
+    return result, templates, literal
 
 
 def _matcher(pattern: str) -> Callable[[str], object]:

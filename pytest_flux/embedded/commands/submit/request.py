@@ -18,6 +18,7 @@ from pytest_flux.environment import site_environ
 from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol import changes
 from pytest_flux.protocol.duration import parse_duration
+from pytest_flux.protocol.job_state import NAMED_VARIABLES
 from pytest_flux.protocol.options import Option, OptionExit
 
 TYPE_CHECKING = False
@@ -460,8 +461,14 @@ def apply_options(jobspec: Jobspec, request: Request) -> None:
     """Apply the common options of all jobs: environment, limits, dependencies, ... Raises ValueError."""
     if has_own_resources(request):
         jobspec["resources"] = _own_resources(request)
-    environment, templates = request.once("env", lambda rules: filter_environment(rules, os.environ))
+    environment, templates, literal = request.once("env", lambda rules: filter_environment(rules, os.environ))
     jobspec["attributes"]["system"]["environment"] = dict(environment)
+    if (named := literal & os.environ.keys()) and not request.has("dry-run"):
+        from pytest_flux.protocol import job_spool
+
+        # Only a test takes snapshots.
+        if job_spool.VARIABLE in os.environ:
+            make.set_attribute(jobspec, NAMED_VARIABLES, sorted(named))
     if templates:
         make.set_option(jobspec, "env-expand", dict(templates))
     limits = request.once("rlimit", filter_limits)

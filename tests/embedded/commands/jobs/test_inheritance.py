@@ -15,13 +15,13 @@ def test_environment_rules(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> N
     rules = tmp_path / "rules"
     rules.write_text("FROM_FILE=x\n-B*\n")
     start = {"A": "1", "B": "2", "BC": "3"}
-    assert filter_environment([], start) == (start, {})
+    assert filter_environment([], start) == (start, {}, set())
     assert filter_environment(["-B*"], start)[0] == {"A": "1"}
     assert filter_environment(["-/^B$/"], start)[0] == {"A": "1", "BC": "3"}
     assert filter_environment(["-*", "OURS_*"], start)[0] == {"OURS_1": "one"}
     assert filter_environment(["A=0$A:$OURS_1"], start)[0]["A"] == "01:one"
     assert filter_environment([f"^{rules}"], start)[0] == {"A": "1", "FROM_FILE": "x"}
-    assert filter_environment(["X={{id}}-$A"], start) == (start, {"X": "{{id}}-$A"})
+    assert filter_environment(["X={{id}}-$A"], start) == (start, {"X": "{{id}}-$A"}, set())
 
 
 @pytest.mark.parametrize(
