@@ -3,7 +3,8 @@
 ``python tests/parity/compare_release.py OLD NEW [--bindings PLACE]``. OLD and NEW are source trees, installations (a
 prefix), or revisions of a clone: ``flux-core@v0.88.0``. Compare like with like: an installation has no manual pages
 of configuration and attributes, and shows the names of topics only. PLACE is a wheel of the new `flux-python`, or an
-installation of the new release. The C functions that its Python files use and that our stand-in lacks are listed.
+installation of the new release; by default, NEW. The C modules and functions that its Python files use and that our
+replacement lacks are listed.
 
 ``members`` are those of JSON objects in C: payloads, events, what is in the KVS. ``tests`` are the titles of new
 tests in flux-core's suite: read them first, because they say what has changed for users. ``run_suite.py`` runs them.
@@ -16,6 +17,7 @@ import argparse
 import functools
 import io
 import re
+import runpy
 import subprocess
 import sys
 import tarfile
@@ -29,8 +31,15 @@ ROOT = Path(__file__).resolve().parents[2]
 Surface = dict[str, dict[str, str]]
 """For each heading, the names below it, each with what belongs to it: arguments, or values."""
 
+_HEADINGS = (
+    *("tests", "C modules", "C functions", "commands", "services", "members", "options", "configuration"),
+    *("attributes", "RFCs"),
+)
+_C_MODULE = re.compile(r"^\s*(?:from|import) _flux(?:\.| import )(\w+)", re.MULTILINE)
 _COMMENT = re.compile(r"/\*.*?\*/|//[^\n]*", re.DOTALL)
-_DECLARATION = re.compile(r"\b((?:flux|idset|hostlist)_\w+) *\(([^;{}()]*(?:\([^()]*\)[^;{}()]*)*)\) *;")
+_DECLARATION = re.compile(
+    r"\b((?:flux|idset|hostlist|resourcecount|rhwloc)_\w+) *\(([^;{}()]*(?:\([^()]*\)[^;{}()]*)*)\) *;"
+)
 _HANDLER = re.compile(r'FLUX_MSGTYPE_REQUEST,\s*(?:\.\w+ = )?"([\w.*-]+)"')
 _TOPIC = re.compile(rb"\0([a-z][a-z-]*\.[a-z][a-z.-]*)(?<!\.c)(?=\0)")
 _PACKED = re.compile(r'pack(?:_ex)? \([^;"]*"[\[{!][^;]*;|json_object_(?:set|get)\w* \([^;]*;')
@@ -42,15 +51,19 @@ _DEFINITION = re.compile(r"(?<=\n\n)(\w[^\n]*)\n((?: {3}[^\n]*\n)(?: {3}[^\n]*\n
 
 def surface(tree: Path) -> Surface:
     """What a source tree or an installation offers to others."""
-    headings = ("tests", "C functions", "services", "members", "options", "configuration", "attributes", "RFCs")
-    found: Surface = {heading: {} for heading in headings}
+    found: Surface = {heading: {} for heading in _HEADINGS}
     for path in sorted(tree.rglob("*")):
         parts = path.relative_to(tree).parts
         if path.is_dir() or "test" in parts:
             continue
+        if path.parent.name == "cmd" and path.name.startswith("flux-"):
+            found["commands"][path.name.partition(".")[0]] = ""
         if parts[0] == "t":
             if path.suffix == ".t":
                 found["tests"].update((f"{path.stem}: {title}", "") for _, title in _TEST.findall(_read(path)))
+            elif path.suffix == ".py":
+                titles = re.findall(r"def (test_\w+)", _read(path))
+                found["tests"].update((f"python/{path.name}: {title}", "") for title in titles)
         elif path.suffix == ".h":
             text = _COMMENT.sub("", _read(path))
             found["C functions"].update((name, " ".join(words.split())) for name, words in _DECLARATION.findall(text))
@@ -65,6 +78,7 @@ def surface(tree: Path) -> Surface:
         elif path.suffix == ".so" and "modules" in path.parts:
             found["services"].update((name.decode(), "") for name in _TOPIC.findall(path.read_bytes()))
         elif path.suffix == ".py":
+            found["C modules"].update((f"_flux.{name}", "") for name in _C_MODULE.findall(_read(path)))
             words = re.findall(r'\.get\("([a-z][\w.-]+)"', _read(path))
             found["members"].update((f"{path.parent.name}/{path.name}: {word}", "") for word in words)
             _add_options(found, path, re.findall(r'"--([^"]+)"', " ".join(_OPTION.findall(_read(path)))))
@@ -127,29 +141,37 @@ def _known(line: str) -> str:
 
 
 def lacking(place: Path) -> list[str]:
-    """The C functions that the Python files of a wheel, or of an installation, name and our stand-in lacks."""
+    """The C modules and functions that the package `flux` in a directory uses, and that our replacement lacks."""
     sys.path.insert(0, str(ROOT))
-    from pytest_flux.embedded.bindings.core import lib
-
-    if place.is_dir():
-        files = (path for path in place.rglob("*") if path.name[-3:] in (".py", "c.h"))
-        texts = {str(path): _read(path) for path in files}
-    else:
-        with zipfile.ZipFile(place) as archive:
-            names = (name for name in archive.namelist() if name[-3:] in (".py", "c.h"))
-            texts = {name: archive.read(name).decode(errors="replace") for name in names}
-    header = next((text for name, text in texts.items() if name.endswith("_core_preproc.h")), "")
-    words = set(re.findall(r"\w+", " ".join(text for name, text in texts.items() if name.endswith(".py"))))
-    called = {name for name, _ in _DECLARATION.findall(header) if name in words}
-    return sorted(called - vars(lib).keys())
+    package = next(path for path in sorted(place.rglob("flux/core/handle.py"))).parents[1]
+    source = " ".join(_read(path) for path in package.rglob("*.py"))
+    missing, provided = [], set()
+    for name in sorted(set(_C_MODULE.findall(source))):
+        module = ROOT / f"pytest_flux/embedded/bindings/path/_flux/{name}.py"
+        if module.exists():
+            provided.update(vars(runpy.run_path(str(module))["lib"]))
+        else:
+            missing.append(f"module _flux.{name}")
+    # Only a wheel has the headers that the modules are built from. Those of a source tree declare more functions.
+    headers = list(place.rglob("*_preproc.h")) or list(place.rglob("*.h"))
+    declared = {name for path in headers for name, _ in _DECLARATION.findall(_COMMENT.sub("", _read(path)))}
+    # Wrappers omit the prefix of a library: ``self.pimpl.first()`` calls idset_first().
+    short = set(re.findall(r"(?:pimpl|raw|RAW)\.(\w+)\(", source))
+    words = set(re.findall(r"\w+", source))
+    called = {name for name in declared if name in words or name.partition("_")[2] in short}
+    return [*missing, *sorted(called - provided)]
 
 
 def open_tree(place: str, scratch: Path) -> Path:
-    """The directory of an argument; a revision is unpacked first."""
+    """The directory of an argument; a revision or a wheel is unpacked first."""
+    if place.endswith(".whl"):
+        with zipfile.ZipFile(place) as wheel:
+            wheel.extractall(scratch / "wheel")
+        return scratch / "wheel"
     clone, at, revision = place.rpartition("@")
     if not at:
         return Path(place)
-    command = ["git", "-C", clone, "archive", revision, "src", "doc", "etc", "t/*.t"]
+    command = ["git", "-C", clone, "archive", revision, "src", "doc", "etc", "t/*.t", "t/python"]
     target = scratch / revision
     with tarfile.open(fileobj=io.BytesIO(subprocess.run(command, check=True, capture_output=True).stdout)) as archive:
         archive.extractall(target, filter="data")
@@ -161,13 +183,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("old")
     parser.add_argument("new")
-    parser.add_argument("--bindings", "--wheel", type=Path)
+    parser.add_argument("--bindings", "--wheel")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as scratch:
-        old, new = (surface(open_tree(place, Path(scratch))) for place in (options.old, options.new))
-        print(*differences(old, new), sep="\n")
-    if options.bindings is not None:
-        print("\nC functions that `import flux` uses and our bindings lack", *lacking(options.bindings), sep="\n  ")
+        old, new = (open_tree(place, Path(scratch)) for place in (options.old, options.new))
+        print(*differences(surface(old), surface(new)), sep="\n")
+        bindings = open_tree(options.bindings, Path(scratch)) if options.bindings else new
+        print("\nC code that `import flux` uses and our bindings lack", *lacking(bindings), sep="\n  ")
 
 
 if __name__ == "__main__":

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.parity.compare_release import differences, surface
-from tests.parity.run_suite import failures
+from tests.parity.compare_release import differences, lacking, surface
+from tests.parity.run_suite import failures, summarize
 
 OLD = {
     "src/common/libflux/a.h": "int flux_first (flux_t *h);\n/* int flux_comment (void); */\n",
@@ -21,6 +21,10 @@ NEW = {
     "src/common/libflux/a.h": "int flux_first (flux_t *h, int flags);\n",
     "src/modules/job-x/x.c": OLD["src/modules/job-x/x.c"]
     + '{ FLUX_MSGTYPE_REQUEST, "stop", stop_cb },\njson_pack ("{s:s}", "parent", name);\n',
+    "src/cmd/flux-y.c": "",
+    "src/bindings/python/flux/core/handle.py": "from _flux._core import lib\nlib.flux_open\nlib.flux_first\n",
+    "src/bindings/python/flux/count.py": "from _flux._count import ffi, lib\n",
+    "t/python/t2-x.py": "def test_counts(self): ...\n",
     "src/cmd/flux-x.py": 'parser.add_argument("--everything", help="x")\n',
     "doc/man5/flux-config-x.rst": "KEYS\n====\n\nsize\n   (optional) Default: ``2``.\n",
     "t/t1-x.t": OLD["t/t1-x.t"] + "test_expect_success HAVE_JQ \\\n\t'x stops' '\n\tflux x stop\n'\n",
@@ -41,9 +45,15 @@ def test_each_kind_of_change(tmp_path: Path) -> None:
     lines = [line.partition("  = ")[0].strip() for line in differences(old, new)]
     assert lines == [
         "tests",
+        "+ python/t2-x.py: test_counts",
         "+ t1-x: x stops",
+        "C modules",
+        "+ _flux._core",
+        "+ _flux._count",
         "C functions",
         "~ flux_first  (flux_t *h)  ->  (flux_t *h, int flags)",
+        "commands",
+        "+ flux-y",
         "services",
         "+ job-x.stop",
         "members",
@@ -60,3 +70,14 @@ def test_each_kind_of_change(tmp_path: Path) -> None:
 def test_failures_of_the_suite_say_what_they_need() -> None:
     log = "ok 1 - a\n./t.t: 2: eval: /b/t/rpc: not found\nnot ok 2 - b\n#\tb\nnot ok 3 - c\nnot ok 4 - d # TODO\n"
     assert list(failures(log, "/b")) == ["b (needs a program in C)", "c"]
+
+
+def test_a_file_of_the_suite_that_runs_no_test_fails() -> None:
+    assert summarize("ok 1 - a\nok 2 # skip b\nnot ok 3 - c\n", "/b") == (1, ["failed: c"])
+    assert summarize("unknown option\n", "/b") == (0, ["no test has run; the end of the log:", "unknown option"])
+
+
+@pytest.mark.slow
+def test_c_code_that_the_bindings_lack(tmp_path: Path) -> None:
+    tree = _write(tmp_path, {**NEW, "src/common/libflux/b.h": "flux_t *flux_open (const char *uri, int flags);"})
+    assert lacking(tree) == ["module _flux._count", "flux_first"]
