@@ -217,6 +217,8 @@ UNORDERED_IDSETS = Change(
     "Idsets may be unordered, but have no empty element",
     site="The idset ``1,0`` is rejected, and ``0,1,`` is accepted.",
 )
+DEBUG_COMMAND = Change("0.92", "``flux debug``", site="``flux debug`` does not exist.")
+RESOURCE_COUNTS = Change("0.92", "``flux.resourcecount``")
 INFINITE_HOURS = Change(
     "0.92", "The conversion ``!H`` handles infinity", site="``{limits.timelimit!H}`` fails without a limit."
 )

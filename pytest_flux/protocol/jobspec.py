@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import re
+import json
 from collections.abc import Collection, Iterator
 from typing import Any, NamedTuple
 
@@ -11,6 +11,7 @@ from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import decode_json
 from pytest_flux.protocol.limits import MAX_DEPENDENCIES, MAX_FILES, MAX_RESOURCE_DEPTH, check_limit
 from pytest_flux.protocol.release import Release
+from pytest_flux.protocol.resource_count import MAX_COUNT, decode_count
 
 Jobspec = dict[str, "Any"]
 
@@ -18,7 +19,6 @@ _KEYS = frozenset(("resources", "tasks", "version", "attributes"))
 _TASK_KEYS = ("command", "count", "slot")
 _COUNT_KEYS = frozenset(("per_slot", "per_resource", "total"))
 _POSITIVE = frozenset(("node", "slot", "core"))
-_RANGE = re.compile(r"[0-9]+(?:-[0-9]+|\+)(?::[0-9]+(?::[-+*^])?)?")
 
 
 class Counts(NamedTuple):
@@ -97,17 +97,10 @@ def _validate_resource(resource: object) -> None:
     if "count" not in resource:
         raise ProtocolError("count is a required key for resources")
     count = resource["count"]
-    if isinstance(count, str):
-        if not _RANGE.fullmatch(count) and not re.fullmatch(r"\[?[0-9,-]+\]?", count):
-            raise ProtocolError("count string must be a valid idset or range")
-    elif isinstance(count, (dict, bool)):
-        pass  # _validate_counts refuses objects and booleans, with flux-core's message.
-    elif not isinstance(count, int):
-        raise ProtocolError("count must be an int or mapping")
+    if not isinstance(count, int) or not 0 <= count <= MAX_COUNT:
+        _validate_unusual_count(count)
     elif resource["type"] in _POSITIVE and count < 1:
         raise ProtocolError("node, slot, or core count must be > 0")
-    elif count < 0:
-        raise ProtocolError("count must be >= 0")
     for key in ("id", "unit", "label"):
         if key in resource and not isinstance(resource[key], str):
             raise ProtocolError(f"{key} must be a string")
@@ -115,6 +108,17 @@ def _validate_resource(resource: object) -> None:
         raise ProtocolError("exclusive must be a boolean")
     if resource["type"] == "slot" and "label" not in resource:
         raise ProtocolError("slots must have labels")
+
+
+def _validate_unusual_count(count: object) -> None:
+    """Check the syntax of a count. Even if it is valid, :func:`_validate_counts` then requires an integer."""
+    if not isinstance(count, (int, str, dict)):
+        raise ProtocolError(f"ResourceCount() expected a count string, integer, or dict, got {type(count)}")
+    text = json.dumps(count) if isinstance(count, dict) else str(count)
+    try:
+        decode_count(text)
+    except (ValueError, RecursionError):
+        raise ProtocolError(f"ResourceCount(): Invalid argument: {text[:80]}") from None
 
 
 def _validate_counts(resources: list[Any]) -> None:

@@ -104,7 +104,7 @@ class Library:
         self._declarations: str | None = None
 
     def __getattr__(self, name: str) -> Any:
-        if name.startswith(("flux_", "hostlist_", "idset_")):
+        if name.startswith(("flux_", "hostlist_", "idset_", "resourcecount_")):
             signature = find_signature(self._read_header(), name)
             if signature is not None:
                 function = _missing(name, signature)
@@ -122,6 +122,7 @@ class Library:
 core = Library("_core_preproc.h")
 hostlist = Library("_hostlist_preproc.h")
 idset = Library("_idset_preproc.h")
+resourcecount = Library("_resourcecount_preproc.h")
 security = Library("_security_preproc.h")
 
 for _name, _callback in callbacks.items():

@@ -35,7 +35,7 @@ def test_the_bindings_directory_on_pythonpath_is_enough_to_import_them(flux_pyth
     """Python imports ``_flux`` and ``pytest_flux`` without site-packages, and ``sys.path`` stays unchanged."""
     script = (
         "import sys; before = list(sys.path)\n"
-        "import _flux._core, _flux._hostlist, _flux._idset, _flux._security, pytest_flux\n"
+        "import _flux._core, _flux._hostlist, _flux._idset, _flux._resourcecount, _flux._security, pytest_flux\n"
         "assert sys.path == before, sys.path\n"
         "print(pytest_flux.__file__, _flux._core.lib.flux_core_version_string())\n"
     )
