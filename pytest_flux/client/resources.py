@@ -34,7 +34,7 @@ class ResourceList:
     @classmethod
     def decode(cls, answer: dict[str, Any]) -> ResourceList:
         """Decode the answer of ``resource.sched-status``. Absent members mean no resources. Raises ProtocolError."""
-        return cls(*(_decode_set(answer.get(state)) for state in ("all", "down", "allocated")))
+        return cls(*(decode_optional_set(answer.get(state)) for state in ("all", "down", "allocated")))
 
     @property
     def up(self) -> ResourceSet:
@@ -56,7 +56,7 @@ class ResourceList:
         return ResourceList(change(self.all), change(self.down), change(self.allocated))
 
 
-def _decode_set(value: object) -> ResourceSet:
+def decode_optional_set(value: object) -> ResourceSet:
     """Decode an R that may be missing or empty. The node list of an empty R is invalid."""
     return ResourceSet.decode(value) if value_at(value, "execution", "R_lite") else ResourceSet()
 
@@ -73,7 +73,7 @@ class ResourceStatus:
     """Resources as administrators see them: the ranks in each state, and the reasons of drains."""
 
     def __init__(self, status: dict[str, Any], allocated: Collection[int], housekeeping: Collection[int]) -> None:
-        self.resources = _decode_set(status["R"])
+        self.resources = decode_optional_set(status["R"])
         self.all = frozenset(self.resources)
         self.online, self.offline, self.exclude = (
             frozenset(decode_idset(status[name])) for name in ("online", "offline", "exclude")

@@ -112,6 +112,7 @@ TABLE = (
     Entry("job-frobnicator", "programs.ingest", "try plugins that modify submitted jobs", OTHER),
     Entry("python", "programs.env", "run Python in the flux command environment", OTHER),
     Entry("lptest", "utilities", "print a ripple pattern, for testing standard I/O", OTHER),
+    Entry("debug", "debug.alloc_check", "check that allocations are consistent", OTHER),
     Entry("keygen", "utilities", "generate a certificate (requires flux-core)"),
     Entry("filemap", "content.archive", "deprecated: use archive"),
     Entry("env", "programs.env", "print the flux environment, or run a command in it", OTHER),

@@ -15,7 +15,7 @@ from pytest_flux.protocol.options import OptionExit, Options
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
+    from typing import Any, TextIO
 
 
 def invalid(context: Context, name: str, text: str) -> OptionExit:
@@ -82,9 +82,9 @@ def set_dotted(values: dict[str, Any], path: str, value: object, error_message: 
     values[last] = value
 
 
-def color_is_on(options: Options, context: Context) -> bool:
+def color_is_on(options: Options, context: Context, stream: TextIO | None = None) -> bool:
     """Return whether to print colors, according to ``--color`` and NO_COLOR (no-color.org). Raises OptionExit."""
     when = options.get("color", "never" if os.environ.get("NO_COLOR") else "auto") or "always"
     if when not in ("auto", "always", "never"):
         raise context.command.parser().usage_error(f"Invalid argument to --color: '{when}'")
-    return when == "always" or (when == "auto" and sys.stdout.isatty())
+    return when == "always" or (when == "auto" and (stream or sys.stdout).isatty())

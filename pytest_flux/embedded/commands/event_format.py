@@ -107,7 +107,7 @@ class EventFormatter:
         if self._timestamps == "human":
             return self._human(timestamp)
         if self._timestamps == "iso":
-            return self._paint(_GREEN, _iso(timestamp, self._zone_colon))
+            return self._paint(_GREEN, iso_time(timestamp, self._zone_colon))
         if self._timestamps == "offset":
             self.start(timestamp)
             timestamp -= self._first or 0.0
@@ -122,7 +122,8 @@ class EventFormatter:
         return f"{color}{text}{_RESET}" if self._color else text
 
 
-def _iso(timestamp: float, zone_colon: str) -> str:
+def iso_time(timestamp: float, zone_colon: str) -> str:
+    """Format a time as ISO 8601, with microseconds. ``zone_colon`` separates the zone's hours and minutes."""
     local = time.localtime(timestamp)
     zone = time.strftime("%z", local)
     zone = "Z" if zone == "+0000" else f"{zone[:3]}{zone_colon}{zone[3:]}"

@@ -11,8 +11,9 @@ from pytest_flux.embedded.commands import LACKING, command, find_entry
 from pytest_flux.embedded.commands.command import Command, print_error, run_command
 from pytest_flux.embedded.commands.help import FluxParser, similar_commands
 from pytest_flux.embedded.commands.stdio import ClosedInput, await_readers
-from pytest_flux.environment import login_node
+from pytest_flux.environment import login_node, site_environ
 from pytest_flux.environment.child_environment import prefer_called_flux
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.fluid import wants_ascii, write_ascii
 from pytest_flux.protocol.options import OptionExit
 from pytest_flux.system.package import LIBEXEC
@@ -143,6 +144,8 @@ def _run(name: str, arguments: Sequence[str], *, verbose: bool) -> int:
     entry = find_entry(name)
     if name == "account" and any(_has_command(directory, name) for directory in _search_path()):
         # This command is not part of flux-core, so flux-accounting's own, or a test's substitute, comes first.
+        entry = None
+    if name == "debug" and not site_environ.has(changes.DEBUG_COMMAND):
         entry = None
     if entry is not None:
         if entry.module == "programs.ingest" and "--help" not in arguments:

@@ -15,6 +15,7 @@ from pytest_flux.embedded.broker.jobs.scheduler_module import SchedulerModule
 from pytest_flux.embedded.broker.jobs.store import encode_value
 from pytest_flux.embedded.broker.jobs.window import Window
 from pytest_flux.protocol.errors import FluxError, ProtocolError
+from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import FLAG_DEBUG, PRIORITY_MIN, SCHED
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.schedulers import QMANAGER
@@ -242,12 +243,20 @@ class Alloc:
         }
 
     def allocated(self) -> ResourceSet:
-        """All resources that jobs hold, or that are in housekeeping."""
-        held = ResourceSet() if self.housekeeping is None else self.housekeeping.allocated()
+        """All resources that jobs hold, or that are in housekeeping. FluxError if a scheduler has given one twice."""
+        held = ResourceSet()
         for job in self.holders():
             if job.R is not None:
-                held = held.union(ResourceSet.decode(job.R))
-        return held
+                resources = ResourceSet.decode(job.R)
+                if resources.intersect(held):
+                    raise FluxError(errno.EINVAL, f"{f58(job.id)}: duplicate allocation")
+                held = held.union(resources)
+        if self.housekeeping is None:
+            return held
+        cleaned = self.housekeeping.allocated()
+        if cleaned.intersect(held):
+            raise FluxError(errno.EINVAL, "duplicate housekeeping allocation")
+        return held.union(cleaned)
 
     # -- answers from the scheduler
 

@@ -1,0 +1,1 @@
+"""`flux debug`: checks of the state of an instance."""
