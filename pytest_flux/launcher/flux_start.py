@@ -26,6 +26,7 @@ from pytest_flux.launcher.directories.rundir import prepare_rundir
 from pytest_flux.launcher.engine import Engine, find_engine, installed_flux
 from pytest_flux.launcher.plan import choose_engine, plan_state
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec, validate
+from pytest_flux.protocol.literals import DEFAULT_EXIT_TIMEOUT
 from pytest_flux.protocol.options import Option, OptionExit, OptionParser, Options
 from pytest_flux.system.directories import SYSTEM_STATEDIR
 from pytest_flux.system.program_exit import end_by_signal, end_program
@@ -70,8 +71,8 @@ OPTIONS = (
         "test-exit-timeout",
         argument="FSD",
         group=2,
-        usage="Kill the remaining brokers this long after the first one exits (default=20s). FSD is a Flux "
-        "Standard Duration: a number of seconds, a value such as 500ms, 30s, 5m, 2h or 1d, or inf",
+        usage=f"Kill the remaining brokers this long after the first one exits (default={DEFAULT_EXIT_TIMEOUT:g}s). "
+        "FSD is a Flux Standard Duration: a number of seconds, a value such as 500ms, 30s, 5m, 2h or 1d, or inf",
     ),
     Option(
         "test-exit-mode",
@@ -402,7 +403,7 @@ def _prepare_machine(options: Options) -> int:
 
 def _make_spec(options: Options) -> LaunchSpec:
     """Make a launch spec from the options. It still has to be validated."""
-    exit_timeout = options.duration("test-exit-timeout", 20.0)
+    exit_timeout = options.duration("test-exit-timeout", DEFAULT_EXIT_TIMEOUT)
     if not options.has("test-exit-timeout"):
         exit_timeout = options.duration("killer-timeout", exit_timeout)
     verbose = options.integer("verbose", 0)

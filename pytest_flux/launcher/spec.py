@@ -7,7 +7,7 @@ from typing import NamedTuple, get_args
 
 from pytest_flux.protocol import literals
 from pytest_flux.protocol.base_error import PytestFluxError
-from pytest_flux.protocol.literals import MAX_TEST_CORES, MAX_TEST_GPUS
+from pytest_flux.protocol.literals import DEFAULT_EXIT_TIMEOUT, MAX_TEST_CORES, MAX_TEST_GPUS
 
 CLOCK_MODES = get_args(literals.ClockMode)
 EXIT_MODES = get_args(literals.ExitMode)
@@ -64,7 +64,7 @@ class LaunchSpec(NamedTuple):
     sysconfig: bool = False
     wrap: tuple[str, ...] = ()
     hosts: str | None = None
-    exit_timeout: float = 20.0
+    exit_timeout: float = DEFAULT_EXIT_TIMEOUT
     exit_mode: str = "any"
     start_mode: str = "all"
     rundir: str | None = None

@@ -12,6 +12,7 @@ from pytest_flux.launcher.descendants import kill_job_shells, kill_jobs
 from pytest_flux.launcher.leader_signal import LeaderSignal
 from pytest_flux.launcher.signal_pipe import COPY_INTERVAL
 from pytest_flux.protocol.idset import encode_idset
+from pytest_flux.protocol.literals import DEFAULT_EXIT_TIMEOUT
 from pytest_flux.protocol.message import FLAG_NORESPONSE, NODEID_ANY, REQUEST, RESPONSE, Message, encode_json
 from pytest_flux.reactor.clock import Timer
 from pytest_flux.reactor.reactor import Reactor
@@ -42,7 +43,6 @@ class Brokers(Protocol):
         """Kill every process of the instance."""
 
 
-_DEFAULT_TIMEOUT = 20.0
 # If jobs still run _JOB_GRACE seconds after the signal, their processes are killed every _JOB_INTERVAL seconds.
 _JOB_GRACE, _JOB_INTERVAL = 3.5, 0.1
 # That misses processes without a job's environment, such as those of a batch script. So the shells are killed next.
@@ -74,7 +74,7 @@ class Stopping:
     def __init__(self, reactor: Reactor, brokers: Brokers, timeout: float, rundir: str, *, is_real: bool) -> None:
         self._reactor = reactor
         self._brokers = brokers
-        self._timeout = timeout if math.isfinite(timeout) else _DEFAULT_TIMEOUT
+        self._timeout = timeout if math.isfinite(timeout) else DEFAULT_EXIT_TIMEOUT
         self._rundir = rundir
         self._is_real = is_real
         self._needs_exit_grace = is_real

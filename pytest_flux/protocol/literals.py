@@ -14,6 +14,9 @@ Scheduler = Literal["simple", "fluxion"]
 Scope = Literal["function", "class", "module", "package", "session"]
 StartMode = Literal["all", "leader"]
 
+DEFAULT_EXIT_TIMEOUT = 20.0
+"""The seconds for which brokers keep running after the first one exits, as in `flux start`."""
+
 # The limits per broker. The generated topology grows with the square of the cores, and each real job shell parses it.
 MAX_TEST_CORES = 1024
 MAX_TEST_GPUS = 64

@@ -9,7 +9,7 @@ from pytest_flux.instance.setting_table.kinds import Choice, Count, Flag, Second
 from pytest_flux.instance.setting_table.path_kinds import Path
 from pytest_flux.instance.setting_table.row import Setting
 from pytest_flux.protocol import literals
-from pytest_flux.protocol.literals import MAX_TEST_CORES, MAX_TEST_GPUS
+from pytest_flux.protocol.literals import DEFAULT_EXIT_TIMEOUT, MAX_TEST_CORES, MAX_TEST_GPUS
 
 GROUPS = {
     "common": "common options",
@@ -103,7 +103,7 @@ OF_INSTANCE = (
     Setting(
         "exit_timeout",
         Seconds(),
-        20.0,
+        DEFAULT_EXIT_TIMEOUT,
         "brokers",
         "how long brokers keep running after the first one exits",
         doc="seconds for which brokers keep running after the first one exits",
