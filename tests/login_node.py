@@ -8,8 +8,8 @@ import os
 
 import pytest
 
-from pytest_flux.launcher.engine import find_system_socket
 from pytest_flux.launcher.role import command_to_hide
+from pytest_flux.launcher.system_sockets import find_system_socket
 
 SOCKET = find_system_socket(os.environ)
 REASON = f"a Flux system instance is at {SOCKET}: to hide it, put `{command_to_hide(SOCKET)}` before the command"

@@ -19,9 +19,10 @@ from pytest_flux.environment.temporary_rundir import make_temporary_directory
 from pytest_flux.instance.settings import CORES_OF_PERSONALITY, Settings, SettingsError, check_counts
 from pytest_flux.instance.shell_initrc import with_our_initrc
 from pytest_flux.launcher.broker_options import parse_attributes
-from pytest_flux.launcher.engine import find_engine, system_sockets
+from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.plan import choose_engine, plan_state
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.launcher.system_sockets import system_sockets
 from pytest_flux.protocol.changes import CONF, HOST_NAMES, MODPROBE
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.system.directories import KEPT_STATE, discard_tree, make_socket_directory

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import errno
-import stat
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.environment.child_environment import is_in_any_installation
+from pytest_flux.launcher.flux_answer import ask
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.release import FOLLOWED, parse_release
-from pytest_flux.system.current_process import is_readable
 from pytest_flux.system.package import LIBEXEC
-from pytest_flux.system.unpatched import open, os, time
+from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
     from pytest_flux.protocol.changes import Change
@@ -24,10 +23,6 @@ EMBEDDED_BROKER = f"{LIBEXEC}/flux-broker"
 
 #: The directory of the broker below the prefix of an installed Flux.
 _SYSTEM_DIRECTORY = "/libexec/flux/cmd"
-
-#: If a `flux` command does not answer within this many seconds, it is not Flux's command.
-ANSWER_TIMEOUT = 10.0
-_MAX_ANSWER = 2**24
 
 
 class Engine(NamedTuple):
@@ -67,7 +62,7 @@ class Engine(NamedTuple):
         command = f"{self.prefix(environ)}/bin/flux"
         if self.kind == "system" and command not in _releases:
             without_instance = {name: value for name, value in self.apply(environ).items() if name != "FLUX_URI"}
-            words = _ask(command, [command, "version"], without_instance).decode(errors="replace").split()
+            words = ask(command, [command, "version"], without_instance).decode(errors="replace").split()
             _releases[command] = parse_release(words[1] if len(words) > 1 else "")
         return _releases.get(command) or parse_release(FOLLOWED)
 
@@ -77,8 +72,7 @@ class Engine(NamedTuple):
 
 
 _releases: dict[str, Release] = {}
-_rundirs: dict[str, str] = {}
-"""Cached answers of `flux` commands."""
+"""Cached answers of `flux version`."""
 
 
 def find_engine(choice: str, environ: Mapping[str, str], dry_run: bool = False) -> Engine:
@@ -98,7 +92,7 @@ def find_engine(choice: str, environ: Mapping[str, str], dry_run: bool = False) 
     broker = _search(_exec_path(environ), kinds)
     if broker is not None:
         return _with_broker(broker, environ, dry_run)
-    for engine in _installed(_on_path(environ), environ, dry_run):
+    for engine in _installed(commands_on_path(environ), environ, dry_run):
         if engine.kind in kinds:
             return engine
     if choice == "system":
@@ -108,7 +102,7 @@ def find_engine(choice: str, environ: Mapping[str, str], dry_run: bool = False) 
 
 def installed_flux(environ: Mapping[str, str]) -> str | None:
     """The first `flux` on PATH that belongs to an installed Flux, not to another program of that name."""
-    for command in _on_path(environ):
+    for command in commands_on_path(environ):
         if any(engine.kind == "system" for engine in _installed([command], environ, dry_run=True)):
             return command
     return None
@@ -116,42 +110,13 @@ def installed_flux(environ: Mapping[str, str]) -> str | None:
 
 def installed_release(environ: Mapping[str, str]) -> Release | None:
     """The release of the first installation of Flux on PATH, if any. This runs no other program called `flux`."""
-    command = next(filter(is_installed, _on_path(environ)), None)
+    command = next(filter(is_installed, commands_on_path(environ)), None)
     return None if command is None else find_engine(command, environ, dry_run=True).release(environ)
 
 
 def is_installed(command: str) -> bool:
     """Whether a `flux` command lies in an installation of Flux. This does not run the command."""
     return bool(_guess_environment(command, {}))
-
-
-def system_sockets(environ: Mapping[str, str]) -> list[str]:
-    """The paths at which libflux looks for a system instance: that of packages, and those of each Flux on PATH."""
-    rundirs = ["/run/flux"]
-    for command in _on_path(environ):
-        if is_installed(command):
-            if command not in _rundirs:
-                answer = _ask(command, [command, "config", "builtin", "rundir"], environ)
-                _rundirs[command] = os.fsdecode(answer).strip()
-            rundirs.append(_rundirs[command])
-    return [f"{rundir}/local" for rundir in dict.fromkeys(rundirs) if rundir]
-
-
-def find_system_sockets(environ: Mapping[str, str]) -> list[str]:
-    """Those of :func:`system_sockets` that exist. Even a connection would be contact with the cluster."""
-    return list(filter(_is_socket, system_sockets(environ)))
-
-
-def find_system_socket(environ: Mapping[str, str]) -> str:
-    """The first of them; '' if this machine has no system instance."""
-    return next(iter(find_system_sockets(environ)), "")
-
-
-def _is_socket(path: str) -> bool:
-    try:
-        return stat.S_ISSOCK(os.stat(path).st_mode)
-    except OSError:
-        return False
 
 
 def _runs_scripts(word: str) -> bool:
@@ -206,7 +171,7 @@ def _with_broker(broker: str, environ: Mapping[str, str], dry_run: bool) -> Engi
     # variables, so no changes are needed.
     if kind == "embedded" or _search(_directories(environ, "FLUX_EXEC_PATH"), ("system",)) is not None:
         return Engine(kind, broker, {})
-    directory, commands = os.path.dirname(broker), _on_path(environ)
+    directory, commands = os.path.dirname(broker), commands_on_path(environ)
     if directory.endswith(_SYSTEM_DIRECTORY):
         commands.insert(0, directory[: -len(_SYSTEM_DIRECTORY)] + "/bin/flux")
     for engine in _installed(commands, environ, dry_run):
@@ -218,7 +183,7 @@ def _with_broker(broker: str, environ: Mapping[str, str], dry_run: bool) -> Engi
 def _installed(commands: Iterable[str], environ: Mapping[str, str], dry_run: bool) -> Iterator[Engine]:
     """The engines of those `flux` commands that belong to Flux. Other programs have that name, too."""
     base = _without_embedded(environ)
-    first_on_path = next(iter(_on_path(environ)), None)
+    first_on_path = next(iter(commands_on_path(environ)), None)
     for command in commands:
         # Call the first `flux` on PATH by its name: then it does not change PATH. A `flux` that is called by its path
         # adds its own directory to PATH.
@@ -248,53 +213,11 @@ def _ask_environment(command: str, name: str, environ: Mapping[str, str]) -> dic
     """
     # `flux /path/of/program` runs this program in exactly the environment that `flux start` would have. (`flux env`
     # would add PYTHONPATH.)
-    answer = _ask(command, [name, "/usr/bin/env", "-0"], environ)
+    answer = ask(command, [name, "/usr/bin/env", "-0"], environ)
     if not answer.endswith(b"\0"):
         return {}
     entries = (os.fsdecode(entry).partition("=") for entry in answer[:-1].split(b"\0"))
     return {name: value for name, equals, value in entries if equals}
-
-
-def _ask(command: str, argv: list[str], environ: Mapping[str, str]) -> bytes:
-    """Run a program, and return its standard output; nothing if it cannot be run, or does not end in time."""
-    # Do not use subprocess: importing it would take longer than the command. Do not use the reactor's start_program
-    # either: it changes the descriptors of this process, which may be pytest's.
-    reader, writer = os.pipe()
-    try:
-        pid = os.posix_spawn(
-            command,
-            argv,
-            environ,
-            file_actions=[
-                (os.POSIX_SPAWN_OPEN, 0, "/dev/null", os.O_RDONLY, 0),
-                (os.POSIX_SPAWN_DUP2, writer, 1),
-                (os.POSIX_SPAWN_OPEN, 2, "/dev/null", os.O_WRONLY, 0),
-            ],
-        )
-    except OSError:
-        os.close(reader)
-        return b""
-    finally:
-        os.close(writer)
-    try:
-        return _read_all(reader)
-    finally:
-        os.close(reader)
-        # Kill the command if it still runs. Only its answer counts, not its exit status.
-        os.kill(pid, 9)
-        os.waitpid(pid, 0)
-
-
-def _read_all(reader: int) -> bytes:
-    """Read up to the end of the file; return nothing if that takes too long, or if there is too much data."""
-    deadline = time.monotonic() + ANSWER_TIMEOUT
-    answer = bytearray()
-    while len(answer) <= _MAX_ANSWER and is_readable(reader, deadline - time.monotonic()):
-        piece = os.read(reader, 65536)
-        if not piece:
-            return bytes(answer)
-        answer += piece
-    return b""
 
 
 def _search(directories: Iterable[str], kinds: tuple[str, ...]) -> str | None:
@@ -327,7 +250,7 @@ def _exec_path(environ: Mapping[str, str]) -> list[str]:
     return _directories(environ, "FLUX_EXEC_PATH_PREPEND") + _directories(environ, "FLUX_EXEC_PATH")
 
 
-def _on_path(environ: Mapping[str, str]) -> list[str]:
+def commands_on_path(environ: Mapping[str, str]) -> list[str]:
     """Every executable ``flux`` on PATH, in order."""
     commands = [f"{directory}/flux" for directory in _directories({"PATH": os.defpath, **environ}, "PATH")]
     return [command for command in commands if os.access(command, os.X_OK) and os.path.isfile(command)]
@@ -346,6 +269,6 @@ def _without_embedded(environ: Mapping[str, str]) -> dict[str, str]:
 def _not_found(environ: Mapping[str, str]) -> str:
     names = ("FLUX_EXEC_PATH_PREPEND", "FLUX_EXEC_PATH")
     places = [f"{name} ({environ.get(name, 'not set')})" for name in names]
-    commands = _on_path(environ)
+    commands = commands_on_path(environ)
     place = f"what {', '.join(commands)} says of it" if commands else "a flux command on PATH: there is none"
     return f"Could not locate broker in {', '.join(places)} or by {place}"

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from pytest_flux.launcher.engine import find_system_socket
 from pytest_flux.launcher.spec import LaunchError
+from pytest_flux.launcher.system_sockets import find_system_socket
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:

@@ -168,7 +168,7 @@ def test_a_flux_that_cannot_be_executed(tmp_path: Path, embedded: Path) -> None:
 
 
 def test_a_flux_that_hangs(tmp_path: Path, embedded: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(engine_module, "ANSWER_TIMEOUT", 0.1)
+    monkeypatch.setattr("pytest_flux.launcher.flux_answer.ANSWER_TIMEOUT", 0.1)
     executable(tmp_path / "bin" / "flux", "#!/bin/sh\nexec sleep 60\n")
     started = time.monotonic()
     assert find_engine("auto", path_with(tmp_path / "bin")).broker == str(embedded)

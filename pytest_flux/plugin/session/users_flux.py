@@ -10,7 +10,7 @@ from collections.abc import Mapping
 import pytest
 
 from pytest_flux.environment import dead_uri, login_node
-from pytest_flux.launcher.engine import find_system_socket
+from pytest_flux.launcher.system_sockets import find_system_socket
 from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system.unpatched import os
 

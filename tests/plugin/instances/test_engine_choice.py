@@ -90,7 +90,9 @@ def test_skips_are_counted(run):
 
 @pytest.mark.slow
 def test_a_guest_is_skipped_on_a_login_node(run, pytester):
-    pytester.makeconftest("from pytest_flux.launcher import engine\nengine.system_sockets = lambda _: ['local']")
+    pytester.makeconftest(
+        "import pytest_flux.launcher.system_sockets as module\nmodule.system_sockets = lambda _: ['local']"
+    )
     with socket.socket(socket.AF_UNIX) as system_instance:
         system_instance.bind("local")
         result = run(SOURCE, "--flux-broker=auto", "-k", "needs")

@@ -17,7 +17,7 @@ import pytest
 from pytest_flux.environment import dead_uri, enclosing_job
 from pytest_flux.environment.child_environment import entries
 from pytest_flux.instance.setting_table.table import OPTIONS
-from pytest_flux.launcher.engine import find_system_sockets
+from pytest_flux.launcher.system_sockets import find_system_sockets
 from pytest_flux.plugin import activation
 from pytest_flux.plugin.features.isolation import hiding
 from pytest_flux.plugin.features.isolation.lifted_cover import LiftedCover

@@ -16,7 +16,7 @@ import socket
 import sys
 
 from pytest_flux.environment import enclosing_job
-from pytest_flux.launcher.engine import find_system_sockets
+from pytest_flux.launcher.system_sockets import find_system_sockets
 from pytest_flux.plugin.features.xdist.transport import ENVIRONMENT, clean_up, dial
 from pytest_flux.sandbox import SandboxError, system_instance
 from pytest_flux.system.optional_features import HUNG_UP
