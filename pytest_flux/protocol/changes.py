@@ -224,6 +224,31 @@ INFINITE_HOURS = Change(
 )
 
 # Starting and connecting.
+PMI_VERSION_CHECK = Change(
+    "0.89",
+    "PMI refuses a client that needs a newer version",
+    site="A PMI client that asks for a newer version gets 1.1 instead of an error.",
+)
+INSTANCE_NAME = Change(
+    "0.90",
+    "``jobid-path`` begins with the instance's name (``--test-instance-name``)",
+    installed="The option has no effect, and a warning says so",
+    site="``jobid-path`` and ``FLUX_JOB_ID_PATH`` have only job ids, and ``flux start`` lacks "
+    "``--test-instance-name``.",
+)
+CONSTRAINED_RESOURCES = Change(
+    "0.90", "The attribute ``constrained-resources``", site="There is no attribute ``constrained-resources``."
+)
+PMI_GROUPS = Change(
+    "0.91",
+    "PMI 1.2, with group barriers",
+    site="Jobs get PMI 1.1, without group barriers and ``-o pmi-simple.version``.",
+)
+TEST_TMPDIR = Change("0.92", "``flux start --test-tmpdir``", site="``flux start`` lacks ``--test-tmpdir``.")
+SSH_CHARACTERS = Change(
+    "0.92", "An ``ssh://`` URI may have only plain characters", site="An ``ssh://`` URI may end with a newline."
+)
+INVALID_SCHEMES = Change("0.92", "An empty or malformed URI scheme is the error EINVAL, not ENOENT")
 
 NEWEST = Change(FOLLOWED, "The wording and layout that embedded brokers and commands imitate")
 
