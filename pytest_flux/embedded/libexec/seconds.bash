@@ -34,7 +34,7 @@ replace_timer() {
 
 # Print the commands that replace the variables, if the script at $1 with the text $2 names them. Record the result.
 follow_clock() {
-    local obstacle= kind=-n
+    local obstacle= kind=-n first=0
     [[ $time_file && $code$functions$newline =~ $names_timer ]] || return 0
     if [[ $code =~ $changes_attribute ]]; then
         obstacle='it exports, unsets or appends to the variable, or changes its attributes'
@@ -49,7 +49,10 @@ follow_clock() {
     if [[ ! $obstacle ]]; then
         # Only in a prompt does a command substitution leave $? and the status of an assignment alone.
         printf '_flux_time_file=%q _flux_now=%q\n' "$time_file" '$(<"$_flux_time_file")'
-        replace_timer SECONDS '$((SECONDS - $(<"$_flux_time_file")))'
+        # The present value includes the real time that bash has taken to start, so use the one that it has inherited.
+        [[ ${SECONDS@a} == *x* && $(command -p printenv SECONDS) =~ ^(-?)([0-9]+)$ ]] &&
+            first=${BASH_REMATCH[1]}$((10#${BASH_REMATCH[2]}))
+        replace_timer SECONDS "\$(($first - \$(<\"\$_flux_time_file\")))"
         # Bash 4.4 does not have this one.
         [[ $EPOCHSECONDS ]] && replace_timer EPOCHSECONDS 0
     fi

@@ -53,8 +53,16 @@ def run_on_clock(run, shell, tmp_path):
 def test_seconds_follow_the_clock(run_on_clock, text, elapsed, is_watched):
     lib = "elapsed() { echo $SECONDS; }"
     (status, stdout, stderr), _ = run_on_clock(text, lib, is_watched=is_watched)
-    # A real second may begin while bash starts.
-    assert (status, stderr, int(stdout) - elapsed in (0, 1)) == (0, "", True)
+    assert (status, stderr, int(stdout)) == (0, "", elapsed)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("assignment", "expected"), [("", "100\n"), ("SECONDS=050", "150\n")])
+def test_a_slow_start_of_bash_does_not_count(run_on_clock, tmp_path, assignment, expected):
+    (tmp_path / "profile").write_text("sleep 1.1\n")
+    (tmp_path / "inner").write_text(f"{TICK}tick 100; echo $SECONDS\n")
+    results, _ = run_on_clock(f"env {assignment} PYTEST_FLUX_BASH_ENV=profile $BASH inner")
+    assert results == (0, expected, "")
 
 
 def test_epochseconds_follow_the_clock(run_on_clock, version):
