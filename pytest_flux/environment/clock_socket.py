@@ -23,9 +23,12 @@ VARIABLE = "PYTEST_FLUX_CLOCK"
 BORROWED = "PYTEST_FLUX_BORROWED_CLOCK"
 """Set if an environment has the clock without being the instance's. The instance does not own such a daemon."""
 
+DATE_OFFSET = "PYTEST_FLUX_DATE_OFFSET"
+"""Set for the programs of ``FluxInstance.run()``: see ``clock_state.py``."""
+
 SLEEP_DIRECTORY = child_environment.CLOCK_COMMANDS
 
-PLAIN, PRECISE, FOR_FILES = "plain", "precise", "files"
+PLAIN, FOR_FILES = "plain", "files"
 """The purposes of :func:`read_clock`."""
 
 ORPHAN_RECHECK = 0.2
@@ -92,7 +95,7 @@ def _quote(ids: str) -> str:
 def read_clock(purpose: str, timeout: float = 30.0) -> int | None:
     """The time in nanoseconds since the epoch; None if the clock cannot be reached.
 
-    No two ``PRECISE`` readings agree, even while time stands still. ``FOR_FILES`` prepares the log of file times.
+    ``FOR_FILES`` prepares the log of file times.
     """
     answer = _receive(_send(f'{{"now": "{purpose}"}}\n'.encode()), timeout)
     return int(answer) if answer else None
@@ -126,6 +129,7 @@ def with_clock(environ: Mapping[str, str], broker: Mapping[str, str]) -> dict[st
     result = dict(environ)
     result.pop(VARIABLE, None)
     result.pop(BORROWED, None)
+    result.pop(DATE_OFFSET, None)
     if VARIABLE in broker:
         result[VARIABLE] = broker[VARIABLE]
         result.setdefault("PYTEST_FLUX_PYTHON", sys.executable)

@@ -51,6 +51,21 @@ def time_file(directory: str) -> str:
     return f"{directory.removesuffix(_SUFFIX)}.now"
 
 
+def state_file(directory: str) -> str:
+    """The file from which ``date`` reads the exact time (``clock_state.py``)."""
+    return f"{directory.removesuffix(_SUFFIX)}.state"
+
+
+def readings_file(directory: str) -> str:
+    """The file to which ``date`` appends a byte whenever it shows a fraction of a second."""
+    return f"{directory.removesuffix(_SUFFIX)}.readings"
+
+
+def record_of_test(directory: str) -> str:
+    """The file with the start and the directories of the test (``clock/following/protected_files.py``)."""
+    return f"{directory.removesuffix(_SUFFIX)}.test"
+
+
 def future_stamps(directory: str) -> str:
     """The list of the files whose times a program has set in the future (``file_times.py``)."""
     return f"{directory.removesuffix(_SUFFIX)}.future"

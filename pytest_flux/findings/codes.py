@@ -174,6 +174,13 @@ CODES = {
         "seconds for each busy thread or program of the test, and then move time anyway. In total, they wait "
         "for at most a quarter of the instance's timeout.",
     ),
+    "removal-refused": Code(
+        NOTICE,
+        "real files that were protected from virtual time",
+        "Under ``follow(processes=True)``, a Python program got a ``PermissionError`` when it tried to remove a "
+        "`protected file <security.rst#virtual-time-and-your-files>`_ whose virtual age it had seen. Only the first "
+        "such file of each process is reported.",
+    ),
     "waits-stretched": Code(
         NOTICE,
         "waits that were stretched",

@@ -19,6 +19,7 @@ from pytest_flux.client.timeouts import optional_seconds, time_for_response
 from pytest_flux.clock.errors import MovingClock
 from pytest_flux.clock.patching.debuggers import despite_pauses
 from pytest_flux.environment import environ_changes
+from pytest_flux.environment.clock_state import with_date_offset
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.environment.mpi_variables import without_copied, without_inherited
 from pytest_flux.instance import admin, overlay_status, peers
@@ -495,6 +496,7 @@ class FluxInstance(Hinting):
             options["env"] = self._entered(without_copied(options["env"]))
         else:
             options["env"] = without_copied(options["env"])
+        options["env"] = with_date_offset(options["env"])
         if options["text"] and options.get("encoding") is None and options.get("errors") is None:
             options["errors"] = "replace"
         try:

@@ -1,7 +1,6 @@
 """The scripts of jobs live in the instance's time, without ``follow(processes=True)``."""
 
 import shutil
-import time
 
 import pytest
 
@@ -31,12 +30,12 @@ def numbers_of(job):
 
 
 @pytest.mark.parametrize("options", ["", "--env=-* --env=PATH"])
-def test_date_shows_virtual_time_in_jobs_only(site, options):
+def test_date_shows_virtual_time_in_jobs(site, options):
     text = "date +%s; sleep 7200; date -u +%s; date -d '1 hour ago' +%s; flux run date +%s"
     assert numbers_of(run_script(site, text, options=options)) == pytest.approx(
         [START + each for each in (0, 7200, 3600, 7200)], abs=30
     )
-    assert int(site.run("date +%s").stdout) == pytest.approx(time.time(), abs=60)
+    assert int(site.run("date +%s").stdout) == pytest.approx(START + 7200, abs=60)
 
 
 def test_files_age_in_virtual_time(site, tmp_path):

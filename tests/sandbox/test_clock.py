@@ -1,6 +1,9 @@
 """The virtual clock and large jobs across the border of a sandbox."""
 
 import dataclasses
+import subprocess
+import tempfile
+from pathlib import Path
 
 import pytest
 
@@ -34,3 +37,15 @@ def test_blocked_programs_are_noticed():
         with pytest.raises(ClockError, match="nothing has moved the manual clock"):
             site.run("flux run solver | cat")
         site.settings = settings
+
+
+@pytest.mark.slow
+def test_only_the_copies_of_real_files_age_with_the_clock():
+    pytest.importorskip("time_machine")
+    with tempfile.TemporaryDirectory() as project:
+        Path(project, "result").touch()
+        command = ["find", project, "-type", "f", "-mmin", "+60"]
+        with pytest_flux.start(clock="manual", sandbox_copy=project) as site, site.clock.follow(processes=True):
+            site.clock.advance("2h")
+            assert site.run(command, check=True).stdout == f"{project}/result\n"
+            assert subprocess.check_output(command, env=site.env) == b""

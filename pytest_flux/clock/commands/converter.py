@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
-from pytest_flux.clock.following.file_times import FileTimes
+from typing import TYPE_CHECKING
+
+from pytest_flux.clock.following.file_times import YEAR, FileTimes
 from pytest_flux.environment import clock_socket, following
 from pytest_flux.environment.clock_socket import read_clock
 from pytest_flux.system.unpatched import os, time
 
-_YEAR = 365 * 86400 * 10**9
+if TYPE_CHECKING:
+    from pytest_flux.clock.following.protected_files import ProtectedFiles
+
+SECOND = 1_000_000_000
 
 
 class Converter:
@@ -33,11 +38,21 @@ class Converter:
     @property
     def last_virtual_stamp(self) -> int | None:
         """Stamps up to this one are virtual times already, as from an archive. None if we cannot tell them apart."""
-        return (self.now + self._real) // 2 if self._real - self.now > _YEAR else None
+        return (self.now + self._real) // 2 if self._real - self.now > YEAR else None
 
     def is_ambiguous(self, stamp: int) -> bool:
         """See FileTimes."""
         return self._times.is_ambiguous(stamp, self.now, self._real)
+
+    def is_real_date(self, moment: int) -> bool:
+        """See FileTimes."""
+        return self._times.is_real_date(moment, self.now, self._real)
+
+    def protected_files(self) -> ProtectedFiles:
+        """The files that the test must not lose to virtual time."""
+        from pytest_flux.clock.following.protected_files import ProtectedFiles
+
+        return ProtectedFiles(self.directory, self._times.start)
 
     def make_stamp(self, moment: int, paths: list[str]) -> int:
         """The stamp that ``paths`` are about to get for ``moment``."""

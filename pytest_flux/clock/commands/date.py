@@ -9,11 +9,10 @@ from datetime import date, timedelta
 from typing import NoReturn
 
 from pytest_flux.clock.commands.common import find_real_command, other_options, run_real_command
-from pytest_flux.clock.commands.converter import Converter
-from pytest_flux.environment.clock_socket import PLAIN, PRECISE, read_clock
+from pytest_flux.clock.commands.converter import SECOND, Converter
+from pytest_flux.environment.clock_socket import PLAIN, read_clock
 from pytest_flux.system.unpatched import open, os, subprocess, time
 
-_SECOND = 1_000_000_000
 _UTC = frozenset(("-u", "--utc", "--universal"))
 _SHOWING = ("date=", "debug", "file=", "reference=", "rfc-email", "rfc-2822", "rfc-3339=", "utc", "universal")
 """The long options with which ``date`` may show the present time."""
@@ -28,7 +27,7 @@ _ORDINALS = {"last": -1, "this": 0, "next": 1, "first": 1, "third": 3, "fourth":
 _WEEKDAY = rf"\b(?:({'|'.join(_ORDINALS)}) +)?({'|'.join(_WEEKDAYS)})(?:s|nes|rs?|ur)?(?:day)?\b"
 
 
-def at_time(arguments: list[str], now: int) -> list[str]:
+def at_time(arguments: list[str], now: int, *, converts_files: bool = True) -> list[str]:
     """Change the arguments of ``date`` so that it takes ``now``, in nanoseconds, for the present time."""
     # getopt knows no optional values, so it must not see the option for ISO 8601.
     words = []
@@ -44,10 +43,12 @@ def at_time(arguments: list[str], now: int) -> list[str]:
         return arguments
     if not all(operand.startswith("+") for operand in operands):
         return arguments
-    seconds, fraction = divmod(now, _SECOND)
+    seconds = now // SECOND
     if sys.platform == "darwin":
         return ["-r", str(seconds), *arguments]
     files = [value for name, value in pairs if name in ("-r", "--reference")]
+    if files and not converts_files:
+        return arguments
     if files:
         return [*_for_file(files[-1]), *other_options(pairs, ("-r", "--reference")), *iso, *operands]
     if any(name in ("-f", "--file") for name, _ in pairs):
@@ -55,7 +56,7 @@ def at_time(arguments: list[str], now: int) -> list[str]:
     wanted = [value for name, value in pairs if name in ("-d", "--date")]
     if not wanted:
         # BusyBox rejects a fraction, so we pass one only if it may be shown.
-        return ["-d", f"@{seconds}.{fraction:09}" if _shows_fraction(arguments) else f"@{seconds}", *arguments]
+        return ["-d", as_date(now) if _shows_fraction(arguments) else f"@{seconds}", *arguments]
     options = other_options(pairs, ("-d", "--date"))
     completed = _complete_date(wanted[-1], now, is_utc=not _UTC.isdisjoint(options))
     return ["-d", completed, *options, *iso, *operands]
@@ -87,7 +88,12 @@ def parse_date(text: str, now: int) -> int:
     """Parse a date as ``date -d`` does at the time ``now``. Both times are in nanoseconds. Raises ValueError."""
     completed = _complete_date(text, now, is_utc=False)
     seconds, nanoseconds = _run_date("-d", completed, "+%s %N").stdout.split()
-    return int(seconds) * _SECOND + int(nanoseconds)
+    return int(seconds) * SECOND + int(nanoseconds)
+
+
+def as_date(moment: int) -> str:
+    """Write a time in nanoseconds as ``date -d`` accepts it."""
+    return f"@{moment // SECOND}.{moment % SECOND:09}"
 
 
 def _run_date(*arguments: str) -> subprocess.CompletedProcess[bytes]:
@@ -97,15 +103,14 @@ def _run_date(*arguments: str) -> subprocess.CompletedProcess[bytes]:
 def _for_file(path: str) -> list[str]:
     """The arguments that show when a file was modified."""
     try:
-        seconds, nanoseconds = divmod(Converter().to_virtual(os.stat(path).st_mtime_ns), 1_000_000_000)
+        return ["-d", as_date(Converter().to_virtual(os.stat(path).st_mtime_ns))]
     except (OSError, LookupError):
         return ["-r", path]
-    return ["-d", f"@{seconds}.{nanoseconds:09}"]
 
 
 def _complete_date(text: str, now: int, *, is_utc: bool) -> str:
     """Add ``now``, in nanoseconds, to a string such as "+1 hour" or "10:00", unless it has its own date and time."""
-    seconds, fraction = divmod(now, _SECOND)
+    seconds, fraction = divmod(now, SECOND)
     moment = time.gmtime(seconds) if is_utc else time.localtime(seconds)
     # Blank out counts and times, so that the remaining numbers are those of the calendar date.
     calendar = text.lower()
@@ -139,7 +144,15 @@ def _complete_date(text: str, now: int, *, is_utc: bool) -> str:
     return text
 
 
-def main(arguments: list[str]) -> NoReturn:
-    """Run the system's ``date`` at the time of the clock."""
-    now = read_clock(PRECISE if _shows_fraction(arguments) else PLAIN)
-    run_real_command("date", arguments if now is None else at_time(arguments, now))
+def run(arguments: list[str], reading: str, *, is_under_run: bool) -> NoReturn:
+    """Run the system's ``date`` at the time in ``reading``, or else at that of the clock. Raises LookupError."""
+    now: int | None
+    if reading:
+        now = int(reading.replace(".", ""))
+    elif is_under_run:
+        from pytest_flux.environment.clock_state import read_date_offsets
+
+        now = time.time_ns() + read_date_offsets()[1]
+    else:
+        now = read_clock(PLAIN)
+    run_real_command("date", arguments if now is None else at_time(arguments, now, converts_files=not is_under_run))

@@ -57,7 +57,7 @@ class FileAges:
                 self._credit -= time.monotonic() - begin
 
     def close(self) -> None:
-        """Remove the log."""
-        for path in (following.file_log(self._directory), following.future_stamps(self._directory)):
+        """Remove the log, and the files that belong to it."""
+        for find_path in (following.file_log, following.future_stamps, following.record_of_test):
             with contextlib.suppress(OSError):
-                os.unlink(path)
+                os.unlink(find_path(self._directory))

@@ -29,7 +29,7 @@ _COARSE = 5
 _MILLISECOND = 1_000_000
 _SECOND = 1000 * _MILLISECOND
 _TICK = 10 * _MILLISECOND
-_YEAR = 365 * 86400 * _SECOND
+YEAR = 365 * 86400 * _SECOND
 _MOST_ORIGINALS = 10_000
 
 _GAP = _MILLISECOND // 10
@@ -62,8 +62,8 @@ class FileTimes:
         With ``is_exact``, wait until new files get later stamps.
         """
         self._append_entry(_END, real, moment)
-        while is_exact and 0 <= real + _GAP - self._next_stamp() < 5 * _TICK:
-            time.sleep(0.0003)
+        if is_exact:
+            wait_for_later_stamps(self._path, real + _GAP)
 
     def refresh(self) -> None:
         """Read new entries. Call this before the conversions."""
@@ -117,6 +117,11 @@ class FileTimes:
         jumps = range(bisect_left(self._starts, start), bisect_left(self._starts, end))
         return sum(max(min(moments[at + 1], end) - moments[at] - (stamps[at + 1] - stamps[at]), 0) for at in jumps)
 
+    @property
+    def start(self) -> int:
+        """The real time at which the log starts, or the present time if it is empty."""
+        return self._ends[0] if self._ends else time.time_ns()
+
     def is_recent(self, stamp: int) -> bool:
         """Whether a file was written after the start of the log."""
         return bool(self._ends) and stamp > self._ends[0]
@@ -130,7 +135,7 @@ class FileTimes:
             return moment + ends[0] - self._starts[0]
         if moment >= now:
             # Stay behind the kernel's clock, or the next file would seem older.
-            return min(real, self._next_stamp()) + moment - now
+            return min(real, _next_stamp(self._path)) + moment - now
         index = bisect_right(self._starts, moment, hi=len(ends)) - 1
         last, following_start = self._last_of(index), self._start_of(index + 1, now)
         if moment <= last:
@@ -138,13 +143,13 @@ class FileTimes:
         # Time has jumped over this moment.
         return ends[index] + (moment - last) * _GAP // max(following_start - last, 1)
 
-    def make_stamp(self, moment: int, now: int, real: int) -> int:
-        """The stamp to write for ``moment``.
+    def is_real_date(self, moment: int, now: int, real: int) -> bool:
+        """Whether a date is in the distant past, or nearer to the real date than to the clock's, as in an archive."""
+        return not (self._starts or [now])[0] - YEAR < moment < max(now + YEAR, (now + real) // 2)
 
-        A date in the distant past, or nearer to the real date than to the clock's, as in an archive, stays as it is.
-        """
-        latest = max(now + _YEAR, (now + real) // 2)
-        if moment not in self._originals and not (self._starts or [now])[0] - _YEAR < moment < latest:
+    def make_stamp(self, moment: int, now: int, real: int) -> int:
+        """The stamp to write for ``moment``. A real date stays as it is."""
+        if moment not in self._originals and self.is_real_date(moment, now, real):
             if self.is_recent(moment) and moment <= real:
                 # This is the real stamp of another file. Pinning it would change the time of that file too.
                 return moment
@@ -177,20 +182,6 @@ class FileTimes:
                         self._originals.pop(int(moment), None)
                         new = self.make_stamp(int(moment), now, time.time_ns())
                         os.utime(path, ns=(new if found.st_atime_ns == int(stamp) else found.st_atime_ns, new))
-
-    def _next_stamp(self) -> int:
-        """A time that the stamp of no later file is below.
-
-        From version 6.13 on, Linux gives an exact stamp to a file that is changed again after its stamp was read, and
-        no later stamp of any file is smaller. Doing that to the log saves the wait for the coarse clock.
-        """
-        stamp = 0
-        with suppress(OSError):
-            for _ in range(2):
-                os.utime(self._path)
-                stamp = os.stat(self._path).st_mtime_ns
-        # The stamps of a file server may be ahead of our clock.
-        return max(read_file_clock(), stamp if stamp <= time.time_ns() else 0)
 
     def _last_of(self, index: int) -> int:
         return self._starts[index] + ((self._ends[index] - self._ends[index - 1]) // _SHRINK if index else 0)
@@ -232,6 +223,27 @@ def _append_to(path: str, data: bytes) -> None:
         os.write(descriptor, data)
     finally:
         os.close(descriptor)
+
+
+def wait_for_later_stamps(path: str, real: int) -> None:
+    """Wait until new files get stamps after the time ``real``. This touches our own file at ``path``."""
+    while 0 <= real - _next_stamp(path) < 5 * _TICK:
+        time.sleep(0.0003)
+
+
+def _next_stamp(path: str) -> int:
+    """A time that the stamp of no later file is below.
+
+    From version 6.13 on, Linux gives an exact stamp to a file that is changed again after its stamp was read, and
+    no later stamp of any file is smaller. Doing that to our file saves the wait for the coarse clock.
+    """
+    stamp = 0
+    with suppress(OSError):
+        for _ in range(2):
+            os.utime(path)
+            stamp = os.stat(path).st_mtime_ns
+    # The stamps of a file server may be ahead of our clock.
+    return max(read_file_clock(), stamp if stamp <= time.time_ns() else 0)
 
 
 def read_file_clock() -> int:

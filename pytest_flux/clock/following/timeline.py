@@ -22,6 +22,7 @@ import math
 from pytest_flux.clock.following import board as shared
 from pytest_flux.clock.following.file_times import FileTimes
 from pytest_flux.clock.following.monotonic import MonotonicClocks
+from pytest_flux.clock.following.removal_guard import RemovalGuard
 from pytest_flux.clock.following.stretch import Stretcher
 from pytest_flux.clock.following.wait import MICROSECONDS, FollowedThread, Wait
 
@@ -33,6 +34,7 @@ class Timeline:
         self.board: shared.Board | None = None
         """None unless other processes follow the clock, too."""
         self.file_times: FileTimes | None = None
+        self.removal_guard: RemovalGuard | None = None
         self.monotonic = MonotonicClocks(monotonic, now)
         self.threads: list[FollowedThread] = []
         self.changes = 0
@@ -45,7 +47,11 @@ class Timeline:
     def _use_board(self, board: shared.Board | None) -> None:
         self._now, self._shared_event = self.now, self.shared_event
         self.board, self._stretcher.is_shared = board, board is not None
-        self.file_times = None if board is None else FileTimes(board.directory)
+        if board is None:
+            self.file_times = self.removal_guard = None
+        else:
+            self.file_times = FileTimes(board.directory)
+            self.removal_guard = RemovalGuard(board.directory, self.file_times)
 
     # -- what the test and its children do differently
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import functools
+import sys
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -9,6 +11,7 @@ from pytest_flux.client import waiting
 from pytest_flux.clock.following.current import Builtin, active_follower, before_effect, caller, current, followers
 from pytest_flux.clock.following.monotonic import continued
 from pytest_flux.clock.following.packages import is_real
+from pytest_flux.clock.following.removal_guard import absolute_path
 from pytest_flux.system.unpatched import os, time
 
 if TYPE_CHECKING:
@@ -16,6 +19,9 @@ if TYPE_CHECKING:
 
 _TIMES = {7: "st_atime", 8: "st_mtime", 9: "st_ctime"}
 """The times of a ``stat_result``, by their indexes."""
+
+_NOTICEABLE = 1_000_000_000
+"""The nanoseconds by which a file must seem older than it is to count as aged."""
 
 _WALKERS = ("os", "glob", "pathlib")
 """Modules that scan directories without looking at times."""
@@ -32,6 +38,23 @@ def note_file_change(event: str, arguments: tuple[Any, ...]) -> None:
             follower.end_local_jumps()
 
 
+def _guard_removal(event: str, arguments: tuple[Any, ...]) -> None:
+    # An exiting Python sets our globals to None.
+    if event in ("os.remove", "os.rmdir", "shutil.rmtree") and followers:
+        guard = followers[0].removal_guard
+        if guard is not None:
+            # The event of rmtree() has no descriptor in Python 3.10, and the others have -1 for none.
+            descriptor = arguments[1] if arguments[1:] and arguments[1] != -1 else None
+            with waiting.real_time:
+                guard.check(arguments[0], descriptor, is_tree=event == "shutil.rmtree")
+
+
+@functools.cache
+def _watch_removals() -> None:
+    """An audit hook cannot be removed, so a process gets this one only when it needs it."""
+    sys.addaudithook(_guard_removal)
+
+
 def _translate(result: Any) -> Any:  # noqa: ANN401
     follower = active_follower()
     has_outlived = follower is None and continued.date_offset is not None and bool(followers)
@@ -41,13 +64,19 @@ def _translate(result: Any) -> Any:  # noqa: ANN401
     kind, (indexed, named) = result.__reduce__()
     indexed, now, real = list(indexed), follower.now * 1000, time.time_ns()
     follower.file_times.refresh()
+    is_aged = False
     for index, name in _TIMES.items():
         stamp = named[f"{name}_ns"]
         if has_outlived:
             # A task that has outlived the block keeps the instance's date, which now passes in real time.
             now = continued.time_ns() - max(real - stamp, 0)
+        real_age = real - stamp
         stamp = named[f"{name}_ns"] = follower.file_times.to_virtual(stamp, now, real)
+        is_aged = is_aged or now - stamp > real_age + _NOTICEABLE
         indexed[index], named[name] = stamp // 1_000_000_000, stamp // 1_000_000_000 + stamp % 1_000_000_000 * 1e-9
+    if is_aged and follower.removal_guard is not None:
+        _watch_removals()
+        follower.removal_guard.note_aged(result)
     return kind(indexed, named)
 
 
@@ -83,20 +112,10 @@ def _replace_utime(original: Callable[..., None]) -> Builtin:
         now, real = follower.now * 1000, time.time_ns()
         keywords["ns"] = tuple(follower.file_times.make_stamp(moment, now, real) for moment in moments)
         original(path, **keywords)
-        if moments[1] > now and (name := _absolute_path(path, keywords.get("dir_fd"))):
+        if moments[1] > now and (name := absolute_path(path, keywords.get("dir_fd"))):
             follower.file_times.note_future(name, keywords["ns"][1], moments[1])
 
     return Builtin(original, utime)
-
-
-def _absolute_path(path: Any, directory: int | None) -> str:  # noqa: ANN401
-    """The path that a function of `os` would use; empty if only a descriptor is known, and there is no /proc."""
-    descriptor = path if isinstance(path, int) else directory
-    try:
-        base = "" if descriptor is None else os.readlink(f"/proc/self/fd/{descriptor}")
-    except OSError:
-        return ""
-    return base if isinstance(path, int) else os.path.abspath(os.path.join(base, os.fsdecode(path)))
 
 
 def _nanoseconds_of(seconds: float) -> int:

@@ -10,7 +10,7 @@ from unittest import mock
 
 import pytest
 
-from pytest_flux.clock.commands import common, converter, date, files
+from pytest_flux.clock.commands import common, converter, date, find, main, stat, touch
 
 SECOND = 1_000_000_000
 NOW = 946_728_000
@@ -83,16 +83,20 @@ def passed_on(monkeypatch, tmp_path):
     clock = SimpleNamespace(now=NOW * SECOND + 100 * SECOND, make_stamp=lambda moment, _: moment)
     clock.to_virtual, clock.to_real = (lambda stamp: stamp + 100 * SECOND), (lambda moment: moment - 100 * SECOND)
     clock.is_ambiguous, clock.last_virtual_stamp = (lambda _: False), None
+    clock.is_real_date = lambda _: False
+    own_files = SimpleNamespace(is_own=lambda _: True, check_command=lambda *_, **__: [])
+    clock.protected_files = lambda: own_files
     real = mock.Mock(side_effect=SystemExit)
-    monkeypatch.setattr(files, "Converter", lambda: clock)
-    monkeypatch.setattr(files, "parse_date", lambda text, now: now + 5 * SECOND)
-    monkeypatch.setattr(files, "run_real_command", real)
-    monkeypatch.setattr(files, "subprocess", SimpleNamespace(call=lambda argv, **_: real(argv[0], argv[1:])))
+    monkeypatch.setattr(main, "Converter", lambda: clock)
+    for module in (find, touch):
+        monkeypatch.setattr(module, "parse_date", lambda text, now: now + 5 * SECOND)
+    for module in (find, main, stat, touch):
+        monkeypatch.setattr(module, "run_real_command", real)
 
     def passed_on(line):
         name, *arguments = line.split()
         with pytest.raises(SystemExit):
-            files.main(name, arguments)
+            main.main(name, "clock", "", arguments)
         return " ".join(real.call_args.args[1]).replace(".000000000", "").replace(".100000000", "")
 
     return passed_on
@@ -101,8 +105,6 @@ def passed_on(monkeypatch, tmp_path):
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
-        ("stat -L -c %X,%5Y,%.2Y,%%Y file", "-L -c 101,  102,102.00,%%Y -- file"),
-        ("stat -c %Y missing", "-c %Y -- missing"),
         ("find -mmin -1", f"-newermt @{NOW - 60}"),
         ("find -atime +0", f"( ! -newerat @{NOW - 86400} )"),
         ("find -cmin 2", f"( -newerct @{NOW - 120} ! -newerct @{NOW - 60} )"),
@@ -129,8 +131,33 @@ def test_other_arguments_are_passed_on(passed_on, line):
     assert passed_on(line) == line.partition(" ")[2]
 
 
+@pytest.mark.parametrize(
+    "form", ["%X,%15Y,%-15Y,%.2Y,%.Y,%%Y %n", "%y|%.10z|%40x", "%W %w %.3W", "%s\\n%Z"], ids=range(4)
+)
+@pytest.mark.parametrize("option", ["-Lc", "--printf"])
+def test_stat_formats_times_as_the_system_does(tmp_path, capfd, option, form):
+    paths = [tmp_path / name for name in ("first", "missing", "with\nnewline")]
+    paths[0].touch()
+    paths[2].touch()
+    arguments = [str(paths[0]), option, form, *map(str, paths)]
+    with pytest.raises(SystemExit, match=r"^1$"):
+        stat.run(arguments, SimpleNamespace(to_virtual=lambda stamp: stamp))
+    ours = capfd.readouterr()
+    subprocess.run(["stat", *arguments], check=False)
+    assert ours == capfd.readouterr()
+
+
+def test_stat_converts_the_time_of_each_file(tmp_path, capfd):
+    for seconds in (1, 2):
+        (tmp_path / str(seconds)).touch()
+        os.utime(tmp_path / str(seconds), (seconds, seconds))
+    with pytest.raises(SystemExit, match=r"^0$"):
+        stat.run(["-c%Y", f"{tmp_path}/1", f"{tmp_path}/2"], SimpleNamespace(to_virtual=lambda stamp: stamp * 100))
+    assert capfd.readouterr().out == "100\n200\n"
+
+
 def test_the_digits_of_touch():
-    dates = [files._date_of_digits(text, NOW * SECOND) for text in ("03040506", "200103040506.07")]
+    dates = [touch._date_of_digits(text, NOW * SECOND) for text in ("03040506", "200103040506.07")]
     assert dates == ["2000-03-04 05:06:0", "2001-03-04 05:06:07"]
 
 

@@ -26,8 +26,9 @@ from pytest_flux.clock.following.current import Builtin, before_effect, current,
 from pytest_flux.clock.following.member import Member
 from pytest_flux.clock.following.monotonic import continued
 from pytest_flux.clock.following.packages import is_real
+from pytest_flux.clock.following.removal_guard import absolute_path
 from pytest_flux.clock.patching import date_patches, io_patches, joining, signal_patches
-from pytest_flux.clock.patching.file_patches import _absolute_path, note_file_change
+from pytest_flux.clock.patching.file_patches import note_file_change
 from pytest_flux.clock.patching.replacements import Replacements
 from pytest_flux.clock.patching.time_patches import replace_clocks, restore_clocks
 from pytest_flux.environment import following
@@ -214,9 +215,9 @@ def test_a_task_that_has_outlived_the_block_sees_the_ages_of_files(followed, blo
 def test_the_paths_of_stamps(tmp_path):
     descriptor = os.open(tmp_path, os.O_RDONLY)
     base = str(tmp_path.resolve()) if os.path.isdir("/proc/self/fd") else ""
-    assert [_absolute_path(descriptor, None), _absolute_path(b"x", descriptor)] == [base, base and f"{base}/x"]
+    assert [absolute_path(descriptor, None), absolute_path(b"x", descriptor)] == [base, base and f"{base}/x"]
     os.close(descriptor)
-    assert _absolute_path("x", None) == os.path.abspath("x")
+    assert absolute_path("x", None) == os.path.abspath("x")
 
 
 def test_alarms(followed, monkeypatch):

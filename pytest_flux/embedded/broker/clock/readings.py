@@ -1,15 +1,20 @@
-"""Tell shell scripts the time: through a file for whole seconds, and through the clock socket for fractions.
+"""Tell shell scripts the time, through one file for whole seconds and one for the exact state of the clock.
 
 Bash cannot open a socket or run a program in the middle of ``$SECONDS``, but it can read a file. That also saves most
-calls of ``date`` the start of Python. ``embedded/libexec/find-time-file`` has the shell's side.
+calls of ``date`` the start of Python. ``embedded/libexec/find-time-file`` and ``clock-date`` have the shell's side.
+
+Each result of ``date +%N`` is different, because scripts build names from it, and divide by the difference. A third
+file counts these readings.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import time
 from typing import TYPE_CHECKING
 
+from pytest_flux.environment import following
 from pytest_flux.reactor.virtual_clock import MICROSECONDS
 
 if TYPE_CHECKING:
@@ -17,34 +22,51 @@ if TYPE_CHECKING:
     from pytest_flux.reactor.reactor import Reactor
     from pytest_flux.reactor.virtual_clock import VirtualClock
 
-_WIDTH = 24
-"""The file keeps its size, so a reader never finds it empty. Shells drop the newlines that fill it."""
+_WIDTH = 96
+"""Each file keeps its size, so a reader never finds it empty. Shells drop the newlines that fill it."""
 
 _READING = 1000
 """The microseconds between two precise readings while time stands still. A real ``date`` takes about as long."""
 
 
-class TimeFile:
-    """Keeps the seconds since the epoch in the file at ``path``. Raises OSError."""
+class TimeFiles:
+    """Keeps the files of the clock whose processes join at ``directory`` up to date. Raises OSError."""
 
-    def __init__(self, reactor: Reactor, clock: VirtualClock, path: str) -> None:
+    def __init__(self, reactor: Reactor, clock: VirtualClock, directory: str) -> None:
         self._reactor = reactor
         self._clock = clock
-        self._path = path
-        self._descriptor = os.open(path, os.O_WRONLY | os.O_CREAT, 0o600)
+        self._paths = (
+            following.time_file(directory),
+            following.state_file(directory),
+            following.readings_file(directory),
+        )
+        self._descriptors = [os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600) for path in self._paths]
         self._tick: Timer | None = None
+        # The time at which the clock stands; None while it runs.
+        self._stands_at: int | None = None
+        self._jumped = self._reading_base = 0
         self._update()
         clock.on_change = self._update
 
     def _update(self) -> None:
         self._cancel_tick()
-        seconds, fraction = divmod(self._clock.start + self._clock.upcoming(), MICROSECONDS)
+        clock, (seconds_file, state_file, readings_file) = self._clock, self._descriptors
+        now = clock.start + clock.upcoming()
+        if self._stands_at is not None:
+            self._jumped += now - self._stands_at
+        self._stands_at = None if clock.is_running else now
+        # The next reading shows the present time, unless the earlier ones have run ahead of it.
+        self._reading_base = max(self._reading_base, now - (os.fstat(readings_file).st_size + 1) * _READING)
+        # These are the fields of ClockState in environment/clock_state.py.
+        state = f"{now} {time.time_ns() // 1000} {clock.is_running:d} {self._jumped} {self._reading_base}"
+        seconds, fraction = divmod(now, MICROSECONDS)
         try:
-            os.pwrite(self._descriptor, str(seconds).ljust(_WIDTH, "\n").encode(), 0)
+            for descriptor, text in ((seconds_file, str(seconds)), (state_file, state)):
+                os.pwrite(descriptor, text.ljust(_WIDTH, "\n").encode(), 0)
         except OSError:
             # The disk is full. No time is better than a wrong one.
             self._remove()
-        if self._clock.is_running:
+        if clock.is_running:
             self._tick = self._reactor.call_later(1 - fraction / MICROSECONDS, self._update)
 
     def _cancel_tick(self) -> None:
@@ -53,27 +75,14 @@ class TimeFile:
             self._tick = None
 
     def close(self) -> None:
-        """Remove the file."""
+        """Remove the files."""
         self._clock.on_change = None
         self._cancel_tick()
-        os.close(self._descriptor)
+        for descriptor in self._descriptors:
+            os.close(descriptor)
         self._remove()
 
     def _remove(self) -> None:
-        with contextlib.suppress(OSError):
-            os.unlink(self._path)
-
-
-class PreciseReadings:
-    """Makes each result of ``date +%N`` different. Scripts build names from it, and divide by the difference."""
-
-    def __init__(self) -> None:
-        self._count = 0
-        self._latest: int | None = None
-
-    def take(self, now: int) -> int:
-        """Return the nanoseconds that a reading shows at ``now``, which is in microseconds."""
-        self._latest = now if self._latest is None else max(now, self._latest + _READING)
-        # Without the count, the fractions before and after a sleep of whole seconds would agree.
-        self._count += 1
-        return self._latest * 1000 + self._count - 1
+        for path in self._paths:
+            with contextlib.suppress(OSError):
+                os.unlink(path)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.clock import thresholds
 from pytest_flux.embedded.broker.clock.listener import Channel, ClockListener
 from pytest_flux.embedded.broker.clock.outliving import OutlivingJobs
-from pytest_flux.embedded.broker.clock.readings import PreciseReadings, TimeFile
+from pytest_flux.embedded.broker.clock.readings import TimeFiles
 from pytest_flux.embedded.broker.clock.root import RootTimekeeper
 from pytest_flux.embedded.broker.clock.sleepers import Sleepers
 from pytest_flux.embedded.broker.clock.table import HoldTable
@@ -46,8 +46,7 @@ class SocketService:
         self._outliving = outliving
         self._has_driver = has_driver
         self._file_ages = file_ages
-        self._readings = PreciseReadings()
-        self._time_file: TimeFile | None = None
+        self._time_files: TimeFiles | None = None
         self._listener: ClockListener | None = None
 
     def listen(self, reactor: Reactor, path: str) -> None:
@@ -55,9 +54,9 @@ class SocketService:
         self._listener = ClockListener(reactor, path, self._serve)
         self._listener.on_starved = self._end_running_jobs
         os.environ[clock_socket.VARIABLE] = path
-        # Without the file, `date` asks the socket, and check() reports the scripts that use $SECONDS.
+        # Without the files, `date` asks the socket, and check() reports the scripts that use $SECONDS.
         with suppress(OSError):
-            self._time_file = TimeFile(reactor, self._keeper.clock, following.time_file(following.directory_of(path)))
+            self._time_files = TimeFiles(reactor, self._keeper.clock, following.directory_of(path))
 
     def _end_running_jobs(self) -> None:
         """Break a deadlock: time waits for a sleeper that cannot connect, and only time would free a descriptor."""
@@ -66,10 +65,10 @@ class SocketService:
         self._router.rpc("job-manager.raiseall", jobs | exception, lambda _: None)
 
     def close(self) -> None:
-        """Close the clock socket, and remove the time file."""
-        if self._time_file is not None:
-            self._time_file.close()
-            self._time_file = None
+        """Close the clock socket, and remove the time files."""
+        if self._time_files is not None:
+            self._time_files.close()
+            self._time_files = None
         if self._listener is not None:
             self._listener.close()
             self._listener = None
@@ -106,4 +105,4 @@ class SocketService:
         now = round(self._keeper.clock.time() * MICROSECONDS)
         if request["now"] == clock_socket.FOR_FILES:
             self._file_ages.note_reader(now)
-        return self._readings.take(now) if request["now"] == clock_socket.PRECISE else now * 1000
+        return now * 1000

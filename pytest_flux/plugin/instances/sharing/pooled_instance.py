@@ -138,6 +138,7 @@ class PooledInstance:
             return
         self.mark_log()
         if self.keeps_state:
+            lifecycle.protect_files()
             return
         lifecycle.record_jobs(skip_existing=True)
         if self.since is not None:

@@ -1,0 +1,169 @@
+"""find(1) with the times of files in virtual time, except for those of ``clock/following/protected_files.py``."""
+
+from __future__ import annotations
+
+import re
+from itertools import takewhile
+from typing import NoReturn
+
+from pytest_flux.clock.commands.common import run_real_command
+from pytest_flux.clock.commands.converter import SECOND, Converter
+from pytest_flux.clock.commands.date import as_date, parse_date
+from pytest_flux.clock.commands.marked_times import MARK, mark, run_and_fill_in
+from pytest_flux.clock.following.file_times import YEAR
+from pytest_flux.environment import following
+from pytest_flux.system.unpatched import os, time
+
+_AHEAD = SECOND // 10
+"""Files are slightly ahead of the clock. After ``sleep 2d``, they must still be a full two days old."""
+
+_UNITS = {"min": 60 * SECOND, "time": 86400 * SECOND}
+
+_TIME = r"%(-?\d*(?:\.\d+)?)(%|[act]|[ACT].)"
+_DATE_TEST = "-newer[acm]t"
+_ACTION = "-(f?print[0f]?|f?ls|(exec|ok)(dir)?|delete)"
+_GLOBAL = ("-depth", "-maxdepth", "-mindepth", "-mount", "-xdev")
+_TOUCH = 'true 2>/dev/null >>"$0" || true'
+
+
+def run(arguments: list[str], converter: Converter) -> NoReturn:
+    """Run the system's command with tests for the real stamps."""
+    words, rest, origin = [], list(arguments), converter.now + _AHEAD
+    protected = _protection_test(arguments, converter)
+    while rest:
+        word = rest.pop(0)
+        match = re.fullmatch("-([acm])(min|time)", word)
+        if match and rest and re.fullmatch(r"[-+]?(\d+\.?\d*|\.\d+)", rest[0]):
+            virtual = _age_test(match[1], match[2], rest[0], origin, converter)
+            words += _choose(protected, [word, rest.pop(0)], virtual)
+        elif word == "-daystart":
+            # The tests that follow measure ages from the end of today.
+            today, seconds = time.localtime(converter.now // SECOND), converter.now // SECOND
+            origin = (seconds - today.tm_hour * 3600 - today.tm_min * 60 - today.tm_sec) * SECOND + _UNITS["time"]
+            # A file that was written at the instant of midnight is of today.
+            origin -= 1
+            words.append(word)
+        elif re.fullmatch(_DATE_TEST, word) and rest:
+            words += _date_test(word, rest.pop(0), protected, converter)
+        elif word == "-printf" and rest:
+            words += [word, re.sub(_TIME, _mark_time, rest.pop(0))]
+        else:
+            words.append(word)
+    if "-exec" in words and not any(re.fullmatch(_ACTION, word) for word in arguments):
+        words = _with_default_action(words)
+    if not any(MARK in word for word in words):
+        run_real_command("find", words)
+    run_and_fill_in("find", words, lambda size, code, stamp: _format_time(size, code, converter.to_virtual(stamp)))
+
+
+def run_with_real_dates(arguments: list[str]) -> NoReturn:
+    """Run the system's command under ``FluxInstance.run()``, where files have real times but ``date`` does not.
+
+    Every file is newer than a date of the clock, so ``-newermt "$(date)" -delete`` would remove them all.
+    """
+    from pytest_flux.environment.clock_state import read_date_offsets
+
+    words, real = list(arguments), time.time_ns()
+    first_offset, offset = read_date_offsets()
+    for index, text in enumerate(arguments[1:], 1):
+        if re.fullmatch(_DATE_TEST, arguments[index - 1]):
+            moment = parse_date(text, real)
+            if real + first_offset - YEAR < moment < real + offset + YEAR and _is_literal(text, moment, real):
+                # We do not know which jumps came before the date, so we take the latest time that it may stand for.
+                words[index] = as_date(min(moment - first_offset, max(real, moment - offset)))
+    run_real_command("find", words)
+
+
+def _protection_test(arguments: list[str], converter: Converter) -> list[str]:
+    """A test that is true for the protected files; empty if this search cannot reach any."""
+    files = converter.protected_files()
+    options = list(takewhile(re.compile(r"-[HLP]$|-O\d+$").match, arguments))
+    roots = list(takewhile(re.compile(r"(?!-.|[(!]$)").match, arguments[len(options) :])) or ["."]
+    follows_links = "-L" in options or "-follow" in arguments
+    check = ["-exec", *files.check_command("{}", follows_links=follows_links), ";"]
+    # The check takes a process for each file, so avoid it if the starting points tell us where all files lie.
+    if follows_links or not {"-files0-from", "-D", "--"}.isdisjoint(arguments):
+        return check
+    if all(files.is_own(root) and files.is_own(os.path.realpath(root)) for root in roots):
+        return []
+    if any(map(files.overlaps_own, roots)):
+        return check
+    return ["(", "!", "-newerct", as_date(files.start), "-o", *check, ")"]
+
+
+def _choose(protected: list[str], real: list[str], virtual: list[str]) -> list[str]:
+    """The test ``real`` for protected files, and ``virtual`` for others. Files are checked only if the two differ."""
+    if not protected:
+        return virtual
+    return ["(", *virtual, "(", *real, "-o", "!", *protected, ")", "-o", *real, *protected, ")"]
+
+
+def _is_literal(text: str, moment: int, now: int) -> bool:
+    """Whether ``text``, which means ``moment`` at the time ``now``, means the same at any other time."""
+    return parse_date(text, now + 2 * YEAR) == moment
+
+
+def _date_test(word: str, text: str, protected: list[str], converter: Converter) -> list[str]:
+    """The equivalent of a test such as ``-newermt yesterday``. Raises ValueError."""
+    moment = parse_date(text, converter.now)
+    is_literal = _is_literal(text, moment, converter.now)
+    if is_literal and converter.is_real_date(moment):
+        return [word, text]
+    if is_literal and 0 <= moment - converter.now < _AHEAD:
+        # A script notes the time, writes files, and looks for the newer ones, all while the clock stands still. So
+        # these files are newer than the present time if it is spelled out, but not newer than "now". With a fraction,
+        # `date` is slightly ahead of the clock.
+        moment = converter.now - 1
+    virtual = _newer_test(word[-2], moment, converter)
+    # A literal date may come from the clock. But one in its distant future would make every protected file old.
+    if is_literal and moment < converter.now + YEAR:
+        return virtual
+    return _choose(protected, [word, text], virtual)
+
+
+def _age_test(letter: str, unit: str, value: str, origin: int, converter: Converter) -> list[str]:
+    """The equivalent of a test such as ``-mmin +10``. find rounds ages up to minutes, but down to days."""
+
+    def is_younger_than(count: float) -> list[str]:
+        return _newer_test(letter, origin - int(count * _UNITS[unit]), converter)
+
+    count = abs(float(value))
+    upper = count + (unit == "time")
+    if value.startswith("-"):
+        return is_younger_than(count)
+    if value.startswith("+"):
+        return ["(", "!", *is_younger_than(upper), ")"]
+    return ["(", *is_younger_than(upper), "!", *is_younger_than(upper - 1), ")"]
+
+
+def _newer_test(letter: str, moment: int, converter: Converter) -> list[str]:
+    """The equivalent of ``-newermt``, for each kind of stamp that ``FileTimes.to_virtual`` knows."""
+    name, stamp = f"-newer{letter}t", converter.to_real(moment)
+    second, alternatives = stamp - stamp % SECOND, []
+    if (last := converter.last_virtual_stamp) is not None and moment < last < stamp:
+        alternatives += ["-o", name, as_date(moment), "!", name, as_date(last)]
+    if converter.is_ambiguous(second):
+        mark = ["-exec", "/bin/sh", "-c", _TOUCH, following.guessed_stamps(converter.directory), ";"]
+        alternatives += ["-o", name, as_date(second - 1), "!", name, as_date(second), *mark]
+    return ["(", name, as_date(stamp), *alternatives, ")"] if alternatives else [name, as_date(stamp)]
+
+
+def _with_default_action(words: list[str]) -> list[str]:
+    """Add the ``-print`` that find leaves out because of our ``-exec``."""
+    # Options such as -maxdepth belong in front of the parenthesis.
+    tests = (index for index, word in enumerate(words) if re.fullmatch("[(!]|-[a-z].*", word) and word not in _GLOBAL)
+    start = next(tests)
+    return [*words[:start], "(", *words[start:], ")", "-print"]
+
+
+def _mark_time(match: re.Match[str]) -> str:
+    size, directive = match.groups()
+    return match[0] if directive == "%" else mark(size, directive[1:], f"%{directive[0].upper()}@")
+
+
+def _format_time(size: str, code: str, moment: int) -> str:
+    """Format a time as the directive ``%<size>T<code>`` does. An empty code stands for ``%t``."""
+    seconds, fraction = divmod(moment, SECOND)
+    forms = {"@": f"{seconds}.N", "+": "%F+%T.N", "S": "%S.N", "T": "%T.N", "X": "%X.N", "": "%a %b %e %T.N %Y"}
+    form = forms.get(code, f"%{code}").replace(".N", f".{fraction:09}0")
+    return f"%{size}s" % time.strftime(form, time.localtime(seconds))

@@ -1,0 +1,35 @@
+"""Replace the times in the output of ``stat`` and ``find``.
+
+Each time in the user's format becomes a mark, in which the system's command prints the real stamp.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Callable
+from typing import NoReturn
+
+from pytest_flux.clock.commands.common import find_real_command
+from pytest_flux.system.unpatched import os, subprocess
+
+MARK = "\x1f"
+
+_MARKED = rf"{MARK}([-.\d]*),(.?),(-?\d+)(?:[.,](\d{{9}})\d*)?{MARK}"
+
+
+def mark(size: str, code: str, directive: str) -> str:
+    """The mark for a directive with this width and precision, and this letter. ``directive`` prints the stamp."""
+    return f"{MARK}{size},{code},{directive}{MARK}"
+
+
+def run_and_fill_in(name: str, arguments: list[str], show: Callable[[str, str, int], str]) -> NoReturn:
+    """Run the system's command, and replace each mark with ``show(size, code, stamp)``."""
+
+    def fill_in(match: re.Match[str]) -> str:
+        size, code, seconds, nanoseconds = match.groups("0" * 9)
+        return show(size, code, int(seconds + nanoseconds))
+
+    done = subprocess.run([name, *arguments], executable=find_real_command(name), stdout=subprocess.PIPE, check=False)
+    sys.stdout.buffer.write(os.fsencode(re.sub(_MARKED, fill_in, os.fsdecode(done.stdout))))
+    sys.exit(done.returncode)

@@ -1,0 +1,38 @@
+"""touch(1) with dates in virtual time."""
+
+from __future__ import annotations
+
+import getopt
+import re
+from typing import NoReturn
+
+from pytest_flux.clock.commands.common import other_options, run_real_command
+from pytest_flux.clock.commands.converter import SECOND, Converter
+from pytest_flux.clock.commands.date import as_date, parse_date
+from pytest_flux.system.unpatched import os, time
+
+_TIMES = ("-d", "--date", "-r", "--reference", "-t")
+
+
+def run(arguments: list[str], converter: Converter) -> NoReturn:
+    """Run the system's command with the stamp for the given date."""
+    flags = ["date=", "no-create", "no-dereference", "reference=", "time="]
+    pairs, paths = getopt.gnu_getopt(arguments, "acd:fhmr:t:", flags)
+    given = {name[:3].lstrip("-"): value for name, value in pairs if name in _TIMES}
+    if "t" in given:
+        given["d"] = _date_of_digits(given["t"], converter.now)
+    if "d" not in given or {"r", "t"} <= given.keys():
+        run_real_command("touch", arguments)
+    now = converter.to_virtual(os.stat(given["r"]).st_mtime_ns) if "r" in given else converter.now
+    stamp = converter.make_stamp(parse_date(given["d"], now), paths)
+    options = other_options(pairs, _TIMES)
+    run_real_command("touch", [*options, "-d", as_date(stamp), "--", *paths])
+
+
+def _date_of_digits(text: str, now: int) -> str:
+    """Convert the argument of ``touch -t``. Raises ValueError."""
+    match = re.fullmatch(r"(\d\d|\d{4})?(\d\d)(\d\d)(\d\d)(\d\d)(?:\.(\d\d))?", text)
+    if match is None:
+        raise ValueError(text)
+    year, month, day, hour, minute, second = match.groups()
+    return f"{year or time.localtime(now // SECOND).tm_year}-{month}-{day} {hour}:{minute}:{second or 0}"

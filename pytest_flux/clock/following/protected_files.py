@@ -1,0 +1,72 @@
+"""The files that virtual time must not make a program delete: those that predate the test, outside its directories.
+
+All files age with the clock, because an input must stay older than its outputs (``file_times.py``). But after a jump
+of a week, a script that removes old files would then remove the user's newest ones. So ``find`` judges their ages by
+real time (``clock/commands/find.py``), and Python cannot remove them after it has seen such an age
+(``removal_guard.py``).
+
+The test's process records when the test started, and which directories are its own. Without that record, as under
+``flux-start``, the start of the instance counts.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from contextlib import suppress
+
+from pytest_flux import sandbox
+from pytest_flux.clock.following.file_times import wait_for_later_stamps
+from pytest_flux.environment import following
+from pytest_flux.sandbox.policy import is_within
+from pytest_flux.system.package import LIBEXEC
+from pytest_flux.system.unpatched import open, os, time
+
+
+def record_test(directory: str, own: Iterable[str], private: Iterable[str]) -> None:
+    """Record that a test starts now, on the clock whose processes join at ``directory``.
+
+    The directories in ``private`` belong to the test only inside its sandbox, where they replace the real ones.
+    """
+    path, start = following.record_of_test(directory), time.time_ns()
+    record = {
+        "start": start,
+        "own": [os.path.realpath(each) for each in own],
+        "private": [os.path.realpath(each) for each in private],
+    }
+    # Tests that break the instance or fill its disk must still be able to run.
+    with suppress(OSError):
+        with open(path, "w") as file:
+            file.write(json.dumps(record))
+        wait_for_later_stamps(path, start)
+
+
+class ProtectedFiles:
+    """Reads that record. ``instance_start`` is a real time in nanoseconds, as is ``start``."""
+
+    def __init__(self, directory: str, instance_start: int) -> None:
+        try:
+            with open(following.record_of_test(directory)) as file:
+                record = json.loads(file.read())
+        except (OSError, ValueError):
+            record = {"start": instance_start, "own": [], "private": []}
+        self.start: int = record["start"]
+        self._own: list[str] = record["own"]
+        if sandbox.is_inside():
+            self._own += record["private"]
+
+    def is_own(self, path: str) -> bool:
+        """Whether ``path`` lies in a directory of the test, without following a link at its end."""
+        if os.path.islink(path):
+            path = os.path.dirname(path)
+        return any(is_within(os.path.realpath(path), own) for own in self._own)
+
+    def overlaps_own(self, path: str) -> bool:
+        """Whether ``path`` lies in a directory of the test, or contains one."""
+        real = os.path.realpath(path)
+        return any(is_within(real, own) or is_within(own, real) for own in self._own)
+
+    def check_command(self, path: str, *, follows_links: bool = False) -> list[str]:
+        """A command that succeeds if the file at ``path`` is protected."""
+        script = f"{LIBEXEC}/clock-is-protected"
+        return ["/bin/sh", script, path, "-L" if follows_links else "", str(self.start), *self._own]

@@ -1,0 +1,172 @@
+"""Virtual time does not make a program delete the files that predate the test, outside its directories."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import pytest
+
+import pytest_flux
+from tests.findings.support import avoids, produces, recorded
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs the GNU commands")]
+
+DAY = 86400
+
+reused = pytest_flux.flux_instance(broker="embedded", clock="manual", scope="module")
+
+
+@pytest.fixture
+def outside():
+    """A directory of the user, with a new file, a new subdirectory, and a file that is really three days old."""
+    with tempfile.TemporaryDirectory() as name:
+        directory = Path(name)
+        (directory / "sub").mkdir()
+        for file in ("fresh", "old", "sub/inner"):
+            (directory / file).touch()
+        os.utime(directory / "old", (time.time() - 3 * DAY,) * 2)
+        yield directory
+
+
+@pytest.fixture
+def site(outside, tmp_path):
+    (tmp_path / "input").touch()
+    with pytest_flux.start(broker="embedded", clock="manual") as flux:
+        yield flux
+
+
+def lines_of(site, script, cwd):
+    job = site.submit(["bash", "-ec", script], cwd=cwd)
+    site.wait_all()
+    job.check()
+    return [" ".join(sorted(line.split())) for line in job.output(text=True).stdout.splitlines()]
+
+
+def search(site, cwd, expected, before="sleep 2d"):
+    """Assert which names each search finds. The keys of ``expected`` are the arguments of find."""
+    script = "\n".join([before, *(f"echo $(find {each} | sed 's|.*/||')" for each in expected)])
+    assert dict(zip(expected, lines_of(site, script, cwd), strict=True)) == expected
+
+
+def test_find_judges_their_ages_by_real_time(site, outside):
+    expected = {
+        "-type f -mmin +60": "old written",
+        "-type f -mmin -60": "fresh inner",
+        "-type f -mtime +0": "old written",
+        "-type f -mtime 2": "written",
+        "-type f -mtime 3": "old",
+        "-type f -mtime +.5": "old written",
+        "-type f -amin +60": "old written",
+        "-type f -cmin +60": "written",
+        "-type f -daystart -mtime +1": "old written",
+        "-type f ! -newermt '1 day ago'": "old written",
+        "-type f -newermt yesterday": "fresh inner",
+        ". -maxdepth 1 -name fresh -o -type f -mmin +60": "fresh old written",
+    }
+    search(site, outside, expected, "touch written; sleep 2d")
+
+
+def test_files_count_from_their_creation(site, outside):
+    before = "echo more >> fresh; chmod 600 sub/inner; mv sub moved; touch moved/new; touch -d '1 hour ago' backdated"
+    expected = {"-mindepth 1 -mmin +60": "backdated new old"}
+    if site.run("stat -c %W fresh", cwd=outside).stdout == "0\n":
+        pytest.skip("the file system does not record when a file was created")
+    search(site, outside, expected, f"{before}; sleep 2d")
+
+
+def test_the_directories_of_the_test_age_with_the_clock(site, outside, tmp_path):
+    (tmp_path / "link").symlink_to(outside)
+    expected = {
+        ". -type f -mmin +60": "input",
+        f". {outside} -type f -mmin +60": "input old",
+        "link/ -type f -mmin +60": "old",
+        "-H link -type f -mmin +60": "old",
+        "-L . -type f -mmin +60": "input old",
+    }
+    search(site, tmp_path, expected)
+
+
+@pytest.fixture(scope="class")
+def later_file(reused):
+    with tempfile.TemporaryDirectory() as name:
+        Path(name, "later").touch()
+        yield Path(name)
+
+
+def test_a_reused_instance_protects_files_that_are_newer_than_itself(reused, later_file):
+    search(reused, later_file, {"-type f -mmin +60": "written"}, "touch written; sleep 2d")
+
+
+def test_literal_dates(site, outside):
+    expected = {
+        "-type f ! -newermt 2024-01-01": "",
+        "-type f -newermt 2024-01-01": "fresh inner old written",
+        "-type f -newermt 1990-01-01": "fresh inner old written",
+        # As for touch, this date is in the clock's future.
+        "-type f ! -newermt 2005-01-01": "written",
+        '-type f -newermt "@$start"': "written",
+    }
+    search(site, outside, expected, "start=$(date +%s); sleep 60; touch written; sleep 2d")
+
+
+def test_a_date_from_run_does_not_make_every_file_new(site, outside):
+    script = 'start=$(date +%s.%N); sleep 0.1; touch written; find . -type f -newermt "@$start"'
+    assert site.run(script, cwd=outside, check=True).stdout == "./written\n"
+
+
+def run_tool(site, code, cwd):
+    """Return the standard error of a Python program that has slept for two days, and the codes of the findings."""
+    code = f"import os, pathlib, shutil, time\nos.stat('fresh')\ntime.sleep({2 * DAY})\n{code}"
+    with recorded() as found, site.clock.follow(processes=True):
+        done = site.run([sys.executable, "-c", code], cwd=cwd)
+    return done.stderr, [each.code for each in found if not each.code.startswith("program-")]
+
+
+@produces("removal-refused")
+@pytest.mark.parametrize(
+    "code",
+    [
+        "os.path.getmtime('fresh'); os.remove('fresh')",
+        "path = pathlib.Path('fresh'); path.lstat(); path.chmod(0o600); path.unlink()",
+        "[entry] = os.scandir('sub'); entry.stat(); shutil.rmtree('sub')",
+        "os.stat('sub'); shutil.rmtree('sub')",
+    ],
+)
+def test_python_cannot_remove_a_file_whose_age_it_has_seen(site, outside, code):
+    pytest.importorskip("time_machine")
+    stderr, codes = run_tool(site, code, outside)
+    assert "PermissionError: [Errno 1] pytest-flux protects this real file" in stderr
+    assert codes == ["removal-refused"]
+    assert (outside / "fresh").exists()
+    assert (outside / "sub/inner").exists()
+
+
+@avoids("removal-refused")
+def test_python_can_remove_other_files(site, outside, tmp_path):
+    pytest.importorskip("time_machine")
+    code = f"""
+os.path.exists('fresh'); pathlib.Path('fresh').is_file(); shutil.copy2('fresh', 'copy'); os.remove('fresh')
+shutil.rmtree('sub')
+open('written', 'w').close(); time.sleep(3600)
+for path in ('written', {str(tmp_path / "input")!r}):
+    os.stat(path); os.remove(path)
+"""
+    assert run_tool(site, code, outside) == ("", [])
+    assert sorted(os.listdir(outside)) == ["copy", "old"]
+    assert not (tmp_path / "input").exists()
+
+
+def test_a_tool_inside_the_test_is_refused_until_the_block_ends(site, outside):
+    pytest.importorskip("time_machine")
+    with recorded() as found, site.clock.follow(processes=True):
+        time.sleep(DAY)
+        (outside / "sub").stat()
+        shutil.rmtree(outside / "sub", ignore_errors=True)
+    assert [each.code for each in found] == ["removal-refused"]
+    assert os.listdir(outside / "sub") == ["inner"]
+    (outside / "sub/inner").unlink()
