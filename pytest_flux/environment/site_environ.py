@@ -49,6 +49,11 @@ def has(change: Change) -> bool:
     return change.is_in(release())
 
 
+def declares(change: Change) -> bool:
+    """Whether the site has declared a release that has a change."""
+    return bool(os.environ.get(VERSION)) and has(change)
+
+
 def names_fake_node(uri: str) -> bool:
     """Whether the host in ``ssh://HOST/PATH`` is a fake node, so that the socket is on this machine."""
     if f"/{RUNDIR_PREFIX}" in uri:

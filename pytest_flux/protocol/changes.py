@@ -186,15 +186,44 @@ REPEATED_DEPENDENCIES = Change(
     "0.91", "A dependency may be repeated", site="A job that names the same ``after*`` dependency twice cannot run."
 )
 # flux-sched and flux-accounting are released with flux-core each month, so its version stands for theirs.
+HELD_JOBS_BY_PRIORITY = Change(
+    "0.89",
+    "flux-accounting releases held jobs by priority",
+    site="Jobs that wait for a bank's limits are released in the order of submission.",
+)
+QUEUE_NODES_COUNT_SCHEDULED = Change(
+    "0.89",
+    "flux-accounting's ``max_nodes_per_assoc`` counts jobs in the state SCHED",
+    site="``max_nodes_per_assoc`` counts only running jobs.",
+)
+QUEUE_TOTAL_COLUMNS = Change("0.89", "``flux account list-queues`` has the columns ``max_nodes`` and ``max_cores``")
 RUNNING_JOBS_COUNT_AS_SCHEDULED = Change(
     "0.90",
     "flux-accounting's ``max_sched_nodes_per_assoc`` and ``max_sched_cores_per_assoc`` count running jobs",
     site="``max_sched_nodes_per_assoc`` and ``max_sched_cores_per_assoc`` count only jobs in the state SCHED.",
 )
+HELD_JOBS_FOLLOW_UPDATES = Change(
+    "0.90",
+    "flux-accounting applies the limits of a held job's new queue or bank",
+    site="A held job keeps waiting for the limits of its queue or bank after ``flux update`` has changed them.",
+)
 ONE_QUEUE_NODE_LIMIT = Change(
     "0.91",
     "flux-accounting's ``max_sched_nodes_per_assoc`` replaces ``max_nodes_per_assoc``",
     site="``max_nodes_per_assoc`` is enforced, and a job above ``max_sched_nodes_per_assoc`` waits forever.",
+)
+BANKS_HOLD_NO_JOB = Change(
+    "0.91", "flux-accounting's lowest priority is 1", site="A bank may give a job the priority 0, which holds it."
+)
+FEWER_QUEUE_COLUMNS = Change(
+    "0.92",
+    "``flux account list-queues`` omits the columns that have no effect",
+    site="``flux account list-queues`` has ``max_nodes_per_assoc`` and the limits per job.",
+)
+FLUXION_UNBLOCKS_ALL_QUEUES = Change(
+    "0.92",
+    "Fluxion reconsiders the blocked jobs of all queues when a job frees resources",
+    site="If Fluxion backfills, a job may stay pending although a job of another queue has freed its nodes.",
 )
 
 # Commands and bindings.
