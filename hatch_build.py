@@ -15,6 +15,14 @@ from hatchling.metadata.plugin.interface import MetadataHookInterface
 
 LIBEXEC = "pytest_flux/embedded/libexec"
 
+# pip checks `requires-python` only after it has run these hooks, which import our package. So this file must stay
+# valid on old versions of Python.
+if sys.version_info < (3, 14):  # noqa: UP036
+    sys.exit(
+        f"pytest-flux needs Python 3.14 or newer, but this is Python {sys.version_info[0]}.{sys.version_info[1]}; "
+        "create the environment with a newer one, as in `python3.14 -m venv .venv`"
+    )
+
 
 def _can_build_flux_python() -> bool:
     """Whether the `flux` on PATH has the headers that the sdist of flux-python needs."""

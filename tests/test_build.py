@@ -1,8 +1,10 @@
-"""Sources that have passed through Windows still work on Linux, as under WSL."""
+"""The build rejects an old Python, and copes with sources that have passed through Windows, as under WSL."""
 
+import ast
 import shutil
 import subprocess
 import sys
+import tomllib
 import zipfile
 from pathlib import Path
 
@@ -49,6 +51,17 @@ def test_an_editable_build_restores_them_in_the_sources(source):
     pytest.importorskip("editables", reason="editables is not installed")
     build(source, "build_editable", 0o644)
     assert executables(source) == executables(ROOT)
+
+
+@pytest.mark.slow
+def test_an_old_python_is_told_which_one_we_need(source):
+    ast.parse((source / "hatch_build.py").read_text(), feature_version=(3, 8))
+    oldest = tomllib.loads((source / "pyproject.toml").read_text())["project"]["requires-python"].removeprefix(">=")
+    major, minor = map(int, oldest.split("."))
+    program = f"import sys, hatchling.build as it; sys.version_info = ({major}, {minor - 1}); it.build_wheel('dist')"
+    done = subprocess.run([sys.executable, "-c", program], cwd=source, capture_output=True, text=True, timeout=300)
+    assert done.returncode == 1
+    assert done.stderr.startswith(f"pytest-flux needs Python {oldest} or newer, ")
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
