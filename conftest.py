@@ -15,6 +15,7 @@ pytest.register_assert_rewrite("tests")
 
 pytest_plugins = [
     "pytester",
+    "tests.private_home",
     "tests.slow_callbacks",
     "tests.leaks",
     "tests.time_limit",
