@@ -111,7 +111,7 @@ def test_each_kind_is_found_and_named(pytester: pytest.Pytester, shared: Path) -
         assert not wait_for_end([process], 5)
 
     output = result.stdout.str()
-    section = re.compile(r"^_+ ERROR at teardown of (\w+) _+\n(.+?)(?=^[_=]{5})", re.MULTILINE | re.DOTALL)
+    section = re.compile(r"^_+ [^\n]*teardown[^\n]* (\w+) _+\n(.+?)(?=^[_=]{5})", re.MULTILINE | re.DOTALL)
     errors = dict(section.findall(output))
     expected = {
         "test_child": r"the test left behind:\n  process \d+ \(sleep 600\), [\w-]+, child of \d+",

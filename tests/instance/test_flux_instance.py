@@ -80,7 +80,7 @@ def test_wrong_keywords() -> None:
 def test_run_points_to_submit(outside: pytest_flux.FluxInstance, keyword: str) -> None:
     with pytest.raises(TypeError, match=rf"run\(\) starts no job; use submit\(\.\.\., {keyword}="):
         outside.run("hostname", **{keyword: 2})
-    with pytest.raises(TypeError, match="unexpected keyword argument 'colour'"):
+    with pytest.raises(TypeError, match="colour"):
         outside.run("hostname", colour=2)
 
 

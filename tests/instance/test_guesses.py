@@ -194,5 +194,6 @@ def test_an_error_in_a_property_is_not_hidden() -> None:
         def broken(self) -> object:
             return None.missing  # type: ignore[attr-defined]
 
-    with pytest.raises(AttributeError, match="'NoneType' object has no attribute 'missing'"):
+    with pytest.raises(AttributeError) as raised:
         _ = Broken(1, lambda: None, 1.0).broken  # type: ignore[arg-type,return-value]
+    assert raised.value.name == "missing"

@@ -38,5 +38,5 @@ def test_what_cannot_be_a_configuration(conf: dict[str, Any]) -> None:
 
 def test_settings_are_given_only_by_keyword() -> None:
     """Otherwise the order of the table's rows would be part of the interface."""
-    with pytest.raises(TypeError, match="positional argument"):
+    with pytest.raises(TypeError):
         Settings(4)

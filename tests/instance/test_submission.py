@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import os
+import subprocess
 from collections.abc import Iterator
 from fractions import Fraction
 from pathlib import Path
@@ -145,9 +146,10 @@ def test_errors_name_what_they_are_about(flux: pytest_flux.FluxInstance) -> None
 
 
 def test_programs_that_fail_show_what_they_wrote(flux: pytest_flux.FluxInstance) -> None:
-    with pytest.raises(Exception, match=r"(?s)exit status 3.*stdout:\nout\nstderr:\nerr"):
+    with pytest.raises(subprocess.CalledProcessError, match=r"stdout:\nout\nstderr:\nerr") as raised:
         flux.run("echo out; echo err >&2; exit 3", check=True)
-    with pytest.raises(Exception, match=r"(?s)timed out after.*stdout:\nout"):
+    assert raised.value.returncode == 3
+    with pytest.raises(subprocess.TimeoutExpired, match=r"stdout:\nout"):
         flux.run("echo out; exec sleep 100", timeout=0.5)
     with pytest.raises(Exception, match=r"/no-such-path/x.tar"):
         flux.dump("/no-such-path/x.tar")

@@ -147,8 +147,8 @@ def test_a_syntax_error_quotes_its_line():
 
 
 def test_a_json_file_is_not_read_as_toml():
-    Path("a.json").write_text("x = 1")
-    with pytest.raises(LaunchError, match=r"^a\.json:1: Expecting value"):
+    Path("a.json").write_text(NODES)
+    with pytest.raises(LaunchError, match=r"^a\.json:1: "):
         cluster_config(["a.json"])
 
 

@@ -81,8 +81,8 @@ def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
     install = python, "-m", "pytest_flux.launcher.flux_start", "--install-bindings"
     rejected = machine.run(*install, **pip)
     assert rejected.returncode == 1
-    assert "DO NOT MATCH THE HASHES" in rejected.stderr
     digest = hashlib.sha256(wheel.read_bytes()).hexdigest()
+    assert digest in rejected.stderr
     (machine.home / f"{python_path.FLUX_PYTHON}.txt").write_text(
         f"flux-python=={python_path.FLUX_PYTHON} --hash=sha256:{digest}"
     )

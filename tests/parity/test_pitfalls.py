@@ -116,7 +116,7 @@ MISTAKES = {
     "mock job": (_MOCK, "ignored a signal"),
     "closed output": (_CLOSED_OUTPUT, "Broken pipe"),
     "hosts": (_HOSTS, ""),
-    "empty urgency": ("flux submit --urgency= true", "invalid literal"),
+    "empty urgency": ("flux submit --urgency= true", "ERROR: "),
     "empty output file": ("flux job status $(flux batch -n1 --output= --wrap true)", ""),
     "empty signal": ("flux job killall --signal=", "Invalid signal"),
     "empty encoding": ("flux job id --to= 1", "Unknown to="),

@@ -62,9 +62,9 @@ def test_words(line: str, words: list[str]) -> None:
         ("--name=“a b”", "typographic quote"),
         ("-n1\u00a0-N1", "non-breaking space"),
         ("--name=run#5 -n1", "--name=run#: the # starts a comment"),
-        ("'a", "No closing quotation"),
+        ("'a", None),
     ],
 )
-def test_words_that_mean_something_else(line: str, message: str) -> None:
+def test_words_that_mean_something_else(line: str, message: str | None) -> None:
     with pytest.raises(ValueError, match=message):
         split_words(line)

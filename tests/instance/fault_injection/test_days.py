@@ -210,7 +210,8 @@ def test_a_planted_mistake_is_found() -> None:
     found = re.search(r"^bad_day\(.*\)$", notes, re.MULTILINE)
     assert found is not None
     day = eval(found[0], vars(faults))
-    assert len(day.faults) <= 2
+    assert day.faults
+    assert day in days
 
 
 def test_the_repr_of_a_day_needs_no_other_imports(tmp_path):

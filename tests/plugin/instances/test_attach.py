@@ -453,9 +453,7 @@ def test_hooks_that_fail(run: Run, pytester: pytest.Pytester) -> None:
         """
     )
     result.assert_outcomes(passed=3, errors=2)
-    result.stdout.fnmatch_lines(
-        ["*ERROR at setup of test_refused*", "*ERROR at teardown of test_accused*", "Failed: stopped"]
-    )
+    result.stdout.fnmatch_lines(["_* setup *test_refused*", "_* teardown *test_accused*", "Failed: stopped"])
 
 
 @pytest.mark.slow

@@ -48,7 +48,7 @@ def test_a_failed_prestart_affects_only_its_own_test(run: Run) -> None:
         "--flux-prestart=2",
     )
     result.assert_outcomes(passed=2, errors=1)
-    result.stdout.fnmatch_lines(["*ERROR at setup of test_culprit*", "*cannot start*"])
+    result.stdout.fnmatch_lines(["_* setup *test_culprit*", "*cannot start*"])
 
 
 @pytest.mark.slow

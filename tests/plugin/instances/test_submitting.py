@@ -74,7 +74,7 @@ def test_failures(run, pytester):
     '''
     result = run(source)
     result.assert_outcomes(passed=1, errors=1, failed=1)
-    result.stdout.fnmatch_lines(["*ERROR at teardown of test_function*", "E*'--slow' != '--fast'"])
+    result.stdout.fnmatch_lines(["_* teardown *test_function*", "E*'--slow' != '--fast'"])
     diff = ["E*#1 touch: COMPLETED", "E*-    command: touch <tmp>/old", "E*+    command: touch <tmp>/new"]
     result.stdout.fnmatch_lines(diff, consecutive=True)
 

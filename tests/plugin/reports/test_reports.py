@@ -161,10 +161,10 @@ def test_failed_jobs_of_a_teardown(run: Run, scope: str) -> None:
     result.assert_outcomes(passed=3, errors=2)
     result.stdout.fnmatch_lines(
         [
-            "*ERROR at teardown of test_function*",
+            "_* teardown *test_function*",
             "*flux: job ƒ* (flux_instance)*",
             "from the function",
-            "*ERROR at teardown of test_module*",
+            "_* teardown *test_module*",
             "*flux: job ƒ* (flux_instance_factory)*",
             "from the module",
             "*flux: broker (flux_instance_factory)*",
@@ -444,7 +444,7 @@ def test_errors_of_a_background_stop_are_the_tests_own(run: Run, scope: str) -> 
         f"--flux-scope={scope}",
     )
     result.assert_outcomes(passed=2, errors=1)
-    result.stdout.fnmatch_lines(["*ERROR at teardown of test_culprit*", "*ended: rank 0 with exit code*"])
+    result.stdout.fnmatch_lines(["_* teardown *test_culprit*", "*ended: rank 0 with exit code*"])
     result.stdout.fnmatch_lines(["*cannot clean up*"])
     assert result.ret == pytest.ExitCode.TESTS_FAILED
 

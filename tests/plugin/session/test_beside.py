@@ -116,7 +116,7 @@ def test_each_test_in_a_fork(run: Run, pytester: pytest.Pytester, monkeypatch: p
         monkeypatch.setenv("TMPDIR", directory)
         result = run(source, "--flux-keep=failed", "--flux-prestart=2", "--flux-report=page.html")
         result.assert_outcomes(passed=2, failed=1, errors=1)
-        result.stdout.fnmatch_lines(["*ERROR at teardown of test_culprit*", "*cannot clean up*"])
+        result.stdout.fnmatch_lines(["_* teardown *test_culprit*", "*cannot clean up*"])
         # Nothing but the two that the report names.
         kept = [path for path in Path(directory).iterdir() if path.name.startswith("flux-")]
         assert len(kept) == 2

@@ -105,7 +105,7 @@ def test_the_crash_of_a_feature_affects_one_report(pytester, run_pytest):
     result.assert_outcomes(passed=2, failed=2, errors=4)
     result.stdout.fnmatch_lines(
         [
-            "*ERROR at call of test_facts _*",
+            "_* call *test_facts _*",
             "flux: internal error in conftest.pytest_flux_add_facts: KeyError: 'no facts'",
             "*_ test_facts_of_failure _*",
             "E * assert 1 == 2",

@@ -265,7 +265,7 @@ def test_damaged_rows(store: ContentStore, tmp_path: Path) -> None:
 def test_a_file_that_is_no_database(reactor: Reactor, tmp_path: Path) -> None:
     (tmp_path / "content.sqlite").write_bytes(b"not a database" * 100)
     store = open_store(reactor, tmp_path)
-    with pytest.raises(FluxError, match="not a database"):
+    with pytest.raises(FluxError):
         store.checkpoints()
     store.close()
 

@@ -188,8 +188,7 @@ def test_processes_in_the_background(uri: str) -> None:
         1,
     )
     assert ours(uri, "sproc", "kill", "9", "nosuch").code == 1
-    refused = "flux-sproc: ERROR: invalid literal for int() with base 10: 'TERM'\n"
-    assert ours(uri, "sproc", "kill", "TERM", "nosuch").err == refused
+    assert re.fullmatch(r"flux-sproc: ERROR: .*'TERM'.*\n", ours(uri, "sproc", "kill", "TERM", "nosuch").err)
 
 
 def test_version_and_uptime(uri: str) -> None:

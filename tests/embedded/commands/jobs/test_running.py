@@ -247,11 +247,11 @@ def test_a_relative_tmpdir_is_in_the_directory_of_the_job(flux: Commands, tmp_pa
 @pytest.mark.parametrize(
     ("words", "text"),
     [
-        ("bulksubmit --define=a=x.b echo {0.a} ::: i", "--define: a: 'str' object has no attribute 'b' (x is 'i')"),
-        ("bulksubmit --define=a=int(x) echo {0.a} ::: i", "--define: a: invalid literal for int() with base 10: 'i'"),
+        ("bulksubmit --define=a=x.b echo {0.a} ::: i", "--define: a: *'b'* (x is 'i')"),
+        ("bulksubmit --define=a=int(x) echo {0.a} ::: i", "--define: a: *'i'"),
         ("bulksubmit echo {} ::: i :::+", ":::+: there are no inputs"),
         ("bulksubmit echo {} ::::", "::::: missing file name"),
-        ("submit --cc=1 --job-name={cc.a} true", "{cc.a}: 'int' object has no attribute 'a'"),
+        ("submit --cc=1 --job-name={cc.a} true", "{cc.a}: *'a'"),
         ("submit --cc=1 echo {cc[0]}", "Invalid replacement string in command: '{cc[0]}'"),
         ("housekeeping list -i nosuch", "host nosuch not found in host map"),
         ("housekeeping kill -t nosuch", "host nosuch not found in host map"),
@@ -261,7 +261,8 @@ def test_a_relative_tmpdir_is_in_the_directory_of_the_job(flux: Commands, tmp_pa
 def test_mistakes(flux: Commands, words: str, text: str) -> None:
     result = flux(*words.split(" "))
     assert (result.code, result.out) == (1, "")
-    assert text in result.err
+    # A star stands for Python's own words.
+    assert re.search(".*".join(map(re.escape, text.split("*"))), result.err), result.err
     assert "Traceback" not in result.err
 
 

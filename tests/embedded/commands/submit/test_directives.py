@@ -46,7 +46,7 @@ def test_triple_quotes() -> None:
         ('# flux: """x', "line 2: unclosed triple quote"),
         ('# flux: -S x="""\n# y', 'line 3: unterminated multi-line quote at line 2: `-S x="""\''),
         ('# flux: -S x="""\n# flux: a"""b', 'line 3: unclosed triple quote: a"""b'),
-        ("# flux: 'x", "line 2: .*No closing quotation"),
+        ("# flux: 'x", "line 2: .+"),
         ("# flux: submit", "line 2: Unknown directive"),
     ],
 )

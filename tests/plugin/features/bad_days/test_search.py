@@ -93,9 +93,7 @@ def test_the_test_chooses_its_faults(run: Run) -> None:
         "--flux-bad-days=2",
     )
     result.assert_outcomes(passed=2, failed=1)
-    result.stdout.fnmatch_lines(
-        ["bad_day(kill(job=1, *size=1)", "test_it.py::test_missed: no fault could hit this test"]
-    )
+    result.stdout.fnmatch_lines(["bad_day(kill(*size=1)", "test_it.py::test_missed: no fault could hit this test"])
 
 
 @pytest.mark.slow
@@ -334,7 +332,7 @@ def test_flaky_tests_get_their_reruns_on_each_day(run: Run) -> None:
         *("--flux-bad-days=2", "--flux-faults=kill", "-p", "pytest_rerunfailures"),
     )
     assert result.parseoutcomes() == {"failed": 1, "passed": 1, "rerun": 2}
-    result.stdout.fnmatch_lines(["*_ test_fragile _*", "bad_day(kill(job=1*"])
+    result.stdout.fnmatch_lines(["*_ test_fragile _*", "bad_day(kill(*"])
 
 
 def test_a_restarted_instance_is_followed_again(run: Run) -> None:

@@ -135,7 +135,7 @@ def test_late_errors_of_workers(run: Run) -> None:
         "-n1",
     )
     result.assert_outcomes(passed=2, errors=1)
-    result.stdout.fnmatch_lines(["*ERROR at teardown of test_culprit*"])
+    result.stdout.fnmatch_lines(["_* teardown *test_culprit*"])
 
 
 @pytest.mark.slow
@@ -155,7 +155,7 @@ def test_late_errors_of_instances_that_make_room_for_others(run: Run) -> None:
         "--flux-max-instances=1",
     )
     result.assert_outcomes(passed=3, errors=1)
-    result.stdout.fnmatch_lines(["*ERROR at teardown of test_culprit*", "InstanceError: *exit code 7"])
+    result.stdout.fnmatch_lines(["_* teardown *test_culprit*", "InstanceError: *exit code 7"])
 
 
 @pytest.mark.slow

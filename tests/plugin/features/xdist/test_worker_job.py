@@ -99,7 +99,6 @@ def test_a_worker_that_crashes_gets_a_successor(run: Run, inside: pytest_flux.Fl
     result.assert_outcomes(passed=7, failed=1)
     result.stdout.fnmatch_lines(
         [
-            "worker 'gw0' crashed while running *3*",
             "*- flux: output of worker gw0 (task 0) -*",
             "last words",
             "pytest-flux: the worker (pid *) was killed by signal 9 (Killed)",

@@ -74,9 +74,7 @@ def test_leaked_state_is_restored_and_reported(run: Run, leak: str, told: str, s
     result.stdout.fnmatch_lines([f"test_it.py::test_culprit: flux_instance: {told}"])
     assert "test_next:" not in result.stdout.str()
     if strict:
-        result.stdout.fnmatch_lines(
-            ["*ERROR at teardown of test_culprit*", f"flux: leaked state: flux_instance: {told}*"]
-        )
+        result.stdout.fnmatch_lines(["_* teardown *test_culprit*", f"flux: leaked state: flux_instance: {told}*"])
 
 
 def test_jobs_that_end_while_they_are_cancelled(run: Run) -> None:

@@ -188,4 +188,4 @@ def test_an_error_of_stopping_affects_no_other_test(run, pytester):
     """
     result = run(source, "--flux-scope=module")
     result.assert_outcomes(passed=2, errors=1)
-    result.stdout.fnmatch_lines(["*ERROR at teardown of test_culprit*", "*the hook has failed*"])
+    result.stdout.fnmatch_lines(["_* teardown *test_culprit*", "*the hook has failed*"])
