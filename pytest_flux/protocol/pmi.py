@@ -22,6 +22,12 @@ VALLEN_MAX = 1024
 # By default, the kvsname of `flux start --test-size` is this prefix and the launcher's process id.
 TEST_NAME_PREFIX = "test-"
 
+# A broker without a launcher names its instance with this prefix and its own process id.
+SINGLE_NAME_PREFIX = "single-"
+
+# On a virtual clock, these names have this number instead, so that jobs see the same paths in every run.
+REPEATABLE_PID = 0
+
 # Lines of PMI 1.1 have at most 1216 bytes, the size of flux-core's buffers. Accept longer lines for two reasons. The
 # server must read a line with a value that is too long, to answer with an error code as flux-core does. And PMI 1.2
 # lists the ranks of a barrier on one line, which has 20 KiB for 4,096 ranks.
@@ -160,6 +166,17 @@ def string_at(line: str, start: int) -> str:
 def byte_length(text: str) -> int:
     """The length of ``text`` on the wire, in bytes."""
     return len(text) if text.isascii() else len(text.encode("utf-8", "surrogateescape"))
+
+
+def tag_number(tag: str) -> int:
+    """The number that stands for the tag of a group barrier on the wire: its FNV-1a hash, as MPICH computes it."""
+    if not tag:
+        return 0
+    digest = 2166136261
+    for byte in tag.encode("utf-8", "surrogateescape"):
+        digest = (digest ^ byte) * 16777619 % 2**32
+    # The absolute value of a signed 32-bit integer.
+    return min(digest, 2**32 - digest) % 2**31
 
 
 def command_of(line: str) -> str:

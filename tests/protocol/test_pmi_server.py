@@ -10,15 +10,16 @@ from hypothesis import strategies as st
 
 from pytest_flux.protocol import pmi
 from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.pmi_barriers import GROUPS_MAX, Barriers
 from pytest_flux.protocol.pmi_server import (
-    GROUPS_MAX,
     Abort,
-    Barriers,
     ClientError,
     Event,
     Finalized,
     PmiServer,
     Reply,
+    SharedBarrier,
+    Versions,
 )
 from tests.protocol.inputs import slices
 
@@ -26,6 +27,10 @@ DATA = Path(__file__).parent / "data"
 MAPPING = "PMI_process_mapping"
 BARRIER = b"cmd=barrier_in\n"
 OUT = "cmd=barrier_out rc=0"
+
+
+def out(tag: int) -> str:
+    return f"cmd=barrier_out tag={tag} rc=0"
 
 
 def said(events: list[Event]) -> list[str]:
@@ -98,20 +103,19 @@ def test_aborts(line: str, code: int, message: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("version", "reply"),
+    ("versions", "granted"),
     [
-        ((1, 1), "rc=0 pmi_version=1 pmi_subversion=1"),
-        ((1, 2), "rc=0 pmi_version=1 pmi_subversion=2"),  # flux-core: 1
-        ((1, 9), "rc=0 pmi_version=1 pmi_subversion=2"),  # flux-core: 1
-        ((3, 0), "rc=0 pmi_version=1 pmi_subversion=1"),
-        ((1, 0), "rc=-1"),
-        ((0, 5), "rc=-1"),
-        ((2, 0), "rc=-1"),
+        (Versions(), {"1.0": 1, "1.1": 1, "1.2": 2}),
+        (Versions((2,)), {"1.0": 2, "1.1": 2, "1.2": 2}),
+        (Versions((1,)), {"1.0": 1, "1.1": 1}),
+        (Versions((1,), downgrades=True), {"1.1": 1, "1.2": 1, "1.9": 1, "3.0": 1}),
     ],
 )
-def test_versions(version: tuple[int, int], reply: str) -> None:
-    asked = f"cmd=init pmi_version={version[0]} pmi_subversion={version[1]}"
-    assert ask(PmiServer(1), asked) == f"cmd=response_to_init {reply}"
+@pytest.mark.parametrize("version", ["0.5", "1.0", "1.1", "1.2", "1.9", "2.0", "3.0"])
+def test_versions(versions: Versions, granted: dict[str, int], version: str) -> None:
+    asked = "cmd=init pmi_version={} pmi_subversion={}".format(*version.split("."))
+    reply = f"rc=0 pmi_version=1 pmi_subversion={granted[version]}" if version in granted else "rc=-1"
+    assert ask(PmiServer(1, versions=versions), asked) == f"cmd=response_to_init {reply}"
 
 
 @pytest.mark.parametrize(
@@ -166,7 +170,7 @@ def test_bytes_that_are_no_text_come_back() -> None:
 
 
 def test_the_program_and_names() -> None:
-    server = PmiServer(7, local_size=2, kvsname="job", appnum=3)
+    server = PmiServer(7, local_ranks=[0, 1], kvsname="job", appnum=3)
     assert ask(server, "cmd=get_universe_size") == "cmd=universe_size rc=0 size=7"
     assert ask(server, "cmd=get_appnum") == "cmd=appnum rc=0 appnum=3"
     assert ask(server, "cmd=get_my_kvsname") == "cmd=my_kvsname rc=0 kvsname=job"
@@ -291,8 +295,8 @@ def test_garbage_raises_protocol_errors_only(pieces: list[bytes]) -> None:
 
 
 def server_of(size: int, subversion: int = 2) -> PmiServer:
-    """A server whose clients have all asked for PMI 1.``subversion``."""
-    server = PmiServer(size)
+    """A server that offers PMI 1.``subversion``, with all its clients."""
+    server = PmiServer(size, versions=Versions((subversion,)))
     for rank in range(size):
         server.receive(rank, b"cmd=init pmi_version=1 pmi_subversion=%d\n" % subversion)
     return server
@@ -311,9 +315,23 @@ def test_a_barrier_releases_all_clients_once_all_have_entered() -> None:
 
 
 def test_the_local_clients_make_the_barrier() -> None:
-    server = PmiServer(100, local_size=2)
+    server = PmiServer(100, local_ranks=[40, 41])
     assert server.receive(41, BARRIER) == []
-    assert said(server.receive(40, BARRIER)) == [f"40 {OUT}", f"41 {OUT}"]
+    assert server.receive(40, BARRIER) == [SharedBarrier("", range(100), [Reply(40, OUT), Reply(41, OUT)])]
+
+
+def test_only_groups_with_ranks_of_other_servers_are_shared() -> None:
+    server = PmiServer(6, local_ranks=[2, 3])
+    assert server.receive(2, b"cmd=barrier_in group=5,2:7\n") == [SharedBarrier("5,2:7", {2, 5}, [Reply(2, out(7))])]
+    for group in ("NODE:1", "2,3:1"):
+        assert server.receive(2, f"cmd=barrier_in group={group}\n".encode()) == []
+        assert enter(server, 3, group) == [f"2 {out(1)}", f"3 {out(1)}"]
+
+
+def test_a_group_with_an_unknown_rank_fails() -> None:
+    warnings: list[str] = []
+    assert enter(PmiServer(2, warn=warnings.append), 0, "0,9:1") == ["0 cmd=barrier_out tag=1 rc=-1"]
+    assert "no rank 9" in warnings[0]
 
 
 def test_barrier_counts_requests_rather_than_clients() -> None:
@@ -360,10 +378,10 @@ def test_pmi_1_1_barrier_ignores_the_group_as_in_flux_core() -> None:
     assert enter(server, 1, "what ever") == [f"0 {OUT}", f"1 {OUT}"]
 
 
-def test_pmi_1_2_has_tags() -> None:
+def test_the_barrier_of_all_has_no_tag() -> None:
     server = server_of(2)
     server.receive(0, BARRIER)
-    assert said(server.receive(1, BARRIER)) == [f"0 {OUT} tag=0", f"1 {OUT} tag=0"]
+    assert said(server.receive(1, BARRIER)) == [f"0 {OUT}", f"1 {OUT}"]
 
 
 @pytest.mark.parametrize("group", ["WORLD:77", "NODE:77", "0,1,2:77"])
@@ -371,40 +389,40 @@ def test_a_group_of_all(group: str) -> None:
     server = server_of(3)
     assert enter(server, 1, group) == []
     assert enter(server, 0, group) == []
-    assert enter(server, 2, group) == [f"{rank} {OUT} tag=77" for rank in range(3)]
+    assert enter(server, 2, group) == [f"{rank} {out(77)}" for rank in range(3)]
 
 
 def test_groups_are_apart_from_each_other_and_from_the_barrier_of_all() -> None:
     server = server_of(3)
     assert enter(server, 0, "0,2:1") == []
     assert enter(server, 2, "0,2:2") == []
-    assert enter(server, 0, "0:3") == [f"0 {OUT} tag=3"]
+    assert enter(server, 0, "0:3") == [f"0 {out(3)}"]
     assert server.receive(0, BARRIER) == []
-    assert enter(server, 2, "0,2:1") == [f"0 {OUT} tag=1", f"2 {OUT} tag=1"]
-    assert enter(server, 0, "0,2:2") == [f"0 {OUT} tag=2", f"2 {OUT} tag=2"]
+    assert enter(server, 2, "0,2:1") == [f"0 {out(1)}", f"2 {out(1)}"]
+    assert enter(server, 0, "0,2:2") == [f"0 {out(2)}", f"2 {out(2)}"]
 
 
 def test_two_threads_may_wait_for_the_same_group() -> None:
     server = server_of(2)
-    assert enter(server, 0, "0,1") == []
-    assert enter(server, 0, "0,1") == []
+    assert enter(server, 0, "0,1:0") == []
+    assert enter(server, 0, "0,1:0") == []
     for _ in range(2):
-        assert enter(server, 1, "0,1") == [f"0 {OUT} tag=0", f"1 {OUT} tag=0"]
+        assert enter(server, 1, "0,1:0") == [f"0 {out(0)}", f"1 {out(0)}"]
 
 
 def test_a_disconnected_client_leaves_its_group_barriers() -> None:
     server = server_of(3)
-    enter(server, 0, "0,1")
-    enter(server, 0, "0,2")
-    enter(server, 2, "0,2")  # completes
+    enter(server, 0, "0,1:0")
+    enter(server, 0, "0,2:0")
+    enter(server, 2, "0,2:0")  # completes
     server.disconnect(0)
-    assert enter(server, 1, "0,1") == []
+    assert enter(server, 1, "0,1:0") == []
     server.receive(0, b"cmd=init pmi_version=1 pmi_subversion=2\n")
-    assert enter(server, 0, "0,1") == [f"0 {OUT} tag=0", f"1 {OUT} tag=0"]
+    assert enter(server, 0, "0,1:0") == [f"0 {out(0)}", f"1 {out(0)}"]
 
 
 @pytest.mark.parametrize(
-    "group", ["", "1,2", "0,9", "0,-1", "0,x", "0,", ",", "ALL", "0:", "0:x", "0:1:1", "0:99999999999"]
+    "group", ["", "0", "1,2:0", "0,-1:0", "0,x:0", "0,:0", ",:0", "ALL:0", "0:", "0:x", "0:1:1", "0:99999999999"]
 )
 def test_groups_that_rank_0_cannot_enter(group: str) -> None:
     with pytest.raises(ClientError):
@@ -412,7 +430,7 @@ def test_groups_that_rank_0_cannot_enter(group: str) -> None:
 
 
 def test_nothing_is_kept_of_groups_that_nobody_waits_for() -> None:
-    barriers = Barriers(3, 3)
+    barriers = Barriers(3, range(3))
     for rank in (0, 1):
         barriers.join(rank)
         barriers.enter_group(rank, "0,1:7")
@@ -425,7 +443,7 @@ def test_the_number_of_barriers_is_bounded() -> None:
     server = server_of(2)
     for tag in range(GROUPS_MAX):
         assert enter(server, 0, f"WORLD:{tag}") == []
-    assert enter(server, 1, "WORLD:5") == [f"0 {OUT} tag=5", f"1 {OUT} tag=5"]
+    assert enter(server, 1, "WORLD:5") == [f"0 {out(5)}", f"1 {out(5)}"]
     assert enter(server, 0, "WORLD:5") == []
     with pytest.raises(ClientError):
         enter(server, 0, "WORLD:5")

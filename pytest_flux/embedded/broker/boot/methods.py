@@ -6,12 +6,14 @@ server.
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 
 from pytest_flux.embedded.broker.boot.bizcard import Bizcard
 from pytest_flux.embedded.broker.boot.pmi_client import BootError, PmiClient, Refused
+from pytest_flux.protocol.pmi import SINGLE_NAME_PREFIX
 
 __all__ = ["DEFAULT_METHODS", "BootError", "Refused", "Store", "open_store"]
 
@@ -48,6 +50,9 @@ class Store(Protocol):
     def barrier(self) -> None:
         """Wait until all brokers have called this."""
 
+    def group_barrier(self, group: str | None, tag: str) -> None:
+        """Wait until all members of a group have called this. ``group`` is as on the wire; None is this client."""
+
     def finalize(self) -> None:
         """End the conversation, and close the connection."""
 
@@ -61,12 +66,13 @@ class Store(Protocol):
 class _LocalStore:
     """The method ``single``: a store for one broker, without a PMI server."""
 
-    method = name = "single"
+    method = "single"
     hosts: Sequence[Mapping[str, str]] = ()
     rank = 0
     size = 1
 
     def __init__(self) -> None:
+        self.name = f"{SINGLE_NAME_PREFIX}{os.getpid()}"
         self._kvs: dict[str, str] = {}
 
     def initialize(self) -> None:
@@ -86,6 +92,9 @@ class _LocalStore:
     def barrier(self) -> None:
         pass
 
+    def group_barrier(self, group: str | None, tag: str) -> None:
+        pass
+
     def finalize(self) -> None:
         pass
 
@@ -99,12 +108,14 @@ class _LocalStore:
 class _ConfigStore(_LocalStore):
     """The method ``config``: business cards that are derived from the ``[bootstrap]`` table."""
 
-    method = name = "config"
+    method = "config"
 
     def __init__(self, config: dict[str, Any], hostname: str, *, is_recovery: bool) -> None:
         if "bootstrap" not in config:
             raise BootError("bootstrap configuration not found")
         super().__init__()
+        # By convention, an instance with a ``[bootstrap]`` table is the system instance.
+        self.name = "sys"
         self._config = config
         self._hostname = hostname
         self._is_recovery = is_recovery

@@ -62,8 +62,9 @@ class PmiClient:
     def initialize(self) -> None:
         """Begin the conversation."""
         greeting = self._ask("response_to_init", "init", pmi_version=1, pmi_subversion=1)
-        # Accept newer subversions: when asked for 1.1, Hydra of MPICH 5 offers 1.2, which only adds tags to barriers.
-        if _number(greeting, "pmi_version") != 1 or _number(greeting, "pmi_subversion") < 1:
+        # The request names the lowest version that will do. The server may offer a higher one.
+        self._subversion = _number(greeting, "pmi_subversion")
+        if _number(greeting, "pmi_version") != 1 or self._subversion < 1:
             raise BootError("operation failed: the PMI server does not speak version 1.1")
         self._value_max = _number(self._ask("maxes", "get_maxes"), "vallen_max")
         self.name = self._ask("my_kvsname", "get_my_kvsname").fields.get("kvsname", "")
@@ -107,6 +108,13 @@ class PmiClient:
     def barrier(self) -> None:
         """Wait until all clients have called this."""
         self._ask("barrier_out", "barrier_in")
+
+    def group_barrier(self, group: str | None, tag: str) -> None:
+        """Wait until all members of a group have called this. ``group`` is as on the wire; None is this client."""
+        if self._subversion < 2:
+            raise Refused("server does not support PMI-1.2")
+        if group is not None:
+            self._ask("barrier_out", "barrier_in", group=f"{group}:{pmi.tag_number(tag)}")
 
     def finalize(self) -> None:
         """End the conversation, and close the connection."""

@@ -51,7 +51,6 @@ from pytest_flux.embedded.broker.exec.messages import (
     Destroy,
     Die,
     ExceptionNote,
-    Exchange,
     Exited,
     Finish,
     GaveUp,
@@ -72,6 +71,7 @@ from pytest_flux.embedded.broker.exec.messages import (
 )
 from pytest_flux.embedded.broker.exec.options import WARNING, ShellFailure, failure_of, shell_options
 from pytest_flux.embedded.broker.exec.placement import LimitExceeded, Placement, place
+from pytest_flux.embedded.broker.exec.pmi import Exchanges
 from pytest_flux.embedded.broker.exec.shells import Link, Shells, service_name
 from pytest_flux.embedded.broker.exec.terminal import SESSION, terminal_options
 from pytest_flux.embedded.broker.jobs.start import Work
@@ -165,7 +165,7 @@ class Execution:
         self._without_shell: set[int] = set()
         self._not_ready: set[int] = set()
         self._not_running: set[int] = set()
-        self._in_barrier: dict[int, dict[str, str]] = {}
+        self._exchanges = Exchanges()
         self._statuses: dict[int, int] = {}
         # The shells that have neither ended nor reported the end of their tasks.
         self._with_tasks: set[int] = set()
@@ -370,8 +370,8 @@ class Execution:
             self._is_leader_done |= rank == self._leader
             self._check_finish()
         elif isinstance(report, PmiBarrier):
-            self._in_barrier[rank] = report.values
-            self._check_barrier()
+            for released, exchange in self._exchanges.enter(rank, report, len(self._links)).items():
+                self._links[released].command(exchange)
         elif isinstance(report, StdinData):
             self._pass_on(report)
         elif isinstance(report, ProctableRequest):
@@ -478,12 +478,6 @@ class Execution:
             for (task, _), pid in zip(self._placement.started_tasks(shell), self._pids[rank], strict=False)
         ]
         self._links[self._leader].command(Proctable(encode_proctable(processes, self._program)))
-
-    def _check_barrier(self) -> None:
-        if len(self._in_barrier) == len(self._links):
-            values = {key: value for of_shell in self._in_barrier.values() for key, value in of_shell.items()}
-            self._in_barrier.clear()
-            self._command(Exchange(values))
 
     def _pass_on(self, data: StdinData) -> None:
         try:

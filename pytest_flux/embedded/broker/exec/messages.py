@@ -55,9 +55,14 @@ class TasksDone(NamedTuple):
 
 
 class PmiBarrier(NamedTuple):
-    """All tasks of the shell have entered a PMI barrier. ``values`` has the keys put since the previous barrier."""
+    """The tasks of the shell have entered a PMI barrier. ``values`` has the keys that other shells may lack.
+
+    The barrier of a ``group`` is complete when ``shells`` shells have entered it; 0 means all.
+    """
 
     values: dict[str, str]
+    group: str = ""
+    shells: int = 0
 
 
 class StdinData(NamedTuple):
@@ -123,9 +128,10 @@ class Write(NamedTuple):
 
 
 class Exchange(NamedTuple):
-    """End a PMI barrier, because all shells have entered it. ``values`` has the keys that their tasks have put."""
+    """End a PMI barrier, because all its shells have entered it. ``values`` has the keys of their tasks."""
 
     values: dict[str, str]
+    group: str = ""
 
 
 class Proctable(NamedTuple):

@@ -8,6 +8,8 @@ import signal
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+from pytest_flux.environment import site_environ
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import unpack, value_at
@@ -175,11 +177,15 @@ def _check_pmi(options: dict[str, Any], size: int) -> list[Message]:
     pmi = options.get("pmi-simple")
     if not isinstance(pmi, dict):
         return []
+    kinds: dict[str, type] = {"kvs": str, "exchange": dict, "nomap": int}
+    if site_environ.has(changes.PMI_GROUPS):
+        kinds["version"] = object
     try:
-        unpack(pmi, {"kvs": str, "exchange": dict, "nomap": int})
+        unpack(pmi, kinds)
         unpack(pmi.get("exchange", {}), {"k": int})
     except ProtocolError as error:
         raise plugin_failure("pmi-simple", (ERROR, f"option error: {error}", "pmi-simple")) from None
+    pmi_subversion(options)
     kvs = pmi.get("kvs", "exchange")
     if kvs not in ("exchange", "native"):
         raise plugin_failure("pmi-simple", (ERROR, f"Unknown kvs implementation {kvs}", "pmi-simple"))
@@ -189,6 +195,16 @@ def _check_pmi(options: dict[str, Any], size: int) -> list[Message]:
     if fanout > size:
         return [(WARNING, f"requested exchange fanout too large, using k={size}", "pmi-simple")]
     return [(WARNING, f"using k={fanout}", "pmi-simple")]
+
+
+def pmi_subversion(options: dict[str, Any]) -> int:
+    """The highest subversion of PMI 1 that tasks may use. Raises ShellFailure."""
+    # The command line gives a number, and a configuration file may give a string.
+    version = str(options.get("pmi-simple", {}).get("version", "1.2"))
+    if version not in ("1.1", "1.2"):
+        message = f"option error: version must be 1.1 or 1.2, not {version}"
+        raise plugin_failure("pmi-simple", (ERROR, message, "pmi-simple"))
+    return int(version.removeprefix("1."))
 
 
 def is_set(options: dict[str, Any], name: str) -> bool:

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from pytest_flux.embedded.broker.exec.options import ShellFailure
+from pytest_flux.embedded.broker.exec.condensing import starts_instance
+from pytest_flux.embedded.broker.exec.messages import Exchange, PmiBarrier
+from pytest_flux.embedded.broker.exec.options import ShellFailure, pmi_subversion, shell_options
+from pytest_flux.environment import site_environ
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.pmi import VALLEN_MAX, encode_line
-from pytest_flux.protocol.pmi_server import Abort, ClientError, Event, PmiServer, Reply
+from pytest_flux.protocol.pmi_server import Abort, ClientError, Event, PmiServer, Reply, SharedBarrier, Versions
 from pytest_flux.reactor.reactor import Reactor
 from pytest_flux.reactor.stream import Stream
 from pytest_flux.system.sockets import socket, socketpair
@@ -49,11 +54,41 @@ def pmi_values(attributes: Attributes, taskmap: Taskmap, options: dict[str, Any]
     return {key: value for key, value in values.items() if len(value) < VALLEN_MAX}
 
 
+def pmi_versions(jobspec: dict[str, Any]) -> Versions:
+    """The versions of the protocol that the tasks of a job are offered."""
+    if not site_environ.has(changes.PMI_GROUPS):
+        return Versions((1,), downgrades=not site_environ.has(changes.PMI_VERSION_CHECK))
+    highest = pmi_subversion(shell_options(jobspec))
+    # The brokers may be those of an older installed Flux, which accept only 1.1. No broker needs more.
+    return Versions((1, highest) if starts_instance(jobspec) else (highest,))
+
+
+class Exchanges:
+    """The barriers that the shells of a job have entered. The threads of a task may wait in several at once."""
+
+    def __init__(self) -> None:
+        self._waiting: defaultdict[str, dict[int, deque[dict[str, str]]]] = defaultdict(dict)
+
+    def enter(self, rank: int, barrier: PmiBarrier, nshells: int) -> dict[int, Exchange]:
+        """Let the shell on ``rank``, one of ``nshells``, enter. Return a command for each released rank."""
+        waiting = self._waiting[barrier.group]
+        waiting.setdefault(rank, deque()).append(barrier.values)
+        if len(waiting) < (barrier.shells or nshells):
+            return {}
+        values = {key: value for rounds in waiting.values() for key, value in rounds.popleft().items()}
+        if later := {rank: rounds for rank, rounds in waiting.items() if rounds}:
+            self._waiting[barrier.group] = later
+        else:
+            del self._waiting[barrier.group]
+        return dict.fromkeys(waiting, Exchange(values, barrier.group))
+
+
 class ShellPmi:
     """The PMI server for the tasks of this shell.
 
-    ``exchange`` is called with the keys that the tasks have put; it is None if there are no other shells. ``trace``
-    is called with each line of the conversation, the task's rank, and the sender: C(lient) or S(erver).
+    ``exchange`` is called when the tasks have entered a barrier with those of other shells; it is None if there are
+    no other shells. ``trace`` is called with each line of the conversation, the task's rank, and the sender: C(lient)
+    or S(erver).
     """
 
     def __init__(
@@ -61,23 +96,29 @@ class ShellPmi:
         reactor: Reactor,
         *,
         size: int,
-        local_size: int,
+        local_ranks: Collection[int],
+        taskmap: Taskmap,
+        versions: Versions,
         name: str,
         values: Mapping[str, str],
-        exchange: Callable[[dict[str, str]], None] | None,
+        exchange: Callable[[PmiBarrier], None] | None,
         abort: Callable[[str], None],
         failed: Callable[[ShellFailure], None],
+        warn: Callable[[str], None],
         trace: Callable[[str], None] | None = None,
     ) -> None:
         self._trace = trace
         self._reactor = reactor
-        self._server = PmiServer(size, local_size=local_size, kvsname=name, kvs=values, is_reusable=True)
+        self._server = PmiServer(
+            size, local_ranks=local_ranks, versions=versions, kvsname=name, kvs=values, warn=warn, is_reusable=True
+        )
+        self._taskmap = taskmap
         self._exchange = exchange
         self._abort = abort
         self._failed = failed
         self._shared: dict[str, str] = dict(values)
         self._streams: dict[int, Stream] = {}
-        self._held: list[Reply] = []
+        self._held: dict[str, deque[tuple[PmiBarrier, list[Reply]]]] = {}
         self._is_over = False
 
     def connect(self, rank: int, closed: Callable[[], None]) -> socket:
@@ -103,12 +144,17 @@ class ShellPmi:
             stream.close()
         self._streams.clear()
 
-    def exchanged(self, values: Mapping[str, str]) -> None:
-        """End a barrier, because all shells have entered it. ``values`` has the keys of all shells."""
-        self._server.kvs.update(values)
-        self._shared.update(values)
-        held, self._held = self._held, []
-        self._carry_out(list(held))
+    def exchanged(self, exchange: Exchange) -> None:
+        """End a barrier, because all its shells have entered it."""
+        rounds = self._held[exchange.group]
+        barrier, replies = rounds.popleft()
+        if not rounds:
+            del self._held[exchange.group]
+        self._server.kvs.update(exchange.values)
+        # The shells outside a group still lack our keys, so the next barrier must send them again.
+        unsettled = barrier.values if barrier.shells else {}
+        self._shared.update((key, value) for key, value in exchange.values.items() if key not in unsettled)
+        self._carry_out(replies)
 
     def _receive(self, rank: int, data: bytes) -> None:
         if self._trace is not None:
@@ -118,17 +164,22 @@ class ShellPmi:
             events, error = self._server.receive(rank, data), None
         except ClientError as broken:
             events, error = broken.events, broken
-        barrier = [event for event in events if isinstance(event, Reply) and "cmd=barrier_out" in event.line]
-        if barrier and self._exchange is not None:
-            self._carry_out([event for event in events if event not in barrier])
-            self._held.extend(barrier)
-            self._exchange(self._news())
-        else:
-            self._carry_out(events)
+        self._carry_out(events)
         if error is not None and not self._is_over:
             # Ignore further errors: the tasks are being killed.
             self._is_over = True
             self._failed(ShellFailure("PMI-1 wire protocol error"))
+
+    def _share(self, barrier: SharedBarrier) -> None:
+        """Hold the replies of a barrier until the other shells have entered it."""
+        if self._exchange is None:
+            self._carry_out(barrier.replies)
+            return
+        is_whole_job = len(barrier.members) == self._server.size
+        shells = 0 if is_whole_job else len(set(map(self._taskmap.node_of, barrier.members)))
+        report = PmiBarrier(self._news(), barrier.group, shells)
+        self._held.setdefault(barrier.group, deque()).append((report, barrier.replies))
+        self._exchange(report)
 
     def _news(self) -> dict[str, str]:
         return {
@@ -137,7 +188,7 @@ class ShellPmi:
             if self._shared.get(key) != value and not key.startswith(_LOCAL)
         }
 
-    def _carry_out(self, events: list[Event] | list[Reply]) -> None:
+    def _carry_out(self, events: Sequence[Event]) -> None:
         for event in events:
             if isinstance(event, Reply):
                 stream = self._streams.get(event.rank)
@@ -145,6 +196,8 @@ class ShellPmi:
                     if self._trace is not None:
                         self._trace(f"{event.rank}: S: {event.line}")
                     stream.write(encode_line(event.line))
+            elif isinstance(event, SharedBarrier):
+                self._share(event)
             elif isinstance(event, Abort) and not self._is_over:
                 self._is_over = True
                 self._abort(f"PMI_Abort: {event.message}" if event.message else "PMI_Abort")

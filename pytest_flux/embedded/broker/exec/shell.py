@@ -18,10 +18,10 @@ from pytest_flux.embedded.broker.exec.job_tmpdir import Directories, make_tmpdir
 from pytest_flux.embedded.broker.exec.messages import (
     CreditRequest,
     ExceptionNote,
+    Exchange,
     Exited,
     GaveUp,
     OutputLines,
-    PmiBarrier,
     Ready,
     Report,
     Running,
@@ -41,7 +41,7 @@ from pytest_flux.embedded.broker.exec.options import (
 )
 from pytest_flux.embedded.broker.exec.output import Credit, Output, log_line
 from pytest_flux.embedded.broker.exec.placement import Placement, place
-from pytest_flux.embedded.broker.exec.pmi import ShellPmi, pmi_name, pmi_values
+from pytest_flux.embedded.broker.exec.pmi import ShellPmi, pmi_name, pmi_values, pmi_versions
 from pytest_flux.embedded.broker.exec.shell_pool import SharedProcess, ShellProcesses
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess, find_by_directory, send_signal
 from pytest_flux.embedded.broker.exec.stage_in import Staging, stage_in_options
@@ -171,7 +171,7 @@ class Shell:
             self.tasks = [Task(self, task) for task in self._setup.tasks]
             for task in self.tasks:
                 task.terminal = self._terminal_of(task)
-            self._start_pmi(len(self.tasks))
+            self._start_pmi()
             if not shell:
                 self._debug(f"input batch timeout = {options.batch_timeout(self.options):.3f}s", "input.util")
             self._stage_in(shell)
@@ -251,25 +251,28 @@ class Shell:
         if self.credit is not None:
             self.credit.spend(text.count("\n"))
 
-    def _start_pmi(self, ntasks: int) -> None:
+    def _start_pmi(self) -> None:
         wanted = str(self.options.get("pmi", "simple")).split(",")
-        if not {"simple", "pmi1", "pmi2"} & set(wanted) or not ntasks:
+        if not {"simple", "pmi1", "pmi2"} & set(wanted) or not self.tasks:
             return
         alone = len(self.placement.ranks) == 1 or self._setup.pmi_size == 1
         self._debug("simple wire protocol is enabled", "pmi-simple")
         self._pmi = ShellPmi(
             self.reactor,
             size=self._setup.pmi_size,
-            local_size=ntasks,
+            local_ranks=[task.rank for task in self._setup.tasks],
+            taskmap=self.placement.taskmap,
+            versions=pmi_versions(self.jobspec),
             name=pmi_name(
                 self._job,
                 self._resources.starttime,
                 self.jobspec["tasks"][0]["command"][0],
             ),
             values=pmi_values(self.attributes, self.placement.taskmap, self.options),
-            exchange=None if alone else lambda values: self.report(PmiBarrier(values)),
+            exchange=None if alone else self.report,
             abort=lambda note: self.report(ExceptionNote(note)),
             failed=self.die,
+            warn=lambda text: self.output.log(WARNING, text, "pmi-simple"),
             trace=self._trace_pmi if options.verbosity(self.options) > 1 else None,
         )
 
@@ -464,10 +467,10 @@ class Shell:
         for task in self.tasks:
             task.pause(self.is_paused)
 
-    def exchanged(self, values: dict[str, str]) -> None:
-        """End a PMI barrier, because all shells have entered it."""
+    def exchanged(self, exchange: Exchange) -> None:
+        """End a PMI barrier, because all its shells have entered it."""
         if self._pmi is not None:
-            self._pmi.exchanged(values)
+            self._pmi.exchanged(exchange)
 
     # -- end
 

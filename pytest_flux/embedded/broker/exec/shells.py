@@ -235,7 +235,7 @@ class Shells:
             ranks = None if piece.rank == "all" else frozenset(decode_idset(piece.rank, limit=MAX_TASKS))
             shell.write(ranks, piece.data, eof=piece.eof)
         elif isinstance(command, Exchange):
-            shell.exchanged(command.values)
+            shell.exchanged(command)
         elif isinstance(command, Proctable):
             if job_id in self._stdins:
                 self._stdins[job_id].send_proctable(command.table)

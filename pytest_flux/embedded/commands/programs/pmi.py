@@ -6,7 +6,7 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.commands.command import Command, CommandError, Context
@@ -26,13 +26,23 @@ OPTIONS = (
     Option("verbose", "v", "[LEVEL]", optional=True, usage="Print each operation"),
     Option("timeout", "t", "FSD", usage="Give up after this time"),
 )
+_TAG_OPTION = Option("tag", argument="STRING", usage="Tell this group barrier from others of the same group")
 BARRIER_OPTIONS = (
+    Option("group", argument="GROUP", usage="Enter the barrier of a group: world, node, self, or an IDSET of ranks"),
+    _TAG_OPTION,
     Option("test-count", argument="N", usage="Enter N barriers (default 1)"),
     Option("test-abort", argument="RANK", usage="Let RANK abort instead"),
     Option("test-timing", usage="Enter another barrier first, then measure"),
 )
 GET_OPTIONS = (Option("ranks", argument="{IDSET|all}", usage="Print on these ranks (default 0)"),)
-EXCHANGE_OPTIONS = (Option("count", argument="N", usage="Repeat N times (default 1)"),)
+EXCHANGE_OPTIONS = (
+    Option("count", argument="N", usage="Repeat N times (default 1)"),
+    Option("group", argument="GROUP", usage="Exchange within a group: world, self, or an IDSET of ranks"),
+    _TAG_OPTION,
+)
+
+_NAMED_GROUPS = {"world": "WORLD", "node": "NODE", "self": None}
+"""The groups that are not lists of ranks, with their names in the protocol."""
 
 
 class Client:
@@ -55,10 +65,15 @@ class Client:
         self._attempt(f"put key={key}", lambda: self.store.put(key, value), f"put {key}: ")
         self._say(f"put key={key} value={value}: success")
 
-    def barrier(self) -> None:
-        """Wait for all ranks to enter the barrier."""
-        self._attempt("barrier", self.store.barrier, "barrier: ")
-        self._say("barrier: success")
+    def barrier(self, group: str | None = None, tag: str = "") -> None:
+        """Wait for all ranks to enter the barrier, or for those of a value of ``--group``."""
+        if group is None:
+            self._attempt("barrier", self.store.barrier, "barrier: ")
+            self._say("barrier: success")
+            return
+        name = _NAMED_GROUPS[group] if group in _NAMED_GROUPS else ",".join(map(str, _listed_ranks(group)))
+        self._attempt(f"barrier_group group={group}", lambda: self.store.group_barrier(name, tag), "barrier_group: ")
+        self._say(f"barrier_group group={group}: success")
 
     def finalize(self) -> None:
         """Finalize the connection."""
@@ -133,6 +148,18 @@ def _label() -> str:
     return os.environ.get("FLUX_JOB_CC") or os.environ.get("FLUX_JOB_ID") or "0"
 
 
+def _listed_ranks(group: str) -> Sequence[int]:
+    try:
+        return decode_site_idset(group)
+    except ValueError as error:
+        raise CommandError(f"--group: invalid idset '{group}'{limit_note(error)}") from None
+
+
+def _participants(group: str | None, store: Store) -> Sequence[int]:
+    """The ranks that enter a barrier for a value of ``--group``. With ``node`` and ``self``, each enters its own."""
+    return range(store.size) if group is None or group in _NAMED_GROUPS else _listed_ranks(group)
+
+
 def get(options: Options, context: Context) -> int:
     """Print the values of keys."""
     text = options.get("ranks", "0") or ""
@@ -153,40 +180,50 @@ def barrier(options: Options, context: Context) -> int:
     count = options.integer("test-count", 1)
     abort = options.integer("test-abort", -1)
     timing = options.has("test-timing")
+    group, tag = options.get("group"), options.get("tag") or ""
     client = open_client(context.general, context)
+    ranks = _participants(group, client.store)
     if timing:
         # This first barrier waits until all processes have started. It is not measured.
         client.barrier()
     if abort == client.store.rank:
         client.store.abort(1, f"flux-pmi: rank {abort} is aborting")
         return 1
+    if client.store.rank not in ranks:
+        count = 0
+    title = f"barrier on {client.store.size} tasks" if group is None else f"group barrier ({group})"
     for _ in range(count):
         started = time.monotonic()
-        client.barrier()
-        if client.store.rank == 0:
+        client.barrier(group, tag)
+        if client.store.rank == ranks[0]:
             seconds = f" in {time.monotonic() - started:0.3f}s." if timing else ""
-            print(f"{_label()}: completed pmi barrier on {client.store.size} tasks{seconds}", flush=True)
+            print(f"{_label()}: completed pmi {title}{seconds}", flush=True)
     client.finalize()
     return 0
 
 
 def exchange(options: Options, context: Context) -> int:
-    """Send a value from every rank to every other rank, and check that it arrives."""
+    """Send a value from every rank of a group to every other one, and check that it arrives."""
     count = options.integer("count", 1)
+    group, tag = options.get("group"), options.get("tag") or ""
+    if group == "node":
+        raise CommandError("--group=node is not supported by exchange: a client cannot list the ranks of its node")
     client = open_client(context.general, context)
     store = client.store
+    ranks = [store.rank] if group == "self" else _participants(group, store)
     client.barrier()
     for _ in range(count):
         started = time.monotonic()
-        client.put(f"key.{store.rank}", f"{store.name}-{store.rank}-{store.size}")
+        if store.rank in ranks:
+            client.put(f"key.{store.rank}", f"{store.name}-{store.rank}-{store.size}")
+            client.barrier(group, tag)
+            for rank in ranks:
+                if client.get(f"key.{rank}") != f"{store.name}-{rank}-{store.size}":
+                    raise CommandError(f"get key.{rank}: returned unexpected value")
         client.barrier()
-        for rank in range(store.size):
-            if client.get(f"key.{rank}") != f"{store.name}-{rank}-{store.size}":
-                raise CommandError(f"get key.{rank}: returned unexpected value")
-        client.barrier()
-        if store.rank == 0:
+        if store.rank in ranks[:1]:
             seconds = time.monotonic() - started
-            print(f"{_label()}: completed pmi exchange on {store.size} tasks in {seconds:0.3f}s.", flush=True)
+            print(f"{_label()}: completed pmi exchange on {len(ranks)} tasks in {seconds:0.3f}s.", flush=True)
     client.finalize()
     return 0
 

@@ -286,7 +286,7 @@ def test_one_host_under_several_names_is_one_host() -> None:
 def test_single_is_the_last_resort() -> None:
     trace: list[str] = []
     boot = bootstrap({}, {}, "vm", trace=trace.append)
-    assert (boot.method, boot.rank, boot.size, boot.name) == ("single", 0, 1, "single")
+    assert (boot.method, boot.rank, boot.size, boot.name) == ("single", 0, 1, f"single-{os.getpid()}")
     assert mapping(boot) == "[[0,1,1,1]]"
     boot.put("key", "value")
     boot.barrier()
@@ -300,7 +300,7 @@ def test_single_is_the_last_resort() -> None:
         "bootstrap: simple: PMI_FD not found in environ",
         "bootstrap: flux-pmi-client: trying 'single'",
         "bootstrap: single: selected",
-        "bootstrap: single: initialize: rank=0 size=1 name=single: success",
+        f"bootstrap: single: initialize: rank=0 size=1 name=single-{os.getpid()}: success",
         "bootstrap: single: get key=flux.instance-level: key not found",
         "bootstrap: single: put key=key value=value: success",
         "bootstrap: single: barrier: success",

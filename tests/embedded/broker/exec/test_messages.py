@@ -36,7 +36,7 @@ from pytest_flux.protocol.errors import ProtocolError
             OutputLines("stdout", 3, "{}\n"),
             {"report": "output", "particulars": {"stream": "stdout", "size": 3, "text": "{}\n"}},
         ),
-        (PmiBarrier({"key": "value"}), {"report": "pmi", "particulars": {"values": {"key": "value"}}}),
+        (PmiBarrier({"k": "v"}), {"report": "pmi", "particulars": {"values": {"k": "v"}, "group": "", "shells": 0}}),
         (GaveUp("no", None), {"report": "die", "particulars": {"note": "no", "wait_status": None}}),
         (Exited(256), {"report": "exit", "particulars": {"status": 256}}),
     ],
