@@ -114,6 +114,7 @@ def nested(
     set_option(jobspec, "per-resource.type", "node")
     set_option(jobspec, "mpi", "none")
     set_option(jobspec, "exit-timeout", "none")
+    set_option(jobspec, "pmi", "simple")
     if config is not None:
         add_file(jobspec, "conf.json", dict(config))
     return jobspec
