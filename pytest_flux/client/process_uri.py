@@ -23,8 +23,8 @@ _INTERVAL = 0.02
 
 def uri_of_process(pid: str) -> str:
     """Find the URI for a process id. Raises ValueError."""
-    if not pid.strip().isdecimal():
-        raise ValueError(f"pid:{pid}: expected a process id")
+    if not (pid.isascii() and pid.isdecimal()):
+        raise ValueError(f"invalid PID '{pid}': expected a process id")
     try:
         process = psutil.Process(int(pid))
         started = time.monotonic() - max(time.time() - (process_table.start_time(process.pid) or 0.0), 0)

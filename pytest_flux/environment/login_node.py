@@ -77,8 +77,12 @@ def instance_uri(environ: Mapping[str, str]) -> str:
 def trim_uri(uri: str) -> str:
     """Remove the white space that flux-core ignores at the end of a URI."""
     if uri.startswith("ssh://"):
-        # The path is the last word of a command for the remote shell, so a newline does no harm either.
-        return uri.rstrip(" \t\n")
+        from pytest_flux.environment import site_environ
+        from pytest_flux.protocol.changes import SSH_CHARACTERS
+
+        if not site_environ.has(SSH_CHARACTERS):
+            # The path is the last word of a command for the remote shell, so a newline does no harm either.
+            return uri.rstrip(" \t\n")
     # A value that is only white space must stay invalid: an empty one would select the system instance.
     return uri.rstrip(" \t") or uri
 

@@ -4,7 +4,10 @@ import pytest
 
 import pytest_flux
 from pytest_flux.client import Flux
+from pytest_flux.environment import site_environ
 from pytest_flux.environment.login_node import SYSTEM_URI, instance_uri
+from pytest_flux.protocol import changes
+from tests.conftest import system_has
 
 pytestmark = pytest.mark.slow
 
@@ -19,14 +22,20 @@ def test_a_local_uri_may_end_with_blanks(engine):
     assert found == {" ": True, " \t ": True, "\n": False}
 
 
-def test_a_remote_uri_may_also_end_with_a_newline(engine, tmp_path):
+def test_a_remote_uri_may_end_with_a_newline_in_older_releases(engine, tmp_path):
     ssh = tmp_path / "ssh"
     ssh.write_text('#!/bin/sh\nshift\nexec /bin/sh -c "$*"\n')
     ssh.chmod(0o755)
     with pytest_flux.start(broker=engine) as flux:
         uri = flux.uri.replace("local://", "ssh://localhost")
         found = {end: connects(flux, uri + end, f"FLUX_SSH={ssh}") for end in (" ", "\n", " \n", "\r\n")}
-    assert found == {" ": True, "\n": True, " \n": True, "\r\n": False}
+    is_old = engine != "embedded" and not system_has(changes.SSH_CHARACTERS)
+    assert found == {" ": True, "\n": is_old, " \n": is_old, "\r\n": False}
+
+
+def test_an_older_site_ignores_the_newline(monkeypatch):
+    monkeypatch.setenv(site_environ.VERSION, "0.88.0")
+    assert instance_uri({"FLUX_URI": "ssh://node/local\n"}) == "ssh://node/local"
 
 
 def test_a_uri_that_is_given_as_an_argument():
