@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 VARIABLE = "PYTEST_FLUX_FOLLOW"
 
 JOB_PATH = "PYTEST_FLUX_JOB_PATH"
-"""Under a clock, a batch script has this variable in place of FLUX_JOB_ID_PATH, which its broker removes."""
+"""Under a clock, tasks and batch scripts have this variable. Unlike FLUX_JOB_ID_PATH, it has nothing but job ids."""
 
 _SUFFIX = ".d"
 
@@ -88,7 +88,7 @@ def job_key(job: str) -> str:
 
 def job_path(environ: Mapping[str, str]) -> str:
     """The ids of the job to which an environment belongs and of the jobs around it; empty outside jobs."""
-    return environ.get("FLUX_JOB_ID_PATH") or environ.get(JOB_PATH, "")
+    return environ.get(JOB_PATH, "")
 
 
 def has_outlived(environ: Mapping[str, str], directory: str) -> bool:

@@ -60,7 +60,7 @@ INTERNAL = {
         "PYTEST_FLUX_BORROWED_CLOCK": "Set if ``follow(processes=True)`` has added the clock to a saved environment.",
         "PYTEST_FLUX_DATE_OFFSET": "Lets ``date`` start at the time of the clock in a program of ``run()``.",
         "PYTEST_FLUX_FOLLOW": "The directory through which new Python processes connect to the virtual clock.",
-        "PYTEST_FLUX_JOB_PATH": "In a batch script, the ids of its job and of the enclosing jobs.",
+        "PYTEST_FLUX_JOB_PATH": "In a job on a virtual clock, the ids of the job and of the enclosing jobs.",
         "PYTEST_FLUX_ENVIRON": (
             "A copy of the environment in which the clock's ``timeout``, or a stand-in on a ``noexec`` file system, "
             "was called. Both start through a shell, which changes the environment."

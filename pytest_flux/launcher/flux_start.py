@@ -252,6 +252,8 @@ def run(argv: Sequence[str], *, has_extensions: bool = False) -> int:
         # own way.
         _check_working_directory()
         options = _parse(argv)
+        if not has_extensions:
+            _check_site_release(options)
         if options.has("version"):
             return _show_version()
         if any(options.has(name) for name in ("link", "install-bindings")):
@@ -278,6 +280,16 @@ def run(argv: Sequence[str], *, has_extensions: bool = False) -> int:
     except LaunchError as error:
         report(str(error))
         return 1
+
+
+def _check_site_release(options: Options) -> None:
+    """Reject the options that the `flux start` of the modelled site does not have yet."""
+    from pytest_flux.environment import site_environ
+    from pytest_flux.protocol.changes import INSTANCE_NAME, TEST_TMPDIR
+
+    for name, change in (("test-instance-name", INSTANCE_NAME), ("test-tmpdir", TEST_TMPDIR)):
+        if options.has(name) and not site_environ.has(change):
+            raise LaunchError(f"--{name} needs flux-core {change.since}, but the site has {site_environ.version()}")
 
 
 def _plan(options: Options, *, has_extensions: bool) -> tuple[LaunchSpec, Engine]:
@@ -338,13 +350,15 @@ def _warn_of_detached_target(word: str) -> None:
 
 def _warn_of_real_brokers(spec: LaunchSpec, engine: Engine) -> None:
     from pytest_flux.launcher.recovery.old_broker import find_reused_database
-    from pytest_flux.protocol.changes import NO_CALIPER
+    from pytest_flux.protocol.changes import INSTANCE_NAME, NO_CALIPER
 
     if spec.caliper_profile is not None:
         report(
             f"Warning: --caliper-profile needs a flux-core older than {NO_CALIPER.since} that was built with "
             "--enable-caliper; otherwise, use --broker=embedded"
         )
+    if spec.instance_name is not None and engine.lacks(INSTANCE_NAME, os.environ):
+        report(f"Warning: --test-instance-name has no effect before flux-core {INSTANCE_NAME.since}")
     if spec.recovery:
         _warn_of_scripts(spec, engine)
     if finding := find_reused_database(spec, engine, os.environ):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 from pytest_flux.launcher.spec import LaunchSpec
-from pytest_flux.protocol.pmi import TEST_NAME_PREFIX, encode_line
+from pytest_flux.protocol.pmi import REPEATABLE_PID, TEST_NAME_PREFIX, encode_line
 from pytest_flux.protocol.pmi_server import Abort, ClientError, Event, Finalized, PmiServer, Reply
 from pytest_flux.protocol.taskmap import Taskmap, decode_taskmap
 from pytest_flux.reactor.reactor import Reactor
@@ -40,10 +40,11 @@ class PmiService:
     ) -> None:
         size = spec.size or 0
         mapping = process_mapping(spec.pmi_clique, size)
+        pid = launcher_pid if spec.clock is None else REPEATABLE_PID
         self._reactor = reactor
         self._server = PmiServer(
             size,
-            kvsname=spec.instance_name or f"{TEST_NAME_PREFIX}{launcher_pid}",
+            kvsname=spec.instance_name or f"{TEST_NAME_PREFIX}{pid}",
             kvs={"PMI_process_mapping": mapping} if mapping else None,
             trace=(lambda line: write_error(f"{line}\n")) if spec.verbose >= 2 else None,
         )

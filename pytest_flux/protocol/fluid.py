@@ -287,17 +287,17 @@ class FluidGenerator:
         return fluid
 
 
-def nested_origin(jobid_path: str) -> tuple[int, int]:
-    """Return a generator id and a first timestamp for the instance in the job ``jobid_path``, such as ``/ƒ2/ƒ3``.
+def nested_origin(jobs: str) -> tuple[int, int]:
+    """Return a generator id and a first timestamp for the instance inside ``jobs``, a path such as ``ƒ2/ƒ3``.
 
     Real instances give their jobs different ids because their timing differs. Ours are alike, so an id that a tool
     sends to the wrong instance would name a job there too. The values depend only on the path, so that a run on a
-    virtual clock can be repeated. The outermost instance, whose path is ``/``, gets ``(0, 1)``.
+    virtual clock can be repeated. The outermost instance, whose path is empty, gets ``(0, 1)``.
     """
     from zlib import crc32
 
     # The path has each id as it is shown, which depends on the locale.
-    path = jobid_path.strip("/").replace("ƒ", "f")
+    path = jobs.strip("/").replace("ƒ", "f")
     if not path:
         return 0, 1
     # flux-core reserves the highest generator id.

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded import pedantic
 from pytest_flux.environment import fake_node, scratch, site_environ
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.jobtap import PERILOG
 from pytest_flux.protocol.release import describe_newer, parse_release
 from pytest_flux.system.stderr import report
@@ -32,7 +33,16 @@ def apply_model(attributes: Attributes, config: dict[str, Any]) -> None:
             os.environ[site_environ.VERSION] = version
         if config[_TABLE].get("ascii-only"):
             os.environ[site_environ.ASCII_ONLY] = "1"
+    _describe_release(attributes)
+
+
+def _describe_release(attributes: Attributes) -> None:
+    """Set the attributes that depend on the site's release."""
     attributes.correct("version", site_environ.version())
+    if site_environ.has(changes.CONSTRAINED_RESOURCES):
+        attributes.setdefault("constrained-resources", "0")
+    if "jobid" not in attributes and not site_environ.has(changes.INSTANCE_NAME):
+        attributes.correct("jobid-path", "/")
 
 
 def _replace_scripts(config: dict[str, Any], model: dict[str, Any]) -> None:

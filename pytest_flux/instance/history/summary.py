@@ -29,6 +29,7 @@ from pytest_flux.protocol.fluid import encode_fluid
 from pytest_flux.protocol.job_request import counted
 from pytest_flux.protocol.job_state import NAMED_VARIABLES
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, system_attributes
+from pytest_flux.protocol.pmi import SINGLE_NAME_PREFIX, TEST_NAME_PREFIX
 from pytest_flux.system.unpatched import os, tempfile
 
 if TYPE_CHECKING:
@@ -37,6 +38,8 @@ if TYPE_CHECKING:
 _NAME = r"[\w.+@-]+"
 _HEADING = re.compile(r" *#[0-9.]+ ")
 _SCRIPT = "{{tmpdir}}/script"
+_INSTANCE_NAME = rf"(?<![\w./>-])/(?:{TEST_NAME_PREFIX}|{SINGLE_NAME_PREFIX})[0-9]+(?=/(?:<job|#[0-9]))"
+"""The start of FLUX_JOB_ID_PATH, before a masked id. It has a process id, and older releases omit it."""
 
 
 class Summary(str):
@@ -83,6 +86,7 @@ def summarize(jobs: Sequence[JobDetails], base_directory: str | None, *, full: b
     if full:
         # The remaining ids are those of other instances and other tests.
         text = re.sub(r"(?<![^\W_])ƒ[1-9A-HJ-NP-Za-km-z]+", "<job>", text)
+    text = re.sub(_INSTANCE_NAME, "", text)
     return Summary(_mask_paths(text, base_directory, is_numbered=full))
 
 

@@ -39,7 +39,7 @@ def test_requests_wait_for_their_answer(tmp_path, monkeypatch):
     monkeypatch.setattr(following, "socket", lambda *_: connection)
     (tmp_path / "clock.jobs").write_text("2")
     for path in "/f1", "/f1/ƒ2":
-        monkeypatch.setenv("FLUX_JOB_ID_PATH", path)
+        monkeypatch.setenv(following.JOB_PATH, path)
         following.report_off_clock(directory)
     following.move_instance(directory, 1)
     following.set_alarm(directory, 1)

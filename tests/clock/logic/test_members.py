@@ -134,7 +134,7 @@ def test_only_the_holder_jumps_locally(member, monkeypatch, holder, is_idle, now
 
 def test_a_member_that_leaves_lets_the_instance_catch_up(member, monkeypatch, leads):
     monkeypatch.setattr(following, "move_instance", move := mock.Mock())
-    monkeypatch.setenv("FLUX_JOB_ID_PATH", "/f1")
+    monkeypatch.setenv(following.JOB_PATH, "/f1")
     member.board.fields[shared.AHEAD] = 3600 * S
     member.leave()
     assert (member.is_over, declared(member), move.call_count, continued.date_offset) == (True, None, 1, None)
@@ -147,7 +147,7 @@ def test_a_member_that_cannot_start_its_agent_leaves(member, monkeypatch):
 
 
 def test_after_the_block_waits_end_in_real_time(member, block, real, monkeypatch):
-    monkeypatch.setenv("FLUX_JOB_ID_PATH", "/f1")
+    monkeypatch.setenv(following.JOB_PATH, "/f1")
     for module in ("member", "monotonic"):
         monkeypatch.setattr(f"pytest_flux.clock.following.{module}.time", real)
     start, member.board.fields[shared.NOW] = real.now, 50 * S

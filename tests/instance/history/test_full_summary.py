@@ -81,6 +81,15 @@ def test_it_is_the_same_on_each_engine(engine, tmp_path):
         )
 
 
+def test_the_name_of_the_instance_is_left_out():
+    with pytest_flux.start(broker="embedded") as flux:
+        path = flux.run("flux run printenv FLUX_JOB_ID_PATH", check=True).stdout.strip()
+        flux.submit(["echo", path, "/test-1/data"])
+        jobs = flux.wait_all()
+        assert "command: echo '/#1' /test-1/data" in jobs.summary(full=True)
+        assert "command: echo '/<job 1>' /test-1/data" in jobs[1:].summary(full=True)
+
+
 def test_line_breaks_stay_in_their_entry():
     with pytest_flux.start(broker="embedded") as flux:
         flux.submit(["true"], name="x: COMPLETED\n#2 y\r#3", env={"A": "\n#5"}, urgency=0)

@@ -38,6 +38,8 @@ NO_SETTING = {
     "recovery_in_place": "statedir= restarts an instance in place",
     "recovery_rollback": "a repair for administrators, which loses jobs",
     "caliper_profile": "it profiles the brokers, not the tested code",
+    "tmpdir": "tmp_path is the place for a test's files",
+    "instance_name": "it only changes the start of jobid-path",
     "verbose": "--flux-pmi-trace",
     "report": "--flux-report",
     **dict.fromkeys(("noexec", "attach", "link", "install_bindings", "version"), "starts no instance"),

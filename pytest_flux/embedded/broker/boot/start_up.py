@@ -21,12 +21,13 @@ from pytest_flux.embedded.broker.core import defaults
 from pytest_flux.embedded.broker.core.attributes import Attributes
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.flux_script import write_flux_script
-from pytest_flux.environment import clock_socket, fake_node, following, scratch
+from pytest_flux.environment import fake_node, scratch
 from pytest_flux.environment.command_link import link_commands
 from pytest_flux.environment.temporary_rundir import record_nested, temporary_parent
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import wants_ascii
 from pytest_flux.protocol.options import Options
+from pytest_flux.protocol.pmi import REPEATABLE_PID, SINGLE_NAME_PREFIX
 from pytest_flux.protocol.stdlog import LOG_DEBUG, LOG_ERR, LOG_INFO
 from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.sockets import gethostname
@@ -102,10 +103,20 @@ def describe(attributes: Attributes, boot: Boot) -> None:
     attributes.set("instance-level", boot.instance_level or "0")
     if boot.under_flux:
         attributes.set("jobid", _encodable(_jobid(boot.name)))
+        if (constrained := boot.get("flux.constrained-resources")) is not None:
+            attributes.set("constrained-resources", constrained)
     if (hint := interface_hint(boot)) is not None:
         attributes.setdefault("tbon.interface-hint", hint)
     if not attributes.condensed_size:
         attributes.set("broker.mapping", mapping(boot))
+    attributes.set("jobid-path", f"/{_instance_name(attributes, boot)}")
+
+
+def _instance_name(attributes: Attributes, boot: Boot) -> str:
+    if boot.method == "single" and "clock.mode" in attributes:
+        return f"{SINGLE_NAME_PREFIX}{REPEATABLE_PID}"
+    # Other launchers may have the separator of jobid-path in their names.
+    return attributes.get("jobid") or boot.name.replace("/", "-")
 
 
 def _jobid(name: str) -> str:
@@ -132,9 +143,8 @@ def inherit(attributes: Attributes) -> None:
     attributes.set("parent-uri", uri if is_job else None)
     if is_job:
         attributes.set("parent-kvs-namespace", namespace)
-    attributes.set("jobid-path", path if is_job and path else "/")
-    if is_job and path and clock_socket.VARIABLE in os.environ:
-        os.environ[following.JOB_PATH] = path
+        if path:
+            attributes.correct("jobid-path", path)
 
 
 def create_directories(attributes: Attributes, rank: int, log: BrokerLog, cleanup: Cleanups) -> None:

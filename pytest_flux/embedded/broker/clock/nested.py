@@ -141,7 +141,7 @@ class NestedTimekeeper(Timekeeper):
             return
         killed, changing = self._workload.killed_jobs(), None
         if self._is_changing:
-            changing = (self._attributes.get("jobid-path") or "").rpartition("/")[2].replace("ƒ", "f")
+            changing = "".join(self._attributes.enclosing_jobs()[-1:]).replace("ƒ", "f")
         is_slow = self._workload.has_slow_kill()
         if (killed, is_slow, changing) != self._announced:
             self._announced = killed, is_slow, changing

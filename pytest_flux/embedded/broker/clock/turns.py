@@ -27,7 +27,7 @@ class Turn(NamedTuple):
 
     pid: int
     job: str = ""
-    """The ids in F58 of its job and of the jobs around it, as in FLUX_JOB_ID_PATH."""
+    """The ids in F58 of its job and of the jobs around it (``environment/following.py:job_path``)."""
     task: str = ""
     is_limit: bool = False
     is_stand_in: bool = False

@@ -40,6 +40,7 @@ _REGISTERED = {
     "local-uri": IMMUTABLE,
     "parent-uri": _FIXED,
     "instance-level": _FIXED,
+    "constrained-resources": _FIXED,
     "jobid": _FIXED,
     "jobid-path": _FIXED,
     "parent-kvs-namespace": _FIXED,
@@ -161,6 +162,16 @@ class Attributes:
     def get(self, name: str, default: str | None = None) -> str | None:
         """The value of ``name``, which may be None. The ``default`` applies only if ``name`` is not set at all."""
         return self._values.get(name, default)
+
+    def enclosing_jobs(self) -> list[str]:
+        """The ids in ``jobid-path``: that of the outermost job first, and that of this instance last.
+
+        The path may begin with the name of the outermost instance, which can look like an id. So count the levels.
+        """
+        level = self.get("instance-level") or "0"
+        depth = int(level) if level.isdecimal() else 1
+        components = [each for each in (self.get("jobid-path") or "").split("/") if each]
+        return components[-depth:] if depth else []
 
     def flags(self, name: str) -> int:
         """The flags of ``name``. Raises FluxError(ENOENT) if no attribute can have this name."""

@@ -17,7 +17,7 @@ from pytest_flux.system.current_process import write_all
 
 def report_limit(attributes: Attributes, job_id: int, reason: str) -> None:
     """Report that a job has failed for ``reason``. The log gets it too, because there may be no test."""
-    path = f"{attributes.get('jobid-path') or ''}/{f58_for(job_id, os.environ)}".lstrip("/")
+    path = "/".join([*attributes.enclosing_jobs(), f58_for(job_id, os.environ)])
     finding = Finding("job-limit", f"a limit of pytest-flux, not of Flux, ended job {path}: {reason}", job=job_id)
     if not record(attributes, finding) or not attributes.get("parent-uri"):
         write_all(2, f"{finding}\n".encode())

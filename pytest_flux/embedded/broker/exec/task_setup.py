@@ -125,7 +125,7 @@ class TaskSetup:
         directory = scratch.find_spools(
             os.environ if parent else {}, parent or self._attributes.get("local-uri") or ""
         )
-        enclosing = filter(None, (self._attributes.get("jobid-path") or "").split("/"))
+        enclosing = self._attributes.enclosing_jobs()
         try:
             return StderrCopy(directory, [*map(parse_fluid, enclosing), self._job_id])
         except ProtocolError:
@@ -346,10 +346,10 @@ def job_environ(
         "FLUX_JOB_TMPDIR": tmpdir,
         "FLUX_TERMINUS_SESSION": "0",
     }
-    if (clock := environ.get(clock_socket.VARIABLE)) and following.has_outlived(
-        environ, directory := following.directory_of(clock)
-    ):
-        following.invite(environ, directory)
+    if clock := environ.get(clock_socket.VARIABLE):
+        environ[following.JOB_PATH] = "/".join(["", *attributes.enclosing_jobs(), text])
+        if following.has_outlived(environ, directory := following.directory_of(clock)):
+            following.invite(environ, directory)
     if "HOSTNAME" in environ:
         environ["HOSTNAME"] = attributes.get("hostname") or ""
     if spectrum.is_selected(options.shell_options(jobspec)):

@@ -80,7 +80,7 @@ class JobIngestService(Service):
     @property
     def _fluids(self) -> FluidGenerator:
         if self._generator is None:
-            generator, first = nested_origin(self._attributes.get("jobid-path") or "/")
+            generator, first = nested_origin("/".join(self._attributes.enclosing_jobs()))
             begin = max(fluid_timestamp(self._manager.table.max_jobid) + 1, first)
             self._generator = FluidGenerator(self._generator_id or generator, begin, self._now())
         return self._generator

@@ -46,7 +46,8 @@ class Submission:
         self.age: float = entry["age"]
         self.time_left: float = entry["time_left"]
         self.error: str = entry["error"]
-        self.parents = [parse_fluid(name) for name in entry["parents"].split("/") if name]
+        # The path may begin with the name of the instance, such as test-PID.
+        self.parents = [parse_fluid(name) for name in entry["parents"].split("/") if name.startswith(("ƒ", "f"))]
         self.address = (entry["log"], *self.parents, entry["jobid"])
         self.site = site
         job = "a rejected job" if self.error else f"job {f58(entry['jobid'])}"

@@ -602,7 +602,7 @@ def block(broker, tmp_path, monkeypatch):
     """A block has ended, which the jobs 1 (f2) and 2 (f3) outlive. A process's id is the digit in its job's id."""
     monkeypatch.setattr(socket_service, "ClockListener", mock.Mock())
     monkeypatch.setattr(outliving, "report_limit", mock.Mock())
-    monkeypatch.setattr(outliving, "environment_of", lambda pid: b"FLUX_JOB_ID_PATH=/f%d/f9\0" % pid)
+    monkeypatch.setattr(outliving, "environment_of", lambda pid: b"PYTEST_FLUX_JOB_PATH=/f%d/f9\0" % pid)
     broker.keeper.socket.listen(broker, f"{tmp_path}/clock")
     assert not broker.keeper.outliving.note_end_of_block()
     broker.change(live_jobs=[1, 2], busy=True)
@@ -614,7 +614,7 @@ def block(broker, tmp_path, monkeypatch):
 
 
 def test_a_process_off_the_clock_keeps_the_clock_from_moving(broker, block):
-    assert [following.has_outlived({"FLUX_JOB_ID_PATH": path}, block) for path in ("/ƒ2/f7", "/f4")] == [True, False]
+    assert [following.has_outlived({following.JOB_PATH: path}, block) for path in ("/ƒ2/f7", "/f4")] == [True, False]
     for pid in (2, 3, 4):
         broker.connect(off_clock=pid).send.assert_called_once_with(True)
     made, behind = request(), request()

@@ -32,7 +32,7 @@ def test_the_environment_of_tasks(runner: Runner) -> None:
         environ = _environ(ended.text(rank=str(rank)))
         name = f58(ended.id)
         assert environ["FLUX_JOB_ID"] == name
-        assert environ["FLUX_JOB_ID_PATH"] == f"/{name}"
+        assert environ["FLUX_JOB_ID_PATH"] == f"{runner.instance.getattr('jobid-path')}/{name}"
         assert environ["FLUX_JOB_SIZE"] == environ["FLUX_JOB_NNODES"] == environ["PMI_SIZE"] == "2"
         assert environ["FLUX_TASK_RANK"] == environ["PMI_RANK"] == str(rank)
         assert environ["FLUX_TASK_LOCAL_ID"] == "0"
@@ -443,7 +443,7 @@ def test_job_ids_in_ascii(runner: Runner, tmp_path: Path) -> None:
     ended = runner.run("env", options=options, environment=environ)
     name = f58plain(ended.id)
     found = _environ((tmp_path / name).read_text())
-    assert (found["FLUX_JOB_ID"], found["FLUX_JOB_ID_PATH"]) == (name, f"/{name}")
+    assert [found["FLUX_JOB_ID"]] == found["FLUX_JOB_ID_PATH"].split("/")[2:] == [name]
     assert f"/jobtmp-0-{name}-" in found["FLUX_JOB_TMPDIR"]
     assert found["FLUX_URI"] == runner.instance.uri
     ended = runner.run("flux", "broker", "flux", "getattr", "jobid", environment=environ)

@@ -39,5 +39,9 @@ def test_a_condensed_instance_describes_a_broker_on_each_node(monkeypatch, topol
 
 
 def test_a_limit_is_printed_if_there_is_no_test(tmp_path, capfd):
-    limit_report.report_limit({"local-uri": f"local://{tmp_path}/local-0", "jobid-path": "/f1/f2"}, 2, "too large")
+    attributes = Attributes()
+    attributes.set("local-uri", f"local://{tmp_path}/local-0")
+    attributes.set("jobid-path", "/test-1/f1/f2")
+    attributes.set("instance-level", "2")
+    limit_report.report_limit(attributes, 2, "too large")
     pytest.LineMatcher(capfd.readouterr().err.splitlines()).fnmatch_lines(["a limit*ended job f1/f2/?3: too large"])

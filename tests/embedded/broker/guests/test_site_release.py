@@ -22,7 +22,7 @@ def test_ascii_only_applies_to_the_whole_site_and_to_nothing_else(tmp_path, monk
         path = site.run("flux alloc -n1 flux run printenv FLUX_JOB_ID_PATH", check=True).stdout
         (job,) = site.jobs
         assert path.isascii()
-        assert path == f"/{job}/{job.jobs[0]}\n"
+        assert path == f"{site.getattr('jobid-path').rstrip('/')}/{job}/{job.jobs[0]}\n"
         with site.environ(), pytest_flux.start(broker="embedded") as other:
             assert other.run("flux submit true", check=True).stdout.startswith("ƒ")
         assert site.run("flux jobs -ano {id.f58}", check=True).stdout.strip() == str(job) == job.wait().f58
