@@ -23,9 +23,9 @@ from pytest_flux.clock.errors import ClockError
 from pytest_flux.clock.patching.debuggers import has_paused_since
 from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import missing_attribute, naming, naming_rank
-from pytest_flux.instance.flux_instance import RESTART_NAMES
 from pytest_flux.instance.history.sources import LostJobs
 from pytest_flux.instance.job import OTHER_NAMES, Job, JobLookupError, JobTimeout, StalledJobTimeout
+from pytest_flux.instance.other_names import RESTART_NAMES
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.message import NODEID_ANY
 from pytest_flux.system.unpatched import time

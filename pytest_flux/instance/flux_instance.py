@@ -40,6 +40,7 @@ from pytest_flux.instance.history.sources import JobSource
 from pytest_flux.instance.job import Job, JobList, JobTimeout
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.log import InstanceLog, LogText, tail
+from pytest_flux.instance.other_names import OTHER_NAMES
 from pytest_flux.instance.run_keywords import check_keywords
 from pytest_flux.instance.settings import NAMES, Settings, describe, wrap_words
 from pytest_flux.protocol.errors import FluxError
@@ -74,34 +75,6 @@ if TYPE_CHECKING:
 
 OVERLAY_STATUS = get_args(OverlayStatus)
 
-RESTART_NAMES = {
-    "to stop() an instance that has statedir=DIR, and start another with the same statedir": "restart reboot",
-}
-
-_OTHER_NAMES = {
-    "'jobs'": "job_list list_jobs queue ps",
-    "wait_all()": "wait wait_for_jobs gather",
-    "submit(), once for each": "map starmap submit_many",
-    "run('flux batch -n1 SCRIPT')": "batch sbatch submit_batch submit_script batch_script run_script",
-    "run('flux alloc -n1 COMMAND')": "alloc salloc allocate submit_alloc",
-    "log()": "logs stdout stderr",
-    "run()": "check_output check_call call popen execute exec exec_run shell",
-    "'brokers', or 'size'": "nodes nodelist workers ranks broker nnodes",
-    "kvs.put() and kvs.get()": "put get set",
-    "getattr()": "attrs attr get_attr attributes",
-    "run('flux setattr NAME VALUE')": "setattr set_attr",
-    "getattr('version')": "version",
-    "getattr('hostlist')": "hosts host hostname hostnames hostlist",
-    "'is_running'": "is_alive alive running state ready",
-    "stop()": "close shutdown terminate down",
-    "'brokers': brokers[0].pid, .wait(), .start()": "pid poll returncode",
-    **RESTART_NAMES,
-    "'env', or environ()": "environment environment_variables",
-    "'settings'": "conf config",
-    "wait_status()": "wait_until wait_for status health",
-}
-"""Names that other libraries use for the attributes of an instance."""
-
 
 class FluxInstance(Hinting):
     """A Flux instance with ``settings.size`` brokers.
@@ -118,7 +91,7 @@ class FluxInstance(Hinting):
     the death of rank 0, and ``trace`` adds PMI traffic to the log. ``output`` and ``lifeline`` are for the plugin.
     """
 
-    _others = _OTHER_NAMES
+    _others = OTHER_NAMES
     _is_owner = False
     # Lets the plugin find out how the instance is used. run() passes its command.
     _on_use: Callable[..., None] | None = None
