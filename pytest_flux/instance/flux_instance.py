@@ -9,17 +9,16 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import CodeType, TracebackType
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, get_args, overload
 
-from pytest_flux import _host, bindings, findings
+from pytest_flux import _host, bindings
 from pytest_flux.client.control_connection import connect, find_spared_uri
 from pytest_flux.client.hints import EMBEDDED_MARKER, Hinting, nearest
 from pytest_flux.client.jobs import job_id
 from pytest_flux.client.kvs import PRIMARY
 from pytest_flux.client.own_requests import own_requests
-from pytest_flux.client.timeouts import optional_seconds, time_for_response
+from pytest_flux.client.timeouts import time_for_response
 from pytest_flux.clock.errors import MovingClock
 from pytest_flux.clock.patching.debuggers import despite_pauses
 from pytest_flux.environment import environ_changes
-from pytest_flux.environment.clock_state import with_date_offset
 from pytest_flux.environment.login_node import SYSTEM_URI
 from pytest_flux.environment.mpi_variables import without_copied, without_inherited
 from pytest_flux.instance import admin, overlay_status, peers
@@ -29,11 +28,9 @@ from pytest_flux.instance.errors import (
     InstanceError,
     NamingKvs,
     ProgramFailed,
-    ProgramTimeout,
     check_command,
     missing_attribute,
     naming_rank,
-    of_failed_program,
 )
 from pytest_flux.instance.events import Events
 from pytest_flux.instance.history.sources import JobSource
@@ -41,15 +38,13 @@ from pytest_flux.instance.job import Job, JobList, JobTimeout
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.log import InstanceLog, LogText, tail
 from pytest_flux.instance.other_names import OTHER_NAMES
+from pytest_flux.instance.program_runner import ProgramRunner
 from pytest_flux.instance.run_keywords import check_keywords
 from pytest_flux.instance.settings import NAMES, Settings, describe, wrap_words
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hidden_values import Environment
 from pytest_flux.protocol.literals import OverlayStatus
 from pytest_flux.protocol.message import NODEID_ANY
-from pytest_flux.system import pipes
-from pytest_flux.system.acting_for import acting_for
-from pytest_flux.system.sockets import LONGEST_POLL
 from pytest_flux.system.unpatched import os, subprocess
 
 if TYPE_CHECKING:
@@ -446,73 +441,21 @@ class FluxInstance(Hinting):
         """
         check_command("run", argv, more)
         check_keywords(options)
-        defaults: dict[str, Any] = {"text": True, "stdin": subprocess.DEVNULL, "env": None}
-        if not {"capture_output", "stdout", "stderr"} & options.keys():
-            defaults["capture_output"] = True
-        if isinstance(argv, str):
-            defaults["shell"] = True
-        elif isinstance(argv, (list, Iterator)):
+        if isinstance(argv, (list, Iterator)):
             # The result and the errors keep the command.
             argv = list(argv)
         if on_use := self._on_use:
             on_use(argv)
-        if options.get("input") is not None:
-            del defaults["stdin"]
-        check = options.pop("check", False)
-        options["timeout"] = optional_seconds(options.get("timeout"))
-        options = {**defaults, **options}
-        if options["env"] is None:
-            options["env"] = self.env
-        elif self._endpoint not in map(options["env"].get, ("FLUX_URI", SYSTEM_URI)):
-            # Add the variables of the instance if they are missing. If FLUX_URI is already that of the instance, the
-            # environment is a copy of `self.env`, in which the caller may have changed PATH on purpose.
-            options["env"] = self._entered(without_copied(options["env"]))
-        else:
-            options["env"] = without_copied(options["env"])
-        options["env"] = with_date_offset(options["env"])
-        if options["text"] and options.get("encoding") is None and options.get("errors") is None:
-            options["errors"] = "replace"
-        try:
-            if (sandbox := self.lifecycle.run.sandbox) is None:
-                done = self._run_program(argv, options)
-            else:
-                from pytest_flux.sandbox.access import run_inside
+        options["env"] = self._environ_of_run(options.get("env"))
+        return ProgramRunner(self.lifecycle, self._stall_watch).run(argv, options)
 
-                done = run_inside(sandbox, self._run_program, argv, options)
-        except ProgramTimeout:
-            raise
-        except subprocess.TimeoutExpired as error:
-            from pytest_flux.clock.following.current import current
-
-            late = ProgramTimeout(error.cmd, error.timeout, error.stdout, error.stderr)
-            late._is_virtual = current() is not None
-            raise late from None
-        except OSError as error:
-            if error.filename is None:
-                raise
-            # The program or its directory is missing or unusable. The frames of subprocess would only hide that.
-            raise error.with_traceback(None) from None
-        if check and done.returncode:
-            raise ProgramFailed(done.returncode, done.args, done.stdout, done.stderr)
-        if done.returncode:
-            acting_for.has_failed_program = True
-            findings.report(of_failed_program(done.args, done.returncode, done.stderr))
-        return done
-
-    def _run_program(self, argv: Sequence[str] | str, options: dict[str, Any]) -> subprocess.CompletedProcess[str]:
-        from pytest_flux.clock.following.current import current
-        from pytest_flux.instance.program_tree import ending_descendants, run_unless_stalled
-
-        if options["timeout"] is not None and current() is None:
-            options["timeout"] = min(options["timeout"], LONGEST_POLL)
-        with contextlib.ExitStack() as stack:
-            if options["timeout"] is not None:
-                options["env"] = stack.enter_context(ending_descendants(options["env"]))
-            # A traceback shows the arguments of subprocess.
-            options["env"] = Environment(options["env"])
-            if self._stall_watch() is None:
-                return pipes.run(argv, **options)
-            return run_unless_stalled(argv, options, self.uri, self.settings.timeout)
+    def _environ_of_run(self, given: Mapping[str, str] | None) -> Mapping[str, str]:
+        if given is None:
+            return self.env
+        if self._endpoint in map(given.get, ("FLUX_URI", SYSTEM_URI)):
+            # This is a copy of `self.env`, in which the caller may have changed PATH on purpose.
+            return without_copied(given)
+        return self._entered(without_copied(given))
 
     def _stall_watch(self) -> StallWatch | None:
         """A watch for a call that blocks, if the instance has a clock which this process does not follow."""
@@ -534,7 +477,8 @@ class FluxInstance(Hinting):
         options = {"stdin": subprocess.DEVNULL, "capture_output": True, "errors": "replace", "timeout": None}
         with own_requests():
             environ = self.owner.env
-        done = self._run_program(argv, {**options, "env": environ, "umask": 0o077})
+        runner = ProgramRunner(self.lifecycle, self._stall_watch)
+        done = runner.execute(argv, {**options, "env": environ, "umask": 0o077})
         if done.returncode:
             raise ProgramFailed(done.returncode, argv, done.stdout, done.stderr)
 

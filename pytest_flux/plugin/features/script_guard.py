@@ -108,6 +108,6 @@ def _copies_of(item: pytest.Item) -> list[str] | None:
 
 def _is_called_by_run() -> bool:
     """``run()`` confines its program, unless the test has chosen an instance without a sandbox."""
-    from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.program_runner import ProgramRunner
 
-    return any(frame.f_code is FluxInstance._run_program.__code__ for frame, _ in walk_stack(None))
+    return any(frame.f_code is ProgramRunner.execute.__code__ for frame, _ in walk_stack(None))

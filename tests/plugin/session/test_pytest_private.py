@@ -38,7 +38,7 @@ OF_OTHERS = {
     *("._enclosing", "._inputs", "._lookup", "._sibling", "._source", "._system"),  # our Job and Program
     *("._final", "._errors", "._take_errors"),  # likewise
     *("._created", "._launches", "._listing", "._owners"),  # likewise
-    *("._directory", "._new_jobs", "._on_use", "._run_program"),  # likewise, and our FluxInstance
+    *("._directory", "._new_jobs", "._on_use"),  # likewise, and our FluxInstance
     *("._entered", "._is_owner"),  # likewise
     "._add",  # our Faults
     '"_findings',  # our JobFailed
