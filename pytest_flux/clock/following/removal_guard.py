@@ -92,8 +92,8 @@ class RemovalGuard:
             return False
         if found.st_ctime_ns <= files.start:
             return True
-        if hasattr(found, "st_birthtime"):
-            return bool(found.st_birthtime * 1e9 <= files.start)
+        if sys.platform == "darwin":
+            return found.st_birthtime * 1e9 <= files.start
         return subprocess.call(files.check_command(path), env={}) == 0
 
     def _report(self, path: str) -> None:

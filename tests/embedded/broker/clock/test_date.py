@@ -47,7 +47,8 @@ def test_common_forms_need_no_python(tmp_path, local_zone, zone):
     # Europe turns its clocks back half an hour later.
     now = 1919293200 - 1800
     absolute = ["@5", "2024-03-01 + 2 days", "20240301", "3/4/2001", "Mar 3, 2001", "3 Mar 2001 10:00"]
-    absolute += ["Sat Jan  1 00:00:00 UTC 2000", "Sat, 01 Jan 2000 00:00:00 +0000"]
+    absolute += ["Sat Jan  1 00:00:00 UTC 2000", "Sat, 01 Jan 2000 00:00:00 +0000", "01-Mar-2024"]
+    absolute += ["Sat Jan  1 00:00:00 UTC 2000 + 1 hour", "March 3 2024 10:00"]
     relative = ["now", "tomorrow", "+1hour", "now + 90 min", "2 days ago", "last month", "-20000101 seconds"]
     others = ["", "5", "1 2 days", "10:30", "Mar 3", "3 Mar +2 days", "monday", "3/4", "20000101 seconds UTC"]
     local_zone(zone)
