@@ -73,6 +73,12 @@ def test_concurrent_readings_differ(instance, tmp_path):
     assert len({int(each) // 10**6 for each in readings}) == 24
 
 
+def test_a_fraction_despite_a_limit_on_files(instance, tmp_path):
+    env = {**instance.env, "PYTEST_FLUX_FOLLOW": str(tmp_path)}
+    done = instance.run("ulimit -f 0; date +%s.%N", env=env, check=True)
+    assert (done.stdout.partition(".")[0], done.stderr) == ("946728000", "")
+
+
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs GNU date")
 def test_date_under_run(tmp_path):
