@@ -86,9 +86,13 @@ class JobResult(Hinting):
             self.add(event)
 
     def __repr__(self) -> str:
-        end = f", exit code {self.exit_code}" if self._state == INACTIVE else ""
-        if end and self.returncode != self.exit_code:
-            end += f", returncode {self.returncode}"
+        end = ""
+        if self._state == INACTIVE:
+            # A job that never ran has no exit code.
+            if self.waitstatus is not None:
+                end = f", exit code {self.exit_code}"
+            if self.waitstatus is None or self.returncode != self.exit_code:
+                end += f", returncode {self.returncode}"
         return f"<JobResult {self.f58}: {self.status.lower()}{end}>"
 
     def __bool__(self) -> bool:

@@ -2,7 +2,8 @@
 
 When a job hangs or fails, users first see a TimeoutError or a failed test, and the information that they need is
 spread over five services, an output file and perhaps a nested instance. We ask all of them, each with a short
-timeout, because parts of the instance may no longer respond. Missing information is left out.
+timeout, because parts of the instance may no longer respond. Missing information is left out, but we say so
+if that is the job's output.
 """
 
 from __future__ import annotations
@@ -18,8 +19,8 @@ from pytest_flux.client.control_connection import connect
 from pytest_flux.client.job_archive import archived_flux, nested_uri, read_key
 from pytest_flux.client.job_directory import directory_of_brokers, job_directory
 from pytest_flux.client.job_follow import JobResult
-from pytest_flux.client.kvs import Kvs, value_of
 from pytest_flux.client.mpi_mismatch import find_mismatch
+from pytest_flux.client.output_end import read_end
 from pytest_flux.client.pending_reason import why_active
 from pytest_flux.client.uri import local_uri
 from pytest_flux.protocol import job_archive
@@ -47,6 +48,8 @@ ClockDetail = Literal["all", "holds", "none"]
 
 _TIMEOUT = 2.0
 _MAX_OUTPUT = 4000
+_MAX_BYTES = 4 * _MAX_OUTPUT + 4
+"""We read more than is shown, so that the cut is marked. A character has at most four bytes."""
 _MAX_COMMAND = 500
 _MAX_INNER_JOBS = 5
 _NOT_FOUND = 127
@@ -138,15 +141,18 @@ def _indented(text: str) -> str:
 
 def _output(flux: Flux, jobid: int, directory: str, events: list[Any]) -> dict[str, str]:
     """The job's output so far, by the name of the stream or file."""
-    text = read_key(flux, jobid, job_archive.OUTPUT, _TIMEOUT)
-    if text is None:
-        # While the job runs, its output is in its own namespace.
-        text = value_of(Kvs(flux, f"job-{jobid}").lookup("output").get(_TIMEOUT)).value().decode(errors="replace")
+    if not events:
+        # The instance does not respond, or does not know the job.
+        return {}
+    try:
+        log = read_end(flux, jobid, stdout=_MAX_BYTES, stderr=_MAX_BYTES)
+    except (OSError, ProtocolError) as error:
+        return {"output": f"(could not be read: {str(error) or 'the instance has not responded'})"}
     streams: dict[str, list[bytes]] = {}
     files: dict[str, list[str]] = {}
     redirects: dict[str, dict[str, Any]] = {}
     logged: dict[str, None] = {}
-    for event in decode_eventlog(text):
+    for event in log:
         if event["name"] == "data":
             piece = decode_io(event["context"])
             streams.setdefault(piece.stream, []).append(piece.data)
@@ -175,9 +181,8 @@ def _tail(path: str, redirect: dict[str, Any]) -> str:
         if not stat.S_ISREG((status := os.stat(path)).st_mode):
             return "(not a regular file)"
         with open(path, "rb") as file:
-            # Read more than is shown, so that the caller marks the cut. A character has at most four bytes.
-            file.seek(max(status.st_size - 4 * _MAX_OUTPUT - 4, 0))
-            return file.read(4 * _MAX_OUTPUT + 4).decode(errors="replace").rstrip("\n") or "(empty)"
+            file.seek(max(status.st_size - _MAX_BYTES, 0))
+            return file.read(_MAX_BYTES).decode(errors="replace").rstrip("\n") or "(empty)"
     except OSError as error:
         return "(one file for each task or node)" if "{{" in path else f"({error.strerror})"
 
@@ -218,16 +223,20 @@ def _logged_state(jobid: int, events: list[Any]) -> str:
     """The state of a job that job-list does not know, such as an archived one."""
     result = JobResult(jobid, events)
     if result.state == "INACTIVE":
-        return f"{result.status.lower()}, exit code {result.exit_code}"
+        return _ending(result.status, result.waitstatus, has_succeeded=result.succeeded)
     return result.state if events else "unknown to job-list"
+
+
+def _ending(result: str, waitstatus: int | None, *, has_succeeded: bool) -> str:
+    """A job whose tasks have never finished has no exit code. Its exception is shown separately."""
+    if waitstatus is None:
+        return result.lower()
+    return f"{result.lower()}, exit code {exit_code(waitstatus) or int(not has_succeeded)}"
 
 
 def _state(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[Any], detail: ClockDetail) -> str:
     if job["state"] == INACTIVE:
-        status = job.get("waitstatus")
-        return (
-            f"{result_name(job['result']).lower()}, exit code {exit_code(status or 0) or int(not job.get('success'))}"
-        )
+        return _ending(result_name(job["result"]), job.get("waitstatus"), has_succeeded=bool(job.get("success")))
     why = _quietly(lambda: why_active(flux, job, jobspec, events, _TIMEOUT).fact, "")
     clock = {} if detail == "none" else _quietly(lambda: clock_state(flux), {})
     if detail == "all" and clock.get("is_stopped"):

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import os
 import socket
+from unittest import mock
 
 import pytest
 
 import pytest_flux
+from pytest_flux.client import output_end
+from pytest_flux.protocol.eventlog import encode_event, make_event
+from pytest_flux.protocol.ioencode import encode_io
 
 FAKE = {"fake-resources": {"nnodes": 2, "cores-per-node": 4, "gpus-per-node": 1}}
 
@@ -58,3 +62,51 @@ def test_the_end_of_output_files(engine, tmp_path):
         (tmp_path / "err").unlink()
         os.mkfifo(tmp_path / "err")
         assert job.story().endswith(f"directory)\nstderr (written to {tmp_path}/err):\n(not a regular file)")
+
+
+@pytest.mark.slow
+def test_the_end_of_each_stream_of_a_long_log(engine):
+    with pytest_flux.start(broker=engine) as flux:
+        job = flux.submit("echo early >&2; seq 30000; absent-program; seq 30001 60000; exit 1")
+        with pytest.raises(pytest_flux.JobFailed, match=r"printed `.*absent-program.*not found`") as failure:
+            job.check()
+        story = job.story()
+        assert story in str(failure.value)
+        assert "\nstderr:\nearly\n" in story
+        assert "stdout:\n[...]" + "\n".join(map(str, range(60001)))[-4000:] in story
+
+
+def test_lines_may_span_blobs(monkeypatch):
+    events = [make_event("data", encode_io("stdout", "0", b"%d\n" % each), timestamp=1) for each in range(9)]
+    log = "".join(map(encode_event, events)).encode()
+    blobs = [log[start : start + 50] for start in range(0, len(log), 50)]
+    monkeypatch.setattr(output_end, "_blobs_from_end", lambda *_: reversed(blobs))
+    assert output_end.read_end(None, 1, stdout=5, stderr=5) == events[-3:]
+    assert output_end.read_end(None, 1, stdout=100, stderr=0) == events
+
+
+def test_output_that_cannot_be_read_is_mentioned(monkeypatch):
+    with pytest_flux.start(broker="embedded") as flux:
+        job = flux.submit(["false"])
+        job.wait()
+        monkeypatch.setattr(output_end, "_blobs_from_end", mock.Mock(side_effect=TimeoutError))
+        assert job.story().endswith("output:\n(could not be read: the instance has not responded)")
+
+
+def test_a_job_that_never_ran_has_no_exit_code(engine):
+    with pytest_flux.start(broker=engine) as flux:
+        job = flux.submit(["true"], nodes=4)
+        assert repr(job.wait()) == f"<JobResult {job}: failed, returncode 1>"
+        assert job.story().startswith("true: failed\ncommand: true\nexception alloc")
+
+
+@pytest.mark.parametrize(
+    ("environment", "reason"), [({}, "but the job has no PATH"), ({"PATH": "/bin"}, "which is not on PATH")]
+)
+def test_a_program_in_the_directory_of_the_job(engine, tmp_path, environment, reason):
+    (tmp_path / "solver").write_text("#!/bin/sh\n")
+    (tmp_path / "solver").chmod(0o755)
+    with pytest_flux.start(broker=engine) as flux:
+        job = flux.submit(["solver"], cwd=tmp_path, environment={"LANG": "C", **environment})
+        with pytest.raises(pytest_flux.JobFailed, match=f"{reason}: write ./solver"):
+            job.check()

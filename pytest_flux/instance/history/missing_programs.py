@@ -127,15 +127,19 @@ def remedy_for_task(name: str, stand_ins: Collection[str]) -> str:
     return f"{text} (there is a stand-in for {similar[0]!r})" if similar else text
 
 
-def describe_existing(name: str, cwd: str, search_path: str, sandbox: Sandbox | None) -> str:
-    """Why a program that exists was "not found", so that a stand-in would hide the mistake; empty if it is absent."""
-    places = [""] if "/" in name else search_path.split(":")
+def describe_existing(name: str, cwd: str, search_path: str | None, sandbox: Sandbox | None) -> str:
+    """Why a program that exists was "not found", so that a stand-in would hide the mistake; empty if it is absent.
+
+    ``search_path`` is None if the job has no PATH.
+    """
+    places = [""] if "/" in name else (os.defpath if search_path is None else search_path).split(":")
     for place in places:
         if (line := _first_line(os.path.join(cwd, place, name), sandbox)) is not None:
             detail = f": its first line is {line!r}" if line.startswith("#!") else ""
             return f"the file exists, but its interpreter does not{detail}"
     if _first_line(os.path.join(cwd, name), sandbox) is not None:
-        return f"the file is in the job's directory, which is not on PATH: write ./{name}"
+        reason = "but the job has no PATH" if search_path is None else "which is not on PATH"
+        return f"the file is in the job's directory, {reason}: write ./{name}"
     return ""
 
 

@@ -386,7 +386,7 @@ class _Search:
             if remedy and missing[2]:
                 return "to run it, make it executable"
             sandbox = self._source.find_sandbox()
-            return describe_existing(missing[1], job._directory, job.env.get("PATH", ""), sandbox) or remedy
+            return describe_existing(missing[1], job._directory, job.env.get("PATH"), sandbox) or remedy
         if program in self._stand_ins or program == "flux":
             return ""
         remedy = remedy_for_task(program, self._stand_ins)

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import errno
+import math
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
-from pytest_flux.client.job_archive import read_key
-from pytest_flux.client.job_follow import OUTPUT, JobOutput, OutputLog
+from pytest_flux.client.job_archive import record_of
+from pytest_flux.client.job_follow import JobOutput, OutputLog
+from pytest_flux.client.output_end import read_end
 from pytest_flux.embedded.stderr_copy import StderrCopy
 from pytest_flux.instance.history.output_files import find_files, read_files
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.sandbox.reports import report_lost_directory
 from pytest_flux.system.unpatched import os
 
@@ -82,8 +83,11 @@ def read_stderr(job: JobDetails, *, has_finished: bool) -> Stderr:
 
 
 def _read_log(flux: Flux, jobid: int, *, has_finished: bool) -> tuple[JobOutput, str]:
+    """Read the output log. The result may lack most of stdout."""
     gap = ""
-    if has_finished:
+    events = read_end(flux, jobid, stdout=0, stderr=math.inf)
+    # These jobs need an error that says whether their output is incomplete, or must be looked for in the archive.
+    if has_finished and (not events or record_of(flux) is not None):
         try:
             return flux.jobs.output(jobid), gap
         except FluxError as error:
@@ -92,7 +96,7 @@ def _read_log(flux: Flux, jobid: int, *, has_finished: bool) -> tuple[JobOutput,
                 raise
             gap = "only the end of its long output was kept"
     log = OutputLog()
-    for event in decode_eventlog(read_key(flux, jobid, OUTPUT) or ""):
+    for event in events:
         log.add(event)
     log.finish()
     return log.output, gap
