@@ -15,30 +15,25 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from pytest_flux.client import waiting
 from pytest_flux.clock.following.packages import is_real
 from pytest_flux.environment.stand_ins import stand_in
+from pytest_flux.instance.programs import real_waits
 from pytest_flux.instance.programs.messages import describe_reactions, describe_wait
 from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.sockets import AF_UNIX, SOCK_STREAM, socket
-from pytest_flux.system.unpatched import _thread, select, time
+from pytest_flux.system.unpatched import _thread, select
 
 if TYPE_CHECKING:
     from types import FrameType
 
     from pytest_flux.instance.programs.outcome import Outcome
     from pytest_flux.instance.programs.server import Request
-
-_REAL_WAITS = {"Event.wait": "threading", "run": "subprocess", "Popen.wait": "subprocess"}
-"""The modules of these functions. We go by names, because the test may have mocked the objects."""
-
-_MAX_EVENTS = 2_000_000
-"""We stop observing after this many calls and returns without a wait. By then, that has cost about a second."""
 
 
 class TaskEnded(BaseException):
@@ -198,41 +193,18 @@ def _sleep_on_clock(task: Task, seconds: float) -> None:
     task.await_confirmation()
 
 
-@contextmanager
-def sharing_real_waits(task: Task) -> Iterator[None]:
+def sharing_real_waits(task: Task) -> AbstractContextManager[None]:
     """In this block, also share this thread's real sleeps, and its waits for events and subprocesses.
 
-    These cannot be interrupted, so the function ends when they are over. Only a profile function sees them without
-    affecting the other threads.
+    These cannot be interrupted, so the function ends when they are over.
     """
-    waits: dict[FrameType, ExitStack] = {}
-    earlier, sleep, events = sys.getprofile(), time.sleep, 0
 
-    def observe(frame: FrameType, event: str, argument: Any) -> None:  # noqa: ANN401
-        nonlocal events
-        events += 1
-        if argument is sleep:
-            caller, is_start = frame, event == "c_call"
-        elif frame.f_code.co_qualname in _REAL_WAITS and event in ("call", "return"):
-            if _REAL_WAITS[frame.f_code.co_qualname] != frame.f_globals.get("__name__"):
-                return
-            caller, is_start = frame.f_back or frame, event == "call"
-        else:
-            if events > _MAX_EVENTS and not waits:
-                sys.setprofile(earlier)
-            return
-        events = 0
-        if not is_start and frame in waits:
-            waits.pop(frame).close()
-        elif is_start and not waits and _is_users(caller) and not _is_cleaning_up():
-            waits[frame] = ExitStack()
-            waits[frame].enter_context(_sharing_wait(task, is_virtual=False))
+    def around_wait(caller: FrameType) -> AbstractContextManager[None] | None:
+        if _is_users(caller) and not _is_cleaning_up():
+            return _sharing_wait(task, is_virtual=False)
+        return None
 
-    sys.setprofile(observe)
-    try:
-        yield
-    finally:
-        sys.setprofile(earlier)
+    return real_waits.observing(around_wait)
 
 
 def _is_users(frame: FrameType) -> bool:

@@ -6,10 +6,12 @@ import subprocess
 import sys
 import threading
 import time
+from unittest import mock
 
 import pytest
 
 import pytest_flux
+from pytest_flux.instance.programs import real_waits
 
 pytestmark = pytest.mark.slow
 
@@ -138,9 +140,39 @@ def test_nothing_follows_the_wait_during_which_the_process_has_died(site):
     assert solver.checkpoints == 0
 
 
-def test_a_function_that_computes_is_not_slowed_down_for_long(site, monkeypatch):
-    monkeypatch.setattr("pytest_flux.instance.programs.waits._MAX_EVENTS", 1000)
-    is_profiled = []
-    site.program("solver", lambda call: is_profiled.extend(sys.getprofile() is not None for _ in range(1000)))
-    site.submit(["solver"]).check()
-    assert (is_profiled[0], is_profiled[-1]) == (True, False)
+def test_other_calls_are_observed_only_once(monkeypatch):
+    calls, waits, on_call = [], [], real_waits._on_call
+
+    def count(code, offset, function, argument):
+        calls.append(function is abs)
+        return on_call(code, offset, function, argument)
+
+    monkeypatch.setattr(real_waits, "_on_call", count)
+    tools = list(map(sys.monitoring.get_tool, range(6)))
+    with real_waits.observing(waits.append):
+        for number in range(100):
+            abs(number)
+            time.sleep(0)
+    assert (sum(calls), len(waits)) == (1, 100)
+    assert list(map(sys.monitoring.get_tool, range(6))) == tools
+
+
+def test_a_sleep_is_noticed_after_it_has_been_mocked():
+    def pause():
+        time.sleep(0)
+
+    waits = []
+    with mock.patch("time.sleep"), real_waits.observing(waits.append):
+        pause()
+    with real_waits.observing(waits.append):
+        pause()
+    assert [frame.f_code for frame in waits] == [pause.__code__]
+
+
+def test_a_wait_ends_with_its_exception():
+    context = mock.MagicMock()
+    with real_waits.observing(lambda _: context):
+        for wait in (time.sleep, threading.Event().wait):
+            with pytest.raises(TypeError):
+                wait("long")
+    assert context.__enter__.call_count == context.__exit__.call_count == 2
