@@ -338,7 +338,8 @@ CODES = {
     "records-lost": Code(
         NOTICE,
         "evidence was lost because the disk was full",
-        "A finding or a rejected submission could not be recorded, so ``check()`` and ``rejections`` may miss it.",
+        "A finding or a rejected submission could not be recorded, so ``check()`` and ``rejections`` may miss it. "
+        "If a jump of the clock was not recorded, older files may seem too new.",
     ),
     "internal-error": Code(
         NOTICE,

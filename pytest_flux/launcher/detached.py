@@ -16,6 +16,7 @@ from pytest_flux.launcher.signal_pipe import OWNER_HAS_DEADLINE
 from pytest_flux.launcher.spec import LaunchError, LaunchSpec
 from pytest_flux.system import pipes
 from pytest_flux.system.current_process import is_readable
+from pytest_flux.system.directories import is_full
 from pytest_flux.system.unpatched import _thread, os, signal, time
 
 _KILLED = 128 + signal.SIGKILL
@@ -37,6 +38,7 @@ class DetachedSession:
     def __init__(
         self, spec: LaunchSpec, environ: Mapping[str, str], output: int, *, lifeline: int | None = None
     ) -> None:
+        self._tmpdir = environ.get("TMPDIR") or "/tmp"
         self.rundir: str | None = None
         # The link to a long rundir is removed with the session, but the user's directory may stay.
         self.link_target: str | None = None
@@ -108,6 +110,9 @@ class DetachedSession:
         """Raise LaunchError if the session has ended before it was running."""
         if self.poll() is not None:
             problem = self._problem or f"the instance exited with code {self.exit_code} during startup"
+            if is_full(self._tmpdir):
+                # The log may be unable to say so, because it is on the same disk.
+                problem += f"; no space is left in {self._tmpdir}: free some, or set TMPDIR to another file system"
             raise LaunchError(problem)
 
     def terminate(self, *, has_deadline: bool = False) -> None:

@@ -21,6 +21,7 @@ KEPT_STATE = "state"
 """The name of the statedir inside a directory that ``--flux-keep`` has kept."""
 
 # The longest TMPDIR that leaves room for the names of sockets. pytest's tmp_path can be longer.
+_LEAST_SPACE, _LEAST_FILES = 1 << 20, 32
 _LONGEST_PARENT = 60
 _ATTEMPTS = 100
 _OPEN = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -47,6 +48,17 @@ def is_local(path: str) -> bool:
     while path not in kinds and path != "/":
         path = os.path.dirname(path)
     return kinds.get(path) in _LOCAL_FILE_SYSTEMS
+
+
+def is_full(path: str) -> bool:
+    """Whether the file system of a path has next to no space. A process that has failed may have freed a little."""
+    try:
+        status = os.statvfs(path)
+    except OSError:
+        return False
+    # Some file systems report no size, or no number of files.
+    has_no_blocks = status.f_blocks > 0 and status.f_bavail * status.f_frsize < _LEAST_SPACE
+    return has_no_blocks or (status.f_files > 0 and status.f_favail < _LEAST_FILES)
 
 
 def make_socket_directory() -> str:

@@ -81,6 +81,7 @@ class LeadingTimekeeper(RootTimekeeper):
         self._drivers_look = Look()
         self.outliving = OutlivingJobs(workload.live_jobs, router, attributes)
         self._file_ages = FileAges(self.outliving.directory)
+        self._has_lost_jump = False
         self.polling = Polling(clock, self.count_job_events)
         self._sleepers = Sleepers(reactor, self.polling, self._is_stuck, self._note_waking)
         self._table = HoldTable(reactor, self._sleepers, self._look_again)
@@ -328,13 +329,23 @@ class LeadingTimekeeper(RootTimekeeper):
             self._table.report_real_timers(self._drivers_look, moment - now)
             is_look = bool(self._advances) and self._advances[0].look is not None
             self._file_ages.is_needed |= self.outliving.has_had_block
-            self._file_ages.note_jump(self.clock.start + now, self.clock.start + moment, is_look=is_look)
+            self._note_jump(now, moment, is_look=is_look)
         self.stops.has_news = self.stops.has_news or moment == self.next_timer()
         self.clock.move(moment)
         if self._has_children:
             self._begin_survey()
         else:
             self._reactor.stir()
+
+    def _note_jump(self, now: int, moment: int, *, is_look: bool) -> None:
+        """Log the jump for the times of files. A test may fill the disk on purpose, so that must not stop time."""
+        try:
+            self._file_ages.note_jump(self.clock.start + now, self.clock.start + moment, is_look=is_look)
+        except OSError as error:
+            if not self._has_lost_jump:
+                self._has_lost_jump = True
+                fact = f"a jump of the clock was not logged, so files may seem too new: {error.strerror}"
+                reports.report(Finding("records-lost", fact, "free some space, or set TMPDIR to another file system"))
 
     def _fulfil(self, advance: Advance) -> None:
         """Called when all brokers are idle: move time towards the goal of a request, or answer the request."""
