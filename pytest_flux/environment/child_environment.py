@@ -50,7 +50,7 @@ LATE_PREFIX = "pytest-flux-late-"
 
 def is_for_late_stand_ins(place: str) -> bool:
     """Whether an entry of PATH is such a directory."""
-    return os.path.basename(place).startswith(LATE_PREFIX)
+    return place.rpartition("/")[2].startswith(LATE_PREFIX)
 
 
 def is_in_any_installation(path: str, *ours: str) -> bool:
@@ -76,11 +76,10 @@ def contribute(environ: MutableMapping[str, str], kind: str, *directories: str, 
     """
     name = _PATH_OF[kind]
     places = entries(environ, name)
-    for directory in reversed(directories):
-        if moves or directory not in places:
-            places = [place for place in places if place != directory]
-            if (index := _position(kind, places, environ)) is not None:
-                places.insert(index, directory)
+    added = dict.fromkeys(each for each in directories if moves or each not in places)
+    places = [place for place in places if place not in added]
+    if added and (index := _position(kind, places, environ)) is not None:
+        places[index:index] = added
     environ[name] = os.pathsep.join(places)
 
 
@@ -88,7 +87,8 @@ def withdraw(environ: MutableMapping[str, str], kind: str, *directories: str) ->
     """Undo :func:`contribute`. If they were its only entries, the variable is removed."""
     name = _PATH_OF[kind]
     places = entries(environ, name)
-    others = [place for place in places if place not in directories]
+    removed = set(directories)
+    others = [place for place in places if place not in removed]
     if others != places:
         if others:
             environ[name] = os.pathsep.join(others)
@@ -116,6 +116,8 @@ def _position(kind: str, places: list[str], environ: Mapping[str, str]) -> int |
         return next((index for index, place in enumerate(places) if _has_system_sleep(place)), None)
     order = ORDER[_PATH_OF[kind]]
     earlier = order[: order.index(kind)]
+    if not earlier:
+        return 0
     kinds = dict.fromkeys(filter(is_for_late_stand_ins, places), "late")
     kinds |= dict.fromkeys(entries(environ, SHELL_RC_PATH), "stand-in") | {
         SSH_COMMANDS: "ssh",

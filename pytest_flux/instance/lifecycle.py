@@ -36,6 +36,7 @@ from pytest_flux.instance.job_history import History
 from pytest_flux.instance.log import InstanceLog, tail
 from pytest_flux.instance.other_releases import report_imitated_release, report_real_release
 from pytest_flux.instance.preparation import Preparation, prepare
+from pytest_flux.instance.programs.offering import add_programs
 from pytest_flux.instance.recovery import recovery_advice
 from pytest_flux.instance.settings import Settings
 from pytest_flux.instance.stand_ins_and_faults import StandInsAndFaults
@@ -529,8 +530,7 @@ class Lifecycle:
         self.injected.listing.add_to(result, self.run)
         if owners := self.present_owners():
             result[shell_list.OWNER] = owners[0]
-        for program in self.injected.programs:
-            program.add_to(result)
+        add_programs(result, self.injected.programs)
         return result
 
 

@@ -16,7 +16,7 @@ with pytest_flux.start(broker="embedded", clock="manual") as flux:
     # The log of jumps has room until the end of its last page.
     while not any(each.code == "records-lost" for each in flux.lifecycle.findings.unreported):
         assert (flux.clock.advance(1) - start).total_seconds() < 50_000
-        flux.lifecycle.findings.collect()
+        flux.lifecycle.findings.read()
     try:
         pytest_flux.start(broker="embedded")
     except pytest_flux.InstanceError as error:

@@ -10,6 +10,7 @@ All times are in nanoseconds since the epoch.
 
 from __future__ import annotations
 
+import errno
 import struct
 from bisect import bisect_left, bisect_right
 from contextlib import suppress
@@ -220,7 +221,10 @@ def _append_to(path: str, data: bytes) -> None:
         # The instance has ended.
         return
     try:
-        os.write(descriptor, data)
+        if (written := os.write(descriptor, data)) < len(data):
+            # A part of an entry would shift all later ones.
+            os.ftruncate(descriptor, os.fstat(descriptor).st_size - written)
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
     finally:
         os.close(descriptor)
 

@@ -58,12 +58,12 @@ def add_late_stand_ins(environ: dict[str, str], job_id: int, rundir: str) -> Non
         if (name := _name_of(directory)) not in names:
             names.add(name)
             added.append(directory)
-    for directory in reversed(added):
-        if VARIABLE in environ and "PATH" in environ:
-            add_to_path(environ, directory)
-        else:
-            # The job has chosen its own environment, so its PATH changes only if that hides the stand-in.
-            keep_directories(environ, [directory, *kept_directories(environ)])
+    if VARIABLE in environ and "PATH" in environ:
+        add_to_path(environ, *added)
+    elif added:
+        # The job has chosen its own environment, so its PATH changes only if that hides the stand-in.
+        keep_directories(environ, [*added, *kept_directories(environ)])
+    for directory in added:
         if os.path.exists(f"{directory}/.inherited"):
             # See replace_function() in instance/programs/executable.py.
             environ.pop(f"BASH_FUNC_{_name_of(directory)}%%", None)

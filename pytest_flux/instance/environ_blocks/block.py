@@ -10,6 +10,7 @@ from pytest_flux import _host
 from pytest_flux.environment import environ_changes, uri_author
 from pytest_flux.environment.login_shell import keep_directories, kept_directories
 from pytest_flux.environment.site_environ import HOSTS_FILE
+from pytest_flux.instance.programs.offering import add_programs, remove_programs
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -84,9 +85,7 @@ class Block(environ_changes.Change):
             # A stand-in may have moved a BASH_ENV that was set inside the block to a variable of ours.
             keep_directories(os.environ, [])
         # The block may have added programs, or outlived some.
-        for program in self._programs:
-            program.remove_from(os.environ)
+        remove_programs(os.environ, self._programs)
         for lifecycle in self._lifecycles:
             lifecycle.update_command()
-            for program in lifecycle.injected.programs:
-                program.add_to(os.environ)
+            add_programs(os.environ, lifecycle.injected.programs)

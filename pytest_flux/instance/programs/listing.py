@@ -35,6 +35,7 @@ class Listing:
         self._written: list[str] = []
         # For each link, the executables that have its name, the newest last.
         self._links: dict[str, list[str]] = {}
+        self._links_of: dict[str, list[str]] = {}
         self._lock = _thread.allocate_lock()
 
     def path(self, run: BrokerRun) -> str | None:
@@ -67,15 +68,15 @@ class Listing:
             for directory in filter(None, (self.late_directory(run, owner) for owner in owners or [""])):
                 link = f"{os.path.realpath(directory)}/{os.path.basename(executable)}"
                 self._links.setdefault(link, []).append(executable)
+                self._links_of.setdefault(executable, []).append(link)
                 self._update_link(link)
 
     def unlink(self, executable: str) -> None:
         """Undo :meth:`link`. An older stand-in of the same name takes its place."""
         with self._lock:
-            for link, executables in list(self._links.items()):
-                if executable in executables:
-                    executables.remove(executable)
-                    self._update_link(link)
+            for link in self._links_of.pop(executable, ()):
+                self._links[link].remove(executable)
+                self._update_link(link)
 
     def _update_link(self, link: str) -> None:
         directory = os.path.dirname(link)

@@ -13,7 +13,7 @@ A stand-in for a path is started by the job shell instead (``embedded/broker/exe
 from __future__ import annotations
 
 import traceback
-from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
@@ -22,7 +22,6 @@ from pytest_flux.client import waiting
 from pytest_flux.client.hints import EMBEDDED_MARKER, Hinting
 from pytest_flux.clock.thresholds import LONGEST_KILL
 from pytest_flux.environment.stand_ins import shell_list, stand_in
-from pytest_flux.environment.stand_ins.search_path import add_to_path, remove_from_path
 from pytest_flux.instance import peers
 from pytest_flux.instance.programs.call import Call
 from pytest_flux.instance.programs.directory import (
@@ -32,11 +31,12 @@ from pytest_flux.instance.programs.directory import (
     make_directory_in,
     make_lasting_directory,
 )
-from pytest_flux.instance.programs.executable import check_name, file_name, replace_function, write_executable
+from pytest_flux.instance.programs.executable import check_name, file_name, write_executable
 from pytest_flux.instance.programs.launches import Launch, Launches
 from pytest_flux.instance.programs.messages import make_answer
 from pytest_flux.instance.programs.missing_path import find_missing_path
 from pytest_flux.instance.programs.moment import find_moment
+from pytest_flux.instance.programs.offering import add_programs, remove_programs
 from pytest_flux.instance.programs.outcome import Behaviour, Outcome, Plan
 from pytest_flux.instance.programs.reentry import find_callers, find_real_program, running_function
 from pytest_flux.instance.programs.server import Request, Server
@@ -211,7 +211,7 @@ class Program(Hinting):
         self._list()
         if "/" not in self.name:
             self._listing.link(self.path, run, self._owners)
-        self.add_to(os.environ)
+        add_programs(os.environ, [self])
 
     def _list(self) -> None:
         line = shell_list.format_line(self._created.earlier_jobs, self._owners, os.path.dirname(self.path))
@@ -225,13 +225,11 @@ class Program(Hinting):
     def __repr__(self) -> str:
         return f"<Program {self.name}, {counted(len(self.calls), 'call')}>"
 
-    def add_to(self, environ: MutableMapping[str, str]) -> None:
-        """Internal: put the program at the front of PATH in ``environ``, unless the instance is stopped."""
+    def _is_available(self) -> bool:
+        """Internal: whether the program belongs on PATH, which it does unless the instance is stopped."""
         if self._process == os.getpid():
             self._reinstall_if_lost()
-        if self._is_offered:
-            add_to_path(environ, os.path.dirname(self.path))
-            replace_function(environ, self.path)
+        return self._is_offered
 
     def _reinstall_if_lost(self) -> None:
         """An instance with its own rundir survives a cleanup of TMPDIR, after which the real program would run."""
@@ -242,10 +240,6 @@ class Program(Hinting):
                 self._pause()
                 self._resume()
 
-    def remove_from(self, environ: MutableMapping[str, str]) -> None:
-        """Internal: undo :meth:`add_to`."""
-        remove_from_path(environ, os.path.dirname(self.path))
-
     def _finish(self) -> None:
         if self in self._lifecycle.injected.programs:
             self._lifecycle.injected.programs.remove(self)
@@ -255,7 +249,7 @@ class Program(Hinting):
     def _pause(self) -> None:
         """Internal: withdraw the program, because the instance stops."""
         self._is_offered = False
-        self.remove_from(os.environ)
+        remove_programs(os.environ, [self])
         # In a forked child, the program still belongs to the parent.
         if self._process != os.getpid():
             return

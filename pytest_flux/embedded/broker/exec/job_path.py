@@ -92,12 +92,18 @@ def prefer_stand_ins(environ: dict[str, str], command: str, cwd: str) -> None:
 
     Otherwise PATH stays as the job has set it. ``embedded/libexec/stand-in.lua`` does the same for flux-core.
     """
-    for directory in kept_directories(environ):
-        if name := _stand_in_of(directory):
-            path = environ.get("PATH", os.defpath)
-            found = _find(name, path, cwd)
-            if name == command if found is None else not os.path.islink(found + LINK_SUFFIX):
-                child_environment.contribute(environ, "stand-in", directory)
+    names = {directory: name for directory in kept_directories(environ) if (name := _stand_in_of(directory))}
+    # For each name, skip the directories of the other stand-ins, of which there may be a thousand.
+    places: dict[str | None, list[tuple[int, str]]] = {}
+    for index, place in enumerate(environ.get("PATH", os.defpath).split(os.pathsep)):
+        places.setdefault(names.get(place), []).append((index, place))
+    for directory, name in names.items():
+        candidates = sorted([*places.get(None, ()), *places.get(name, ())])
+        found = _find(name, os.pathsep.join(place for _, place in candidates), cwd) if candidates else None
+        if name == command if found is None else not os.path.islink(found + LINK_SUFFIX):
+            child_environment.contribute(environ, "stand-in", directory)
+            # An older stand-in of this name must stay behind it.
+            places[name] = [(-1, directory)]
 
 
 def _stand_in_of(directory: str) -> str | None:
