@@ -19,7 +19,10 @@ def parse_date(text: str, now: float) -> float:
     if text == "now":
         return now
     if text[:1] in ("+", "-"):
-        offset = parse_duration(text[1:])
+        try:
+            offset = parse_duration(text[1:])
+        except ValueError:
+            raise ValueError("invalid Flux standard duration") from None
         return now + offset if text[0] == "+" else now - offset
 
     if _is_basic_date(text):

@@ -76,6 +76,7 @@ def test_eight_digits_are_a_date(monkeypatch, version, text, expected):
     ("text", "message"),
     [
         ("20211301", '--since: Invalid datetime: "20211301"'),
+        ("-1g", "--since: invalid Flux standard duration"),
         ("never", '--since: Invalid datetime: "never"'),
         ("29991231", "--since=29991231 appears to be in the future"),
     ],
