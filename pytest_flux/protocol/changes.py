@@ -248,6 +248,7 @@ UNORDERED_IDSETS = Change(
 )
 DEBUG_COMMAND = Change("0.92", "``flux debug``", site="``flux debug`` does not exist.")
 RESOURCE_COUNTS = Change("0.92", "``flux.resourcecount``")
+CHECKED_SHELL_SERVICE = Change("0.92", "``job-info`` checks the service that ``shell.init`` names")
 INFINITE_HOURS = Change(
     "0.92", "The conversion ``!H`` handles infinity", site="``{limits.timelimit!H}`` fails without a limit."
 )

@@ -13,8 +13,10 @@ from pytest_flux.embedded.broker.kvs.namespace import PRIMARY
 from pytest_flux.embedded.broker.kvs.tree import STREAM, WAITCREATE, WATCH, WATCH_APPEND, WATCH_INITIAL_SENTINEL
 from pytest_flux.embedded.broker.kvs.watch import Watch
 from pytest_flux.embedded.broker.races.reports import report_lost
+from pytest_flux.environment import site_environ
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.eventlog import decode_event
+from pytest_flux.protocol.eventlog import decode_event, decode_eventlog
 from pytest_flux.protocol.fluid import kvs_key
 from pytest_flux.protocol.job_state import INACTIVE
 from pytest_flux.protocol.jobspec import set_path
@@ -144,6 +146,9 @@ class Follower:
             races.active.output_sent(self.job.id)
         while self._lines and self.flow.is_open:
             line = self._lines.popleft().decode("utf-8", "surrogatepass")
+            if self.path == "guest.exec.eventlog" and _names_foreign_service(line, self.job.userid):
+                self._fail(errno.EINVAL, "shell.init event has an invalid service name")
+                return
             self.flow.send(encode_json({"event": line}))
             if '"clean"' in line and self._is_end(line):
                 self._mark()
@@ -168,10 +173,22 @@ class Follower:
     def _finish(self) -> None:
         self._fail(errno.ENODATA)
 
-    def _fail(self, errnum: int) -> None:
+    def _fail(self, errnum: int, text: str | None = None) -> None:
         self.stop()
         self._over(self)
-        self.request.error(errnum)
+        self.request.error(errnum, text)
+
+
+def _names_foreign_service(lines: str, userid: int) -> bool:
+    """Whether a ``shell.init`` would make tools send their requests to a service that is not the job's user's."""
+    if '"shell.init"' not in lines or not site_environ.has(changes.CHECKED_SHELL_SERVICE):
+        return False
+    try:
+        events = decode_eventlog(lines)
+    except ProtocolError:
+        return False
+    services = [event.get("context", {}).get("service") for event in events if event["name"] == "shell.init"]
+    return not all(isinstance(name, str) and name.startswith(f"{userid}-") for name in services)
 
 
 _OF_SHELLS = ("guest.input", "guest.output")
@@ -239,10 +256,10 @@ class GuestFollower(Follower):
         self._leave()
         self._look(PRIMARY, kvs_key(self.job.id, self.path), STREAM)
 
-    def _fail(self, errnum: int) -> None:
+    def _fail(self, errnum: int, text: str | None = None) -> None:
         if self._is_complete and errnum == errno.ENODATA:
             self._mark()
-        super()._fail(errnum)
+        super()._fail(errnum, text)
 
 
 UPDATES = {"R": "resource-update", "jobspec": "jobspec-update"}

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import json
 import os
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client.job_follow import EXEC
@@ -171,10 +170,12 @@ def find_shells(flux: Flux, name: str) -> tuple[str, list[int]]:
         raise CommandError(f"unable to get info for job {name}: {reason(error)}") from None
     if job["state"] != RUN:
         raise CommandError(f"job {name} is not currently running")
-    with suppress(FluxError):
+    try:
         for event in flux.jobs.watch(jobid, EXEC, wait=True):
             if event["name"] == "shell.init":
                 return f"{event['context']['service']}.rexec", decode_idset(job["ranks"])
+    except FluxError as error:
+        raise CommandError(f"failed to get shell.init event for {name}: {reason(error)}") from None
     raise CommandError(f"failed to get shell.init event for {name}")
 
 

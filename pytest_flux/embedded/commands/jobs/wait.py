@@ -284,7 +284,7 @@ def _formatter(options: Options, context: Context) -> EventFormatter:
 
 def _lookup_error(error: FluxError, name: str, path: str, function: str) -> CommandError:
     if error.errnum != errno.ENOENT:
-        return CommandError(f"{function}: {os.strerror(error.errnum)}")
+        return CommandError(f"{function}: {reason(error)}")
     return CommandError(f"job {name} not found" if path == MAIN else f"eventlog path {path} not found")
 
 
