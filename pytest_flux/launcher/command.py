@@ -42,9 +42,9 @@ def broker_argv(spec: LaunchSpec, engine: Engine, rank: int | None, rundir: str)
         if reason := unmet_requirement(spec, engine, os.environ):
             raise LaunchError(reason)
     if engine.kind != "embedded" and any("start-queues" in setting for setting in spec.conf):
-        from pytest_flux.launcher.cluster.excluded import without_excluded_nodes
+        from pytest_flux.launcher.cluster import for_real_broker
 
-        spec = without_excluded_nodes(spec)
+        spec = for_real_broker(spec, engine)
     argv = engine.command(spec.wrap)
     argv += (f"-S{setting}" for setting in spec.setattrs)
     if spec.clock is not None:

@@ -10,11 +10,11 @@ has the same messages. A table that no module of flux-core checks is not checked
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.json_value import unpack
+from pytest_flux.protocol.json_value import unpack, value_at
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -26,7 +26,11 @@ if TYPE_CHECKING:
 EXEC_METHODS = ("bulk-exec", "bgexec")
 """Values of ``exec.method``, the default first. Embedded brokers accept both, and start jobs in the same way."""
 
+ALL_HOSTS = "all"
+"""The value of ``queues.NAME.hosts`` that selects every node."""
+
 _INT = 1 << 31
+_LONGEST_QUEUE_WITH_HOSTS = 126
 _UNFIT_PROPERTY = frozenset(" \t!&'\"`|()")
 
 
@@ -143,11 +147,29 @@ def _check_queue(name: str, entry: object) -> None:
     prefix = f"error parsing [queues.{name}] config table: "
     if entry is None:
         raise ProtocolError(f"{prefix}Expected object, got null")
-    entry = unpack_table(prefix, entry, {"policy": object, "requires": object, "parent": object})
+    entry = unpack_table(prefix, entry, {"policy": object, "requires": object, "parent": object, "hosts": object})
     if _check_policy(entry.get("policy"), f"queues.{name}.policy") is not None:
         raise ProtocolError(f"{prefix}'policy' must not define a default queue!")
     if "requires" in entry and not _is_strings(entry["requires"], _UNFIT_PROPERTY):
         raise ProtocolError(f"{prefix}'requires' must be an array of property strings (RFC 20)")
+    if "hosts" in entry and (problem := _problem_with_hosts(name, entry)):
+        raise ProtocolError(f"{prefix}{problem}")
+
+
+def _problem_with_hosts(name: str, entry: Config) -> str:
+    if not isinstance(entry["hosts"], str):
+        return "'hosts' must be a string"
+    if "requires" in entry:
+        return "'hosts' and 'requires' are mutually exclusive"
+    if "parent" in entry:
+        return "a virtual queue must not set 'hosts'"
+    if not entry["hosts"]:
+        return "'hosts' must not be empty"
+    if "^" in name or _UNFIT_PROPERTY & set(name):
+        return "queue name is not a valid property string (RFC 20), which 'hosts' needs: rename the queue"
+    if len(name.encode(errors="replace")) > _LONGEST_QUEUE_WITH_HOSTS:
+        return f"the name of a queue with 'hosts' must have {_LONGEST_QUEUE_WITH_HOSTS} characters or less"
+    return ""
 
 
 def _check_parent(name: str, entry: Config, queues: Config) -> None:
@@ -174,12 +196,21 @@ def membership_property(queue: str) -> str:
     return f"+{queue}"
 
 
+def queue_hosts(config: Mapping[str, Any]) -> dict[str, str]:
+    """The value of ``hosts`` for each queue that has one. The configuration need not have been checked."""
+    queues = config.get("queues")
+    if not isinstance(queues, dict):
+        return {}
+    return {name: table["hosts"] for name, table in queues.items() if isinstance(value_at(table, "hosts"), str)}
+
+
 def queues_by_property(config: Config) -> Config:
-    """The table ``[queues]``, with ``requires`` instead of the key ``hosts`` of a newer Flux."""
-    return {name: _by_property(name, table) for name, table in config["queues"].items()}
+    """The table ``[queues]``, with ``requires`` instead of ``hosts``."""
+    return {name: by_property(name, table) for name, table in config["queues"].items()}
 
 
-def _by_property(name: str, table: Config) -> Config:
+def by_property(name: str, table: Config) -> Config:
+    """The table of a queue, with ``requires`` instead of ``hosts``."""
     if "hosts" not in table:
         return table
     return {"requires": [membership_property(name)]} | {key: value for key, value in table.items() if key != "hosts"}
@@ -188,13 +219,13 @@ def _by_property(name: str, table: Config) -> Config:
 def queue_table(config: Config, name: str) -> Config:
     """The settings of a queue: its table, with ``hosts`` as ``requires``. A virtual queue inherits its parent's."""
     queues = config.get("queues") or {}
-    table = _by_property(name, queues.get(name) or {})
+    table = by_property(name, queues.get(name) or {})
     parent = table.get("parent")
     if parent is None:
         return table
     if parent not in queues:
         raise ProtocolError(f"queue '{name}': parent queue '{parent}' is not configured")
-    return overlaid(_by_property(parent, queues[parent]), table)
+    return overlaid(by_property(parent, queues[parent]), table)
 
 
 def queue_tables(config: Config) -> Config:
@@ -258,6 +289,7 @@ def check_job_manager(config: Config) -> None:
         from pytest_flux.protocol.banks import decode_accounts
 
         decode_accounts(config)
+    user_quotas(config)
     unpack_table("", config.get("access"), {"private-mode": bool}, strict=False)
     kinds: dict[str, type] = {"inactive-age-limit": str, "inactive-num-limit": int}
     table = unpack_table("job-manager.max-inactive-*: ", config.get("job-manager"), kinds, strict=False)
@@ -268,6 +300,19 @@ def check_job_manager(config: Config) -> None:
     unpack_table("", table, {"stop-queues-on-restart": bool}, strict=False)
     if "housekeeping" in table:
         _check_housekeeping(table["housekeeping"], config.get("exec"))
+
+
+def user_quotas(config: Config) -> dict[str, int]:
+    """Check and return ``[accounting.quotas.user]``: the most that one user may hold of each resource type."""
+    table = value_at(config, "accounting", "quotas", "user")
+    if table is None:
+        return {}
+    if not isinstance(table, dict):
+        raise ProtocolError("accounting.quotas.user must be a table")
+    for kind, count in table.items():
+        if type(count) is not int or count < 0:
+            raise ProtocolError(f"accounting.quotas.user.{kind} must be a non-negative integer, got {count!r:.80}")
+    return table
 
 
 def _check_housekeeping(table: object, execution: object) -> None:

@@ -1,4 +1,4 @@
-"""Sites that run a newer Flux: queues that name their hosts, and keys that we do not know."""
+"""Sites with queues that name their hosts, or with keys that we do not know."""
 
 import json
 from types import SimpleNamespace
@@ -9,13 +9,16 @@ import pytest_flux
 from pytest_flux.client.nodes import ranks_of_queue
 from pytest_flux.client.resources import in_queue
 from pytest_flux.embedded.broker.resource.config import decode_config
+from pytest_flux.embedded.broker.resource.membership import with_membership
 from pytest_flux.instance.other_users.load import read_policy
-from pytest_flux.launcher.cluster import cluster_config, with_cluster
-from pytest_flux.launcher.spec import LaunchError, LaunchSpec
+from pytest_flux.launcher.cluster import cluster_config
+from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.plugin.features.verify.site import ask_site
+from pytest_flux.protocol import changes
+from pytest_flux.protocol.config_tables import queue_table
 from pytest_flux.protocol.resource_set import ResourceSet
 
-NEWER = 'pytest-flux.flux-version = "0.89.0"'
+NEWER = 'pytest-flux.flux-version = "0.91.0"'
 NODES = 'resource.config = [{hosts = "n[0-3]", cores = "0"}]'
 QUEUES = 'queues = {debug = {hosts = "n[2-3]"}, quick = {parent = "debug"}, whole = {hosts = "all"}}'
 
@@ -44,13 +47,13 @@ def capture(exclude, **tables):
 
 def hosts_of(paths, queue):
     config = cluster_config(paths)
-    return in_queue(decode_config(config).resources, config["queues"][queue]).nodelist
+    return in_queue(with_membership(decode_config(config).resources, config), queue_table(config, queue)).nodelist
 
 
 @pytest.mark.parametrize("nodes", [NODES, 'fake-resources = {nnodes = 4, host-prefix = "n"}'])
-def test_hosts_become_a_property(save, nodes):
+def test_hosts_select_nodes(save, nodes):
     paths = save(NEWER, nodes, QUEUES)
-    assert cluster_config(paths)["queues"]["debug"] == {"requires": ["+debug"]}
+    assert cluster_config(paths)["queues"]["debug"] == {"hosts": "n[2-3]"}
     assert (hosts_of(paths, "debug"), hosts_of(paths, "whole")) == ("n[2-3]", "n[0-3]")
 
 
@@ -71,22 +74,25 @@ def test_a_capture_lacks_its_excluded_hosts(save, exclude, hosts, expected):
     ids=["ranks", "later-file", "names", "bootstrap"],
 )
 def test_excluded_hosts_excuse_no_others(save, site, hosts):
-    with pytest.raises(LaunchError, match=r"file1:1: queues.debug.hosts: the site has no host"):
+    with pytest.raises(LaunchError, match=r"file1:1: queues.debug.hosts: .*invalid hosts"):
         cluster_config(save(site, f'queues.debug.hosts = "{hosts}"'))
 
 
 @pytest.mark.parametrize(
     ("line", "message"),
     [
-        ('queues.a.hosts = "n[3-4]"', "no host n4; valid hosts"),
-        ('queues.a.hosts = ""', 'expected "all" or hosts'),
-        ('queues.a.hosts = ["n1"]', 'expected "all" or hosts'),
+        ('queues.a.hosts = "n[3-4]"', "invalid hosts: n4; valid hosts"),
+        ('queues.a.hosts = ""', "must not be empty"),
+        ('queues.a.hosts = ","', 'expected "all" or hosts'),
+        ('queues.a.hosts = ["n1"]', "expected text"),
         ('queues.a.hosts = "n[1-99999999999]"', 'expected "all" or hosts'),
         ('queues.a.host = "n1"', "did you mean 'hosts'"),
+        (f'queues.{"a" * 127}.hosts = "n1"', "126 characters or less"),
+        ('queues."a^b".hosts = "n1"', "rename the queue"),
         ('queues."a b".hosts = "n1"', "rename the queue"),
         ('queues.a = {hosts = "n1", requires = []}', "'requires' are mutually exclusive"),
-        ('queues = {a = {}, b = {hosts = "n1", parent = "a"}}', "'parent' are mutually exclusive"),
-        ('queues.a = {hosts = "n1", novelty = 1}', "unpacked: novelty; .*flux-core 0.88.*upgrade pytest-flux"),
+        ('queues = {a = {}, b = {hosts = "n1", parent = "a"}}', "virtual queue must not set 'hosts'"),
+        ('queues.a = {hosts = "n1", novelty = 1}', "unpacked: novelty; .*upgrade pytest-flux"),
     ],
 )
 def test_mistakes(save, line, message):
@@ -94,24 +100,23 @@ def test_mistakes(save, line, message):
         cluster_config(save(NEWER, NODES, line))
 
 
-@pytest.mark.parametrize("version", ["", 'pytest-flux.flux-version = "0.88.1"'])
+@pytest.mark.parametrize("version", ["0.89.0", "0.90.1"])
 def test_hosts_need_a_newer_version(save, version):
     with pytest.raises(LaunchError, match=r"file2:1: queues.debug.hosts: .*flux-version"):
-        cluster_config(save(version, NODES, QUEUES))
+        cluster_config(save(f'pytest-flux.flux-version = "{version}"', NODES, QUEUES))
 
 
 def test_a_later_file_changes_the_hosts_of_a_capture(save):
     assert hosts_of(save(capture("n[0,4]"), 'queues.debug.hosts = "n[0-1]"'), "debug") == "n1"
 
 
-@pytest.mark.parametrize(
-    "key", ["fake-resources.nnodes", "resource.config", "queues.debug.requires", "queues.debug.hosts"]
-)
-def test_conf_cannot_bypass_the_translation(save, key):
-    paths = save(NEWER, NODES, QUEUES)
-    assert with_cluster(LaunchSpec(conf=("queues.debug.policy.limits.duration=1h",)), paths).conf
-    with pytest.raises(LaunchError, match=f"conf cannot set {key.partition('.')[0]}"):
-        with_cluster(LaunchSpec(conf=(f"{key}=1",)), paths)
+@pytest.mark.slow
+@pytest.mark.since(changes.FAKE_NODES)
+@pytest.mark.parametrize(("exclude", "expected"), [("", "n[1-3]"), ('resource.exclude = "n2"', "n[1,3]")])
+def test_conf_changes_the_hosts_on_any_broker(engine, save, exclude, expected):
+    paths = save(NODES, 'queues.debug.hosts = "n0"', exclude)
+    with pytest_flux.start(cluster=paths, broker=engine, conf={"queues": {"debug": {"hosts": "n[1-3]"}}}) as site:
+        assert site.run("flux resource list -s all -q debug -no {nodelist}").stdout == f"{expected}\n"
 
 
 def test_missing_nodes_are_not_blamed_on_the_key(save):

@@ -116,6 +116,7 @@ class Broker:
         )
         modules = modules or Modules(boot.rank)
         self.subsystems = Subsystems(reactor, self.router, attributes, config, log, self.groups, modules)
+        self.state_machine.check_modules = self.subsystems.check_queue_hosts
         self._saved_state = SavedState(reactor, self.router, attributes, config, log, self.subsystems)
         loader = ModuleLoader(self.router, attributes, config, log, self.subsystems, self._saved_state)
         self._lazy = LazyServices(reactor, self.router, attributes, log, self.subsystems, loader)

@@ -259,7 +259,7 @@ def _make(
                 from pytest_flux.embedded.broker.modules.recovery_config import restrict_config
 
                 restrict_config(config, partial(log.write, LOG_NOTICE))
-            _check_tables(config, boot.size, log, is_new=_is_new(attributes))
+            _check_tables(config, boot.size, log, attributes)
         create_directories(attributes, boot.rank, log, cleanup)
         publish_hosts(attributes, config)
         publish_id_style(attributes)
@@ -316,12 +316,12 @@ def _is_new(attributes: Attributes) -> bool:
     return not has_run and all(attributes.get(name) is None for name in ("parent-uri", "content.restore"))
 
 
-def _check_tables(config: dict[str, Any], size: int, log: BrokerLog, *, is_new: bool) -> None:
+def _check_tables(config: dict[str, Any], size: int, log: BrokerLog, attributes: Attributes) -> None:
     """Refuse a configuration with which a module of flux-core would not start."""
     from pytest_flux.embedded.broker.modules.config_check import TableError, check_start
 
     try:
-        check_start(config, size, is_new=is_new)
+        check_start(config, size, is_new=_is_new(attributes), is_recovery=recovery.is_recovery(attributes))
     except TableError as error:
         from pytest_flux.protocol.config_names import explain_unknown_key
 

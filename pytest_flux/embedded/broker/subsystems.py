@@ -152,6 +152,11 @@ class Subsystems:
         exclude = value_at(config, "resource", "exclude")
         if self._router.rank == 0 and exclude != value_at(self._config, "resource", "exclude"):
             explain(f"resource.exclude was changed to {exclude!r}, which needs `flux module reload resource`")
+        if self._router.rank == 0 and "queues" in config:
+            from pytest_flux.protocol.config_tables import queue_hosts
+
+            if changed := dict(queue_hosts(config).items() - queue_hosts(self._config).items()):
+                explain(f"queues.{min(changed)}.hosts was changed, which needs `flux module reload resource`")
         # The job manager loads plugins, and applies fake-resources.start-queues, only when it is created.
         is_affected = "job-manager" in self._config or _is_changed("fake-resources", self._config, config)
         if self._router.rank == 0 and "job-manager" in self.modules and is_affected:
@@ -262,6 +267,14 @@ class Subsystems:
                 keeps_history="notruncate" in options,
             )
         return self.existing.inventory
+
+    def check_queue_hosts(self) -> None:
+        """Raise FluxError if a queue names a host that the instance lacks, so that the instance does not start."""
+        if "queues" in self._config:
+            from pytest_flux.protocol.config_tables import queue_hosts
+
+            if queue_hosts(self._config):
+                self.remember_resources()
 
     def remember_resources(self) -> None:
         """On rank 0, create the inventory, which stores the resources in the KVS."""

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.launcher.cluster.mistakes import error_at
 from pytest_flux.protocol.banks import BANKS, QUEUES, RECORDS, BankError, decode_accounts
+from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.site_model import TABLE
 
 if TYPE_CHECKING:
@@ -24,7 +25,8 @@ _MISSPELLED = {
 def has_only_users(site: Site) -> bool:
     """Whether the files describe banks or a version, but no cluster. The instance then keeps its own nodes."""
     tables = site.config.keys()
-    return bool(tables & {BANKS, TABLE}) and tables <= {*RECORDS, TABLE, "access"} and site.resource_set is None
+    about_users = {*RECORDS, TABLE, "access", "accounting"}
+    return bool(tables & {BANKS, TABLE, "accounting"}) and tables <= about_users and site.resource_set is None
 
 
 def missing_banks(site: Site, conf: tuple[str, ...]) -> tuple[str, ...]:
@@ -33,6 +35,13 @@ def missing_banks(site: Site, conf: tuple[str, ...]) -> tuple[str, ...]:
     if has_banks or "mf_priority.so" not in str(site.config.get("job-manager")):
         return ()
     return ("the site loads mf_priority.so, but its files have no banks, so every bank is accepted",)
+
+
+def unknown_quotas(site: Site) -> tuple[str, ...]:
+    """A note for each table of quotas other than those of users."""
+    quotas = value_at(site.config, "accounting", "quotas")
+    names = quotas if isinstance(quotas, dict) else ()
+    return tuple(f"accounting.quotas.{name[:80]} is not modelled" for name in names if name != "user")
 
 
 def with_banks(site: Site, config: dict[str, Any]) -> dict[str, Any]:

@@ -16,12 +16,14 @@ from itertools import takewhile
 from typing import Any
 
 from pytest_flux.embedded.broker.core.config import ConfigError, parse_toml
+from pytest_flux.embedded.broker.core.rejected_tables import find_newer_key
 from pytest_flux.embedded.broker.modules.config_check import check_start
 from pytest_flux.launcher.cluster.files import Document, Key, Site, has_key, time_limit
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.config_names import explain_unknown_key, find_mistake
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import value_at
+from pytest_flux.protocol.release import FOLLOWED
 from pytest_flux.protocol.site_model import TABLE, check_model
 
 _MAX_SIBLINGS = 200
@@ -39,7 +41,6 @@ _STATEMENT = re.compile(r"""\s*(\[|[\w"'][^=]*=)""")
 
 def check(site: Site, config: dict[str, Any]) -> None:
     """Raise LaunchError if a broker would reject ``config``, which was derived from ``site``."""
-    config = _without_queue_hosts(config)
     text = _describe_mistake(config)
     if text:
         key = _find_wrong_key(config, text)
@@ -49,15 +50,10 @@ def check(site: Site, config: dict[str, Any]) -> None:
         raise error_at(site, key, explain_unknown_key(text))
 
 
-def _without_queue_hosts(config: dict[str, Any]) -> dict[str, Any]:
-    """Brokers never see this key: ``queue_hosts.py`` checks and translates it."""
-    if not isinstance(config.get("queues"), dict):
-        return config
-    queues = dict(config["queues"])
-    for name, table in queues.items():
-        if has_key(table, ("hosts",)):
-            queues[name] = _without_key(table, ("hosts",))
-    return {**config, "queues": queues}
+def check_release(site: Site) -> None:
+    """Raise LaunchError if a checked site has a key that its own release of flux-core lacks."""
+    if found := find_newer_key(site.config, value_at(site.config, TABLE, "flux-version") or FOLLOWED):
+        raise error_at(site, *found)
 
 
 def check_queues(site: Site, config: dict[str, Any]) -> None:

@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.protocol.duration import format_duration
-from pytest_flux.protocol.errors import ProtocolError
+from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.idset import decode_idset, encode_idset
 from pytest_flux.protocol.message import Message
@@ -270,6 +270,8 @@ class StateMachine:
         self.exit_code = 0
         self.greeting = ""
         self.before_rc1: Callable[[Callable[[], None]], None] = lambda proceed: proceed()
+        # Raises FluxError if a module that flux-core's rc1 loads would fail.
+        self.check_modules: Callable[[], None] = lambda: None
         self.before_cleanup: Callable[[Callable[[], None]], None] = lambda proceed: proceed()
         self.is_online = False
         self._events: deque[str] = deque()
@@ -382,7 +384,15 @@ class StateMachine:
             self.before_rc1(self._run_rc1)
 
     def _run_rc1(self) -> None:
-        if self.state == "init" and not self._runat.start("rc1", self._rc1_done):
+        if self.state != "init":
+            return
+        try:
+            self.check_modules()
+        except FluxError as error:
+            self._log.write(LOG_ERR, str(error.strerror))
+            self._rc1_done(1)
+            return
+        if not self._runat.start("rc1", self._rc1_done):
             self.post("rc1-none")
 
     def _rc1_done(self, code: int) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from pytest_flux.embedded.broker.core.config import Config, ConfigError
 from pytest_flux.embedded.broker.resource.config import check_config, check_exclude, decode_config
+from pytest_flux.embedded.broker.resource.membership import with_membership
 from pytest_flux.environment import site_environ
 from pytest_flux.protocol.config_tables import CHECKS
 from pytest_flux.protocol.errors import ProtocolError
@@ -27,16 +28,23 @@ def check_tables(config: Config, wanted: Callable[[str], bool] = lambda _: True)
             _check(name, lambda: check(config))  # noqa: B023 - called at once
 
 
-def check_start(config: Config, size: int, *, is_new: bool = True) -> None:
+def check_start(config: Config, size: int, *, is_new: bool = True, is_recovery: bool = False) -> None:
     """Check all configuration that an instance with ``size`` brokers reads at its start. Raises TableError.
 
     ``is_new`` says that neither an earlier run nor an enclosing instance determines the resources. As in flux-core,
     ``[fake-resources]``, plugins and excluded ranks are checked only in that case, because they are not used
-    otherwise.
+    otherwise. A recovery tolerates queues with unknown hosts.
     """
     check_tables(config)
-    _check("resource", lambda: check_exclude(decode_config(config, site_environ.release()), size, is_new=is_new))
+    _check("resource", lambda: _check_nodes(config, size, is_new=is_new, is_recovery=is_recovery))
     _check("job-manager", lambda: Jobtap().configure(config))
+
+
+def _check_nodes(config: Config, size: int, *, is_new: bool, is_recovery: bool) -> None:
+    decoded = decode_config(config, site_environ.release())
+    check_exclude(decoded, size, is_new=is_new)
+    if decoded.resources is not None and not is_recovery:
+        with_membership(decoded.resources, config)
 
 
 def _check(module: str, check: Callable[[], None]) -> None:

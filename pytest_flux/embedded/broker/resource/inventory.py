@@ -6,12 +6,14 @@ import contextlib
 import errno
 import os
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded.broker.boot.recovery import is_recovery
 from pytest_flux.embedded.broker.resource.config import JOURNAL_MAX, decode_config
 from pytest_flux.embedded.broker.resource.discovery import core_count, described_node, gpu_count
 from pytest_flux.embedded.broker.resource.journal import EVENTLOG, Journal
+from pytest_flux.embedded.broker.resource.membership import with_membership
 from pytest_flux.environment import site_environ
 from pytest_flux.environment.site_idset import decode_site_ranges
 from pytest_flux.findings.pitfalls import explain
@@ -195,6 +197,9 @@ class Inventory:
         self.expires: Callable[[float], None] = lambda _: None
         self.allocated: Callable[[], ResourceSet] = ResourceSet
         self.resources = ResourceSet()
+        # The same without the properties of queues that name their hosts.
+        self._stored = self.resources
+        self._queues = config.get("queues")
         self.method = ""
         self.drains = Drains()
         self.online: set[int] = set()
@@ -250,10 +255,10 @@ class Inventory:
         online = everybody if self._force_up else ""
         self.journal.post("restart", {"ranks": everybody, "online": online, "nodelist": nodelist}, commit=False)
         self.online = self._forced()
-        resources, method = self._find()
+        self._adopt(*self._find())
         # If resources are not configured, the inventory is incomplete until all brokers have reported theirs, as in
         # flux-core.
-        is_known = method != "dynamic-discovery"
+        is_known = self.method != "dynamic-discovery"
         if not is_known:
             self._follow_brokers()
         since, drained = self._checkpoint()
@@ -262,7 +267,7 @@ class Inventory:
         self._has_only_log = bool(past) and not since and not self._is_strict
         if not keeps_all:
             self.journal.truncate(past, self._forget_before(since))
-        self.define(resources, method)
+        self._publish()
         if is_known:
             self._follow_brokers()
         self._recall(past, since, drained)
@@ -381,12 +386,27 @@ class Inventory:
                 explain(f"rank {rank} was drained: {error_message}; for fake hosts, set resource.noverify to true")
 
     def define(self, resources: ResourceSet, method: str) -> None:
-        """Use ``resources`` from now on. ``method`` tells their origin."""
-        self.resources, self.method = resources, method
-        encoded = resources.encode()
+        """Use ``resources`` from now on. ``method`` tells their origin.
+
+        Raises FluxError EINVAL, and changes nothing, if a queue names a host that they lack.
+        """
+        self._adopt(resources, method)
+        self._publish()
+
+    def _adopt(self, resources: ResourceSet, method: str) -> None:
+        # A recovery must open the state, even with the configuration of a site that has since got other nodes.
+        tolerate = partial(self._log.write, LOG_ERR, appname="resource") if self._is_recovery else None
+        try:
+            self.resources = with_membership(resources, {"queues": self._queues}, tolerate)
+        except ProtocolError as error:
+            raise FluxError(errno.EINVAL, str(error)) from None
+        self._stored, self.method = resources, method
+
+    def _publish(self) -> None:
         if not self._is_recovery:
-            self._kvs.put_json(KEY, encoded)
-        self.journal.post("resource-define", {"method": method}, resources=encoded, commit=not self._is_recovery)
+            self._kvs.put_json(KEY, self._stored.encode())
+        context = {"method": self.method}
+        self.journal.post("resource-define", context, resources=self.resources.encode(), commit=not self._is_recovery)
         self._changed()
 
     def _forget_before(self, since: float) -> float:
@@ -460,7 +480,8 @@ class Inventory:
         self._kvs.put_json(_CHECKPOINT, {"timestamp": self._clock.time(), "drain_state": state})
 
     def configure(self, config: dict[str, Any]) -> None:
-        """Apply a new configuration. As in flux-core, only ``journal-max`` can change in a running instance."""
+        """Apply a new configuration. As in flux-core, only ``journal-max`` takes effect immediately."""
+        self._queues = config.get("queues")
         self.journal.set_limit(config.get("resource", {}).get("journal-max", JOURNAL_MAX))
 
     # -- online and offline brokers
@@ -595,8 +616,8 @@ class Inventory:
 
     def set_expiration(self, expiration: float) -> None:
         """Change the end time of the instance's resources, because the enclosing instance requests it."""
-        self.resources.expiration = expiration
-        self._kvs.put_json(KEY, self.resources.encode())
+        self.resources.expiration = self._stored.expiration = expiration
+        self._kvs.put_json(KEY, self._stored.encode())
         self.journal.post("resource-update", {"expiration": expiration})
         self._changed()
         self.expires(expiration)

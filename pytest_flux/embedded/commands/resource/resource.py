@@ -78,10 +78,15 @@ class ResourceLine:
             "nodelist": resources.nodelist,
             "rlist": resources.summary() if len(resources) else "",
             "properties": ",".join(properties),
-            "propertiesx": ",".join(name for name in properties if name not in self._queues),
+            "propertiesx": ",".join(name for name in properties if not self._marks_queue(name)),
             "queue": self._queue(frozenset(properties)),
         }
         return values[name]
+
+    def _marks_queue(self, name: str) -> bool:
+        """Whether a property only says that nodes belong to a queue."""
+        is_required = any(name in table.get("requires", ()) for table in self._queues.values())
+        return name in self._queues or (is_required and name.startswith("+"))
 
     def _queue(self, properties: frozenset[str]) -> str:
         if not len(self.resources):

@@ -40,6 +40,8 @@ RECORDED = r"""
 {"exec":{"kill-signal":"x"}} job-exec: invalid kill-signal: x
 {"exec":{"max-kill-count":0}} job-exec: invalid max-kill-count=0
 {"exec":{"method":"x"}} job-exec: unknown exec.method 'x'
+{"queues":{"a":{"hosts":1}}} job-manager: error parsing [queues.a] config table: 'hosts' must be a string
+{"queues":{"a":{"hosts":""}}} job-manager: error parsing [queues.a] config table: 'hosts' must not be empty
 {"queues":{"a":{"parent":"a"}}} job-manager: error parsing [queues.a] config table: parent queue is itself
 {"queues":{"a":{"parent":"b"}}} job-manager: error parsing [queues.a] config table: parent queue 'b' is not configured
 {"exec":{"testexec":{"allow-guests":1}}} job-exec: Expected true or false, got integer
@@ -148,7 +150,7 @@ def test_only_the_tables_of_one_module() -> None:
     ("conf", "line"),
     [
         ("policy.x=1", "job-manager.err[0]: error parsing [policy] config table: 1 object item(s) left unpacked: x"),
-        ("resource.x=1", "left unpacked: x; pytest-flux knows the keys of flux-core 0.88"),
+        ("resource.x=1", "left unpacked: x; pytest-flux knows the keys of flux-core "),
         ('{"fake-resources": {}}', "resource.err[0]: [fake-resources] table requires the 'nnodes' key"),
         ("access=1", "connector-local.err[0]: error parsing [access] configuration: Expected object, got integer"),
     ],
@@ -180,8 +182,6 @@ def test_real_flux_accepts_and_rejects_configs_as_recorded(
         with pytest.raises(FluxError) as caught:
             instance.rpc("config.load", config)
         text = caught.value.text or ""
-        # 0.88 has no virtual queues yet.
-        if not text.endswith("left unpacked: parent"):
-            assert text.partition(": ")[2] == answer.partition(": ")[2]
+        assert text.partition(": ")[2] == answer.partition(": ")[2]
     for text in ACCEPTED.strip().splitlines():
         instance.rpc("config.load", json.loads(text))
