@@ -28,6 +28,8 @@ _EMBEDDED_ONLY = {
 }
 """Configuration keys that flux-core lacks, each with a portable alternative."""
 
+_QUOTA_PLUGIN = "resource_quotas.so"
+
 _MAX_ARGUMENT = 130_000
 """Linux limits each argument of a program to 128 KiB."""
 
@@ -71,6 +73,9 @@ def unmet_requirement(spec: LaunchSpec, engine: Engine, environ: Mapping[str, st
             return f"{key} needs embedded brokers, and {real}: {alternative}"
     if any(key.partition(".")[0] == "banks" for key in values):
         return f"banks need embedded brokers, and {real}, which would ignore their limits"
+    loads_quotas = any(key.startswith("job-manager") and _QUOTA_PLUGIN in value for key, value in values.items())
+    if not loads_quotas and any(each.startswith("accounting") and "quotas" in each for each in spec.conf):
+        return f"accounting.quotas needs embedded brokers, and {real}, which ignores it without {_QUOTA_PLUGIN}"
     if any(key.startswith("fake-resources") for key in values) and engine.lacks(FAKE_NODES, environ):
         return f"fake nodes need flux-core {FAKE_NODES.since} or embedded brokers, and {engine.broker} is older"
     names_hosts = any(setting.startswith("hostlist=") for setting in spec.setattrs) and spec.hosts is None

@@ -62,7 +62,10 @@ class Bank(NamedTuple):
 
 
 class BankQueue(NamedTuple):
-    """The limits of a queue for each bank. flux-accounting stores the three limits per job, but enforces none."""
+    """The limits of a queue for each bank, with the columns of all releases.
+
+    flux-accounting enforces neither the three limits per job, nor ``max_nodes`` and ``max_cores``.
+    """
 
     queue: str
     min_nodes_per_job: int = 1
@@ -74,6 +77,8 @@ class BankQueue(NamedTuple):
     max_sched_jobs: int = UNLIMITED
     max_sched_nodes_per_assoc: int = UNLIMITED
     max_sched_cores_per_assoc: int = UNLIMITED
+    max_nodes: int = UNLIMITED
+    max_cores: int = UNLIMITED
 
 
 class TreeBank(NamedTuple):

@@ -60,7 +60,10 @@ class MatchPolicy(NamedTuple):
 
 
 class QueuePolicy(NamedTuple):
-    """How a queue is scheduled. A pass considers ``depth`` jobs, and reserves resources for ``reservations``."""
+    """How a queue is scheduled. A pass considers ``depth`` jobs, and reserves resources for ``reservations``.
+
+    The jobs of its ``virtual_queues`` (RFC 33) are scheduled as its own.
+    """
 
     name: str
     depth: int
@@ -68,6 +71,7 @@ class QueuePolicy(NamedTuple):
     reservations: int
     queue_params: dict[str, str]
     policy_params: dict[str, str]
+    virtual_queues: tuple[str, ...] = ()
 
 
 def read_options(module: str, config: Mapping[str, Any], arguments: Mapping[str, str]) -> dict[str, str]:
@@ -108,7 +112,8 @@ def queue_policies(
     options: Mapping[str, str], config: Mapping[str, Any], warn: Callable[[str], None]
 ) -> dict[str, QueuePolicy]:
     """Read the options of qmanager, and return the policy of each queue, sorted by name. Raises ProtocolError."""
-    named = options.get("queues", "").split() or config.get("queues")
+    parents = {name: table.get("parent") for name, table in (config.get("queues") or {}).items()}
+    named = options.get("queues", "").split() or [name for name, parent in parents.items() if parent is None]
     queues = sorted(named or [DEFAULT_QUEUE])
     chosen = {queue: {key: options.get(key, "") for key in _QUEUE_KEYS} for queue in queues}
     for key in _QUEUE_KEYS:
@@ -117,12 +122,18 @@ def queue_policies(
             if not colon:
                 raise ProtocolError(f"{key}-per-queue: expected 'QUEUE:VALUE QUEUE:VALUE ...', got {entry!r}")
             if queue not in chosen or not named:
-                raise ProtocolError(f"{key}-per-queue: Unknown queue ({queue}). It must be in the table [queues]")
+                raise ProtocolError(
+                    f"{key}-per-queue: Unknown queue ({queue}). It must be in [queues], and not virtual"
+                )
             if key == "queue-policy" and value not in QUEUE_POLICIES:
                 warn(f"Unknown queuing policy ({value}) for queue ({queue})! Using that of the other queues")
             else:
                 chosen[queue][key] = value
-    return {queue: _queue_policy(values, warn) for queue, values in chosen.items()}
+    policies = {}
+    for queue, values in chosen.items():
+        virtual = tuple(name for name, parent in parents.items() if parent == queue)
+        policies[queue] = _queue_policy(values, warn)._replace(virtual_queues=virtual)
+    return policies
 
 
 def _queue_policy(values: Mapping[str, str], warn: Callable[[str], None]) -> QueuePolicy:

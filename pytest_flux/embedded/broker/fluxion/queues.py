@@ -7,7 +7,7 @@ reservation changes the order in which the default match policy visits nodes.
 * ``fcfs`` starts jobs in order until one does not fit.
 * ``easy``, ``hybrid`` and ``conservative`` drop their reservations, and try the first ``depth`` jobs. The first few
   that do not fit get a reservation. A job for which none can be made, because it waits for a node that is down or for
-  a job without a time limit, is *blocked*: it delays nobody, and is skipped until a job of its queue finishes or a
+  a job without a time limit, is *blocked*: it delays nobody, and is skipped until a job frees resources or a
   node changes state.
 
 In a recovery all nodes are down, so Fluxion's ``fcfs`` rejects every job that asks for nodes. We block the saved jobs
@@ -74,6 +74,8 @@ class Queues:
         annotate: Callable[[Job, dict[str, Any]], None],
     ) -> None:
         self.by_name = {name: Queue(policy) for name, policy in policies.items()}
+        virtual = {name: queue for queue in self.by_name.values() for name in queue.policy.virtual_queues}
+        self._by_any_name = self.by_name | virtual
         self.waiting: dict[int, Waiting] = {}
         self.is_due = False
         self._allocated = allocated
@@ -82,7 +84,7 @@ class Queues:
 
     def add(self, job: Job) -> None:
         """Queue a job, or reject it if Fluxion could not parse it."""
-        queue = self.by_name.get(job.queue or DEFAULT_QUEUE)
+        queue = self._by_any_name.get(job.queue or DEFAULT_QUEUE)
         try:
             request = read_request(job.jobspec)
             if queue is None:
@@ -109,7 +111,7 @@ class Queues:
     def hold(self, job: Job, span: Span, planner: Planner) -> None:
         """Record that a job runs on these resources."""
         planner.add(job.id, span)
-        if (queue := self.by_name.get(job.queue or DEFAULT_QUEUE)) is not None:
+        if (queue := self._by_any_name.get(job.queue or DEFAULT_QUEUE)) is not None:
             queue.running[job.id] = None
 
     # -- passes

@@ -11,6 +11,8 @@ from pytest_flux.embedded.broker.fluxion.options import MatchPolicy, QueuePolicy
 from pytest_flux.embedded.broker.fluxion.planner import Planner
 from pytest_flux.embedded.broker.fluxion.queues import Queues
 from pytest_flux.embedded.broker.fluxion.timeline import Span
+from pytest_flux.environment import site_environ
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.resource_set import ResourceSet
 
@@ -107,11 +109,12 @@ class FluxionScheduler:
         if self._planner is None or job.id not in self._planner.timeline.spans:
             return
         self._planner.release(job.id, resources, final=final)
+        unblocks_all = site_environ.has(changes.FLUXION_UNBLOCKS_ALL_QUEUES)
         for queue in self.queues.values():
-            if job.id in queue.running:
+            if unblocks_all or job.id in queue.running:
                 queue.unblock()
-                if final:
-                    del queue.running[job.id]
+            if final:
+                queue.running.pop(job.id, None)
         self._queues.is_due = True
 
     def update_expiration(self, job: Job, expiration: float) -> None:

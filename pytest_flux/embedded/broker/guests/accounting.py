@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.embedded.broker.core.service import ALL, Answer, Request, Service
 from pytest_flux.embedded.broker.guests.account_text import choose_columns, format_rows
 from pytest_flux.embedded.broker.guests.bank_tree import build_tree, format_info, format_tree
+from pytest_flux.environment import site_environ
 from pytest_flux.findings.pitfalls import explain
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.banks import (
     FOR_ADMINISTRATORS,
     NOT_MODELLED,
@@ -165,13 +167,22 @@ def _bank_info(accounts: Accounts, asked: Row) -> str:
     return format_info(build_tree(accounts.tree, _user_rows(accounts)), asked, accounts.default)
 
 
+def _queue_columns() -> list[str]:
+    absent: list[str] = []
+    if site_environ.has(changes.FEWER_QUEUE_COLUMNS):
+        absent += ["min_nodes_per_job", "max_nodes_per_job", "max_time_per_job", "max_nodes_per_assoc"]
+    if not site_environ.has(changes.QUEUE_TOTAL_COLUMNS):
+        absent += ["max_nodes", "max_cores"]
+    return [column for column in BankQueue._fields if column not in absent]
+
+
 def _view_queue(accounts: Accounts, asked: Row) -> str:
     rows = _find_row("queue", accounts.queues, asked)
-    return format_rows(rows, BankQueue._fields, asked.get("format"), as_table=bool(asked.get("parsable")))
+    return format_rows(rows, _queue_columns(), asked.get("format"), as_table=bool(asked.get("parsable")))
 
 
 def _list_queues(accounts: Accounts, asked: Row) -> str:
-    columns, rows = choose_columns(asked, BankQueue._fields), [queue._asdict() for queue in accounts.queues.values()]
+    columns, rows = choose_columns(asked, _queue_columns()), [queue._asdict() for queue in accounts.queues.values()]
     return format_rows(rows, columns, asked.get("format"), as_table=not asked.get("json"))
 
 

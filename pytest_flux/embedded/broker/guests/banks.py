@@ -10,15 +10,29 @@ import errno
 import os
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker.guests.bank_limits import DEPENDENCIES, Demand, Usage
+from pytest_flux.environment import site_environ
+from pytest_flux.protocol import changes
+from pytest_flux.protocol.banks import QUEUES, UNLIMITED
 from pytest_flux.protocol.errors import FluxError, ProtocolError
-from pytest_flux.protocol.job_state import DEPEND, INACTIVE, NEW, PRIORITY_MAX, RUN, SCHED, URGENCY_DEFAULT
+from pytest_flux.protocol.job_state import (
+    DEPEND,
+    INACTIVE,
+    NEW,
+    PRIORITY_MAX,
+    RUN,
+    SCHED,
+    URGENCY_DEFAULT,
+    URGENCY_EXPEDITE,
+    URGENCY_HOLD,
+)
 from pytest_flux.protocol.jobspec import jobspec_counts, system_attributes
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.jobs.events import Events
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
-    from pytest_flux.protocol.banks import Accounts, Bank
+    from pytest_flux.protocol.banks import Accounts, Bank, BankQueue
     from pytest_flux.protocol.eventlog import Event
 
 _BANK, _PROJECT, _QUEUE = (f"attributes.system.{name}" for name in ("bank", "project", "queue"))
@@ -55,6 +69,7 @@ class Banks:
     def configure(self, accounts: Accounts) -> None:
         """Apply new banks and limits. The jobs of a bank that is gone keep its limits."""
         self.accounts = accounts
+        _report_unenforced(accounts)
         for name, bank in accounts.banks.items():
             usage = self._usages.setdefault(name, Usage(bank, accounts.queues))
             usage.bank, usage.queues = bank, accounts.queues
@@ -129,8 +144,8 @@ class Banks:
         except ProtocolError:
             raise _rejection_error("unable to count resources for job") from None
         queue = self.accounts.queues.get(name)
-        if queue is not None and nodes > queue.max_nodes_per_assoc:
-            limit = f"max resources limit configured for queue ({queue.max_nodes_per_assoc} node(s))"
+        if queue is not None and nodes > (largest := _largest_job(queue)):
+            limit = f"max resources limit configured for queue ({largest} node(s))"
             raise _rejection_error(f"job size ({nodes} node(s)) is greater than {limit}")
         if nodes > bank.max_nodes or cores > bank.max_cores:
             limits = f"configured for association ({bank.max_nodes} node(s), {bank.max_cores} core(s))"
@@ -145,11 +160,27 @@ class Banks:
         charge = self._recount_job(job)
         held = [name for name in job.dependencies if name in DEPENDENCIES] if job.state == DEPEND else []
         if charge is not None and held:
-            charge.usage.hold(job.id, charge.demand, held)
+            self._hold(job, charge, held)
+
+    def _hold(self, job: Job, charge: _Charge, dependencies: list[str]) -> None:
+        priority = 0
+        if site_environ.has(changes.HELD_JOBS_BY_PRIORITY):
+            fixed = {URGENCY_HOLD: 0, URGENCY_EXPEDITE: PRIORITY_MAX}
+            priority = fixed.get(job.urgency, self._priority_in(charge.usage.bank, job))
+        charge.usage.hold(job.id, charge.demand, dependencies, priority)
 
     def _on_event(self, job: Job, event: Event, _: bool) -> None:
-        if event["name"] == "jobspec-update" and job.id in self._charges:
-            self._recount_job(job)
+        if event["name"] not in ("jobspec-update", "urgency") or job.id not in self._charges:
+            return
+        earlier, charge = self._charges[job.id], self._recount_job(job)
+        has_moved = charge != earlier
+        if charge is None or (has_moved and not site_environ.has(changes.HELD_JOBS_FOLLOW_UPDATES)):
+            return
+        if held := earlier.usage.forget(job.id):
+            self._hold(job, charge, held)
+        if has_moved:
+            for usage in self._usages.values():
+                usage.release(self._remove_dependency)
 
     def _on_state(self, job: Job, before: int) -> None:
         earlier = self._charges.get(job.id)
@@ -159,7 +190,7 @@ class Banks:
                 usage.forget(job.id)
         charge = self._recount_job(job)
         if charge is not None and before == NEW and (exceeded := charge.usage.exceeded(charge.demand)):
-            charge.usage.hold(job.id, charge.demand, exceeded)
+            self._hold(job, charge, exceeded)
             for dependency in exceeded:
                 self._events.post(job, "dependency-add", {"description": dependency})
         elif earlier is not None and job.state in (RUN, INACTIVE) and earlier.state != DEPEND:
@@ -192,11 +223,37 @@ class Banks:
         charge = self._charges.get(job.id)
         bank = self.accounts.banks[self.accounts.default] if charge is None else charge.usage.bank
         self._events.post(job, "memo", {"fairshare": bank.fairshare})
+        return self._priority_in(bank, job)
+
+    def _priority_in(self, bank: Bank, job: Job) -> int:
         queue = self.accounts.queues.get(job.queue or "")
         priority = _FAIRSHARE_WEIGHT * bank.fairshare + _URGENCY_WEIGHT * (job.urgency - URGENCY_DEFAULT)
         if queue is not None:
             priority += _QUEUE_WEIGHT * queue.priority
-        return min(max(int(priority + 0.5), 0), PRIORITY_MAX)
+        # A job with the priority 0 is held.
+        lowest = 1 if site_environ.has(changes.BANKS_HOLD_NO_JOB) else 0
+        return min(max(int(priority + 0.5), lowest), PRIORITY_MAX)
+
+
+def _largest_job(queue: BankQueue) -> int:
+    """The most nodes that a queue accepts in one job."""
+    if site_environ.declares(changes.ONE_QUEUE_NODE_LIMIT):
+        return queue.max_sched_nodes_per_assoc
+    if site_environ.has(changes.ONE_QUEUE_NODE_LIMIT):
+        return min(queue.max_sched_nodes_per_assoc, queue.max_nodes_per_assoc)
+    return queue.max_nodes_per_assoc
+
+
+def _report_unenforced(accounts: Accounts) -> None:
+    """Report the limits of queues that flux-accounting stores, but does not enforce."""
+    columns = ["max_nodes", "max_cores"]
+    if site_environ.declares(changes.ONE_QUEUE_NODE_LIMIT):
+        columns.append("max_nodes_per_assoc")
+    for name, queue in accounts.queues.items():
+        for column in columns:
+            if getattr(queue, column) != UNLIMITED and pedantic.report is not None:
+                fact = f"{QUEUES}.{name}.{column} has no effect with flux-core {site_environ.version()}"
+                pedantic.report(f"{fact}; use max_sched_nodes_per_assoc or max_sched_cores_per_assoc", "site-setting")
 
 
 def _demand_of(jobspec: dict[str, Any]) -> Demand:

@@ -25,6 +25,7 @@ from pytest_flux.embedded.broker.jobs.start import Start
 from pytest_flux.embedded.broker.jobs.store import Batch, Store, encode_value
 from pytest_flux.embedded.broker.jobs.update import Update
 from pytest_flux.embedded.broker.jobs.waits import Waits
+from pytest_flux.protocol.config_tables import user_quotas
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import CLEANUP, DEPEND, INACTIVE, RUN, RUNNING, SCHED
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.log import BrokerLog
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.perilog import Perilog
+    from pytest_flux.embedded.broker.jobs.quotas import Quotas
     from pytest_flux.protocol.banks import Accounts
     from pytest_flux.reactor.reactor import Reactor
 
@@ -108,6 +110,7 @@ class JobManager:
         self.configure_perilog(config)
         self._make_banks = make_banks
         self.banks: BankRules | None = None
+        self._quotas: Quotas | None = None
         self._restart()
         self._restored_queues = self.queues.save()
         if self.perilog is not None:
@@ -123,6 +126,7 @@ class JobManager:
         self.purge.configure(config)
         self._configure_housekeeping(config)
         self._configure_banks(config)
+        self._configure_quotas(config)
 
     def _configure_banks(self, config: dict[str, Any]) -> None:
         # On a site, banks are in a database. So a configuration without the table leaves them as they are.
@@ -137,6 +141,15 @@ class JobManager:
             self.update.check_banks = self.banks.check_update
         else:
             self.banks.configure(accounts)
+
+    def _configure_quotas(self, config: dict[str, Any]) -> None:
+        limits = user_quotas(config)
+        if self._quotas is None and limits and not self.is_recovery:
+            from pytest_flux.embedded.broker.jobs.quotas import Quotas
+
+            self._quotas = Quotas(self.table, self.events)
+        if self._quotas is not None:
+            self._quotas.configure(limits)
 
     def configure_perilog(self, config: dict[str, Any]) -> None:
         """Apply the prolog and epilog if their plugin is loaded. Raises FluxError EINVAL if they are invalid."""
@@ -188,6 +201,8 @@ class JobManager:
             check_lifetime(self.jobtap, self.update.instance_end, self.clock.time(), job.jobspec)
             if self.banks is not None:
                 self.banks.check_submission(job)
+            if self._quotas is not None:
+                self._quotas.check_submission(job)
             self.dependencies.check(job)
         except Exception:
             job.queued_events.clear()
@@ -245,6 +260,7 @@ class JobManager:
         for job in active:
             self.dependencies.restored(job)
         self._configure_banks(self.config)
+        self._configure_quotas(self.config)
         # Resume jobs with dependencies first, so that they do not miss the end of other jobs.
         depending: list[Job] = []
         others: list[Job] = []

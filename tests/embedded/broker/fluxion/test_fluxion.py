@@ -245,3 +245,20 @@ def test_rights_of_guests(flux, monkeypatch):
         assert {topic: guest.rpc(topic, {}).take().errnum for topic in allowed} == dict.fromkeys(allowed, 0)
         for topic in f"{RESOURCE}.params", "feasibility.check":
             assert guest.rpc(topic, {}).take().errnum == errno.EPERM
+
+
+@pytest.mark.slow
+def test_a_job_of_a_virtual_queue_starts_when_another_queue_frees_the_nodes(broker):
+    queues = {"work": {}, "other": {}, "quick": {"parent": "other"}}
+    conf = {**NODES, "queues": queues, QMANAGER: {"queue-policy": "easy"}}
+    with pytest_flux.start(broker=broker, scheduler="fluxion", conf=conf) as flux:
+        flux.start_queue()
+        endless = flux.submit_mock("1h", nodes=3, exclusive=True, queue="work")
+        endless.wait("RUN")
+        blocked = flux.submit_mock("1h", nodes=1, queue="quick")
+        deadline = time.monotonic() + 60
+        while not flux.rpc(f"{QMANAGER}.stats-get")["queues"]["other"]["pending_queues"]["blocked"]:
+            assert time.monotonic() < deadline
+        endless.cancel()
+        blocked.wait("RUN")
+        blocked.cancel()

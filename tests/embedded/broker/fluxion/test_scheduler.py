@@ -11,6 +11,7 @@ from pytest_flux.embedded.broker.fluxion.planner import END_OF_TIME
 from pytest_flux.embedded.broker.fluxion.scheduler import FluxionScheduler
 from pytest_flux.embedded.broker.fluxion.timeline import Timeline
 from pytest_flux.embedded.broker.jobs.resource_pool import ResourcePool
+from pytest_flux.environment import site_environ
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.resource_set import resources_from_config
 
@@ -310,3 +311,25 @@ def test_fcfs_judges_new_jobs_behind_recovered_ones():
     waiting = [site.whole(1, recovered=True), site.submit(tasks=999, recovered=True)]
     assert [site.whole(1).note, site.submit(tasks=999).note] == [UNSATISFIABLE] * 2
     assert list(site.scheduler) == waiting
+
+
+@pytest.mark.parametrize(("version", "starts"), [("", True), ("0.91.0", False)])
+def test_a_job_that_another_queue_has_blocked_starts_when_the_nodes_are_free(monkeypatch, version, starts):
+    monkeypatch.setenv(site_environ.VERSION, version)
+    site = Site(queues={"a": {}, "b": {}})
+    endless, blocked = site.whole(2, duration=0, queue="a"), site.whole(1, queue="b")
+    assert blocked.on is None
+    site.finish(endless)
+    assert (blocked.on is not None) == starts
+
+
+def test_the_jobs_of_a_virtual_queue_wait_in_its_parent():
+    queues = {"a": {}, "b": {"parent": "a"}}
+    site = Site(queue_policy="fcfs", queues=queues)
+    running, head, behind = site.whole(1, queue="b"), site.whole(2, queue="a"), site.whole(1, queue="b")
+    assert (list(site.scheduler.queues), head.on, behind.on) == (["a"], None, None)
+    site.finish(running)
+    site.finish(head)
+    assert behind.on is not None
+    with pytest.raises(ProtocolError, match=r"Unknown queue \(b\)"):
+        Site(queues=queues, queue_policy_per_queue="b:easy")

@@ -14,6 +14,7 @@ from pytest_flux.embedded.broker.guests.bank_limits import Demand, Usage
 from pytest_flux.protocol.banks import Bank
 from pytest_flux.protocol.job_state import RUN, SCHED
 from tests.embedded.broker.guests.banks.conftest import BANKS
+from tests.embedded.pedantic.printed import find_reports
 
 RUNNING, RESOURCES = "max-running-jobs-user-limit", "max-resources-user-limit"
 
@@ -126,7 +127,88 @@ def test_limits_on_waiting_jobs(start, limit, dependency):
     second.wait("SCHED")
     assert third.state == "DEPEND"
     site.start_queue()
-    third.wait("RUN")
+    site.wait_all()
+    assert third.wait() == "COMPLETED"
+
+
+def declaring(version, limit):
+    declared = f'pytest-flux.flux-version = "{version}"' if version else ""
+    return f"{declared}\n[banks.a]\n[bank-queues.pbatch]\n{limit}"
+
+
+@pytest.mark.parametrize("unit", ["nodes", "cores"])
+@pytest.mark.parametrize(("version", "counts"), [(None, True), ("0.90.0", True), ("0.89.0", False)])
+def test_running_jobs_count_against_the_scheduled_resources(start, unit, version, counts):
+    site = start(declaring(version, f"max_sched_{unit}_per_assoc = 1"))
+    run(site)
+    assert held_by(site.submit_mock("1m")) == [f"max-sched-{unit}-queue-limit"] * counts
+
+
+@pytest.mark.parametrize(
+    ("version", "column", "is_rejected"),
+    [
+        (None, "max_sched_nodes_per_assoc", True),
+        (None, "max_nodes_per_assoc", True),
+        ("0.90.0", "max_sched_nodes_per_assoc", False),
+        ("0.90.0", "max_nodes_per_assoc", True),
+        ("0.91.0", "max_sched_nodes_per_assoc", True),
+    ],
+)
+def test_a_job_with_more_nodes_than_its_queue_allows(start, version, column, is_rejected):
+    site = start(declaring(version, f"{column} = 1"))
+    assert ("limit configured for queue (1 node" in site.run("flux submit -N2 --mock=1m").stderr) == is_rejected
+    assert find_reports(site.log) == []
+
+
+def test_a_limit_that_the_declared_release_ignores_is_reported(start):
+    site = start(declaring("0.91.0", "max_nodes_per_assoc = 1"))
+    run(site, nodes=2)
+    assert held_by(site.submit_mock("1m")) == []
+    (report,) = find_reports(site.log)
+    assert "bank-queues.pbatch.max_nodes_per_assoc has no effect" in report
+
+
+@pytest.mark.parametrize(("version", "is_held"), [("0.88.0", False), ("0.89.0", True)])
+def test_waiting_jobs_count_against_the_nodes_of_a_queue(start, version, is_held):
+    site = start(declaring(version, "max_nodes_per_assoc = 1"))
+    site.submit_mock("1m", urgency="hold")
+    assert held_by(site.submit_mock("1m")) == ["max-resources-queue"] * is_held
+
+
+@pytest.mark.parametrize(("version", "released"), [(None, 1), ("0.88.0", 0)])
+def test_held_jobs_are_released_by_priority(start, version, released):
+    site = start(declaring(version, "max_running_jobs = 1"))
+    first, held = run(site), [site.submit_mock("1m"), site.submit_mock("1m")]
+    site.rpc("job-manager.urgency", {"id": held[0].id, "urgency": 10})
+    first.cancel()
+    held[released].wait("RUN")
+    assert held[1 - released].state == "DEPEND"
+
+
+@pytest.mark.parametrize(("version", "expected"), [(None, []), ("0.89.0", ["max-run-jobs-queue"])])
+def test_a_held_job_gets_the_limits_of_its_new_queue(start, version, expected):
+    site = start(declaring(version, "max_running_jobs = 1"))
+    run(site)
+    held = site.submit_mock("1m")
+    update(site, held, queue="pdebug")
+    assert held_by(held) == expected
+
+
+@pytest.mark.parametrize(("version", "priority"), [(None, 1), ("0.90.0", 0)])
+def test_the_lowest_priority(start, version, priority):
+    job = start(declaring(version, "priority = -9")).submit_mock("1m")
+    job.wait("SCHED")
+    assert job.info()["priority"] == priority
+
+
+@pytest.mark.parametrize(
+    ("version", "present", "absent"),
+    [(None, "max_cores", "max_time_per_job"), ("0.88.0", "max_time_per_job", "max_cores")],
+)
+def test_the_columns_of_a_queue(start, version, present, absent):
+    answer = start(declaring(version, "")).rpc("accounting.list_queues", {"format": "", "json": True})
+    (row,) = json.loads(answer["list_queues"])
+    assert (present in row, absent in row) == (True, False)
 
 
 def test_updates_are_checked(start):

@@ -18,7 +18,8 @@ SCRIPTS = read(SNIPPETS)
 @pytest.fixture(scope="module")
 def site():
     cluster = (SITE, BANKS, BANKS.with_name("queues.json"))
-    with pytest_flux.start(broker="embedded", role="guest", cluster=cluster) as instance:
+    recorded = {"pytest-flux": {"flux-version": "0.88.0"}}
+    with pytest_flux.start(broker="embedded", role="guest", cluster=cluster, conf=recorded) as instance:
         yield instance
 
 

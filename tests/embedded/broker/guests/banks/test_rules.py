@@ -28,6 +28,7 @@ def make_job(jobid=1, *, nodes=None, cores=1, state=NEW, userid=None, dependenci
     jobspec["attributes"] = {"system": {"duration": 0, **system}}
     userid = os.getuid() if userid is None else userid
     fields = {"was_allocated": state == RUN, "t_sched": state >= SCHED, "dependencies": dependencies}
+    fields |= {"urgency": 16, "queue": system.get("queue")}
     return SimpleNamespace(id=jobid, userid=userid, jobspec=jobspec, state=state, **fields)
 
 
