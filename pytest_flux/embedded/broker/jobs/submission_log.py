@@ -11,7 +11,7 @@ import os
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded import pedantic
-from pytest_flux.environment import scratch
+from pytest_flux.environment import scratch, site_environ
 from pytest_flux.protocol import job_spool
 from pytest_flux.protocol.message import ROLE_WATCHED
 from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
@@ -92,6 +92,7 @@ class SubmissionLog:
             "entries": config.get("resource", {}).get("config"),
             "hostlist": self._attributes.get("hostlist"),
             "match_policy": getattr(scheduler, "match_policy_name", None),
+            "version": site_environ.version(),
             "is_pedantic": pedantic.is_enabled(),
             "has_banks": self._manager.banks is not None,
             "plugins": config.get("pytest-flux", {}).get("dropped-plugins", []),

@@ -19,6 +19,7 @@ from pytest_flux.client.releases import ask
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.settings import Settings
 from pytest_flux.protocol.changes import VERIFY
+from pytest_flux.protocol.config_tables import queues_by_property
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import FLAG_NOVALIDATE, FLAG_WAITABLE, URGENCY_DEFAULT, URGENCY_MAX, URGENCY_MIN
@@ -27,6 +28,7 @@ from pytest_flux.protocol.message import ROLE_OWNER, ROLE_USER
 from pytest_flux.protocol.release import FOLLOWED, parse_release
 from pytest_flux.protocol.resource_set import ResourceSet, children_text, resources_from_config
 from pytest_flux.protocol.schedulers import FEASIBILITY, QMANAGER, RESOURCE
+from pytest_flux.protocol.site_model import TABLE
 from pytest_flux.system.unpatched import open, os
 
 if TYPE_CHECKING:
@@ -91,10 +93,12 @@ class Judge:
             # Embedded brokers can load Fluxion's modules only if they were started with them.
             scheduler="fluxion" if is_embedded else None,
             pedantic=is_embedded and site.is_pedantic,
+            conf={TABLE: {"flux-version": site.version}} if is_embedded else {},
             timeout=self._timeout,
         )
         present = wanted if self._instance is None else self._instance.settings
-        if present.pedantic != wanted.pedantic or (needs_hosts and present.attrs != wanted.attrs):
+        is_same_broker = (present.pedantic, present.conf) == (wanted.pedantic, wanted.conf)
+        if not is_same_broker or (needs_hosts and present.attrs != wanted.attrs):
             self.close()
         instance = self._instance or self._start(wanted)
         if not VERIFY.is_in(self.release):
@@ -126,7 +130,11 @@ class Judge:
             nodes = {"path": path}
             with open(path, "w", encoding="utf-8") as file:
                 json.dump(resources.encode(), file)
-        flux.rpc("config.load", {**site.config, "resource": {**nodes, "noverify": True}}).get()
+        config = {**site.config, "resource": {**nodes, "noverify": True}}
+        if "queues" in config:
+            # R has the properties of the queues, but lacks the excluded hosts that they may name.
+            config["queues"] = queues_by_property(config)
+        flux.rpc("config.load", config).get()
         # The queue policy stays fcfs, under which an idle instance either starts a job or denies it.
         fluxion = {RESOURCE: [f"match-policy={site.match_policy}"], FEASIBILITY: [], QMANAGER: []}
         if "ingest" not in site.config:

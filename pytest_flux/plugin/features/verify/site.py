@@ -13,6 +13,7 @@ from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.job_spool import ADMISSION_TABLES
+from pytest_flux.protocol.release import FOLLOWED
 from pytest_flux.protocol.resource_set import ResourceSet, children_text
 from pytest_flux.protocol.schedulers import QMANAGER, RESOURCE
 
@@ -26,6 +27,7 @@ class Site(NamedTuple):
     ``config`` contains the ADMISSION_TABLES. ``resources`` is the scheduler's R, or None if the scheduler is not one
     of Flux's own. ``match_policy`` is Fluxion's, or None for sched-simple. ``plugins`` are the site's validators,
     frobnicators and job manager plugins that cannot run here. ``entries`` is ``[[resource.config]]``.
+    ``version`` is the release of flux-core that an embedded instance imitates.
     """
 
     config: dict[str, Any]
@@ -36,6 +38,7 @@ class Site(NamedTuple):
     plugins: Sequence[str] = ()
     is_pedantic: bool = False
     entries: list[dict[str, Any]] | None = None
+    version: str = FOLLOWED
 
 
 def ask_site(flux: Flux) -> Site:

@@ -9,9 +9,10 @@ from typing import NamedTuple
 from pytest_flux.plugin.features.verify.judge import ALLOCATED, REJECTED, Answer
 from pytest_flux.plugin.features.verify.site import Site
 from pytest_flux.plugin.features.verify.submissions import Submission
-from pytest_flux.protocol.changes import SIMPLE_GPUS
-from pytest_flux.protocol.release import FOLLOWED, Release, parse_release
+from pytest_flux.protocol.changes import SAME_ANSWERS, SIMPLE_GPUS
+from pytest_flux.protocol.release import Release, parse_release
 from pytest_flux.protocol.resource_set import ResourceSet
+from pytest_flux.protocol.site_model import TABLE
 
 _LONGEST_REQUEST = 2000
 
@@ -44,11 +45,18 @@ class Comparison(NamedTuple):
         if self._essence(ours) == self._essence(theirs):
             parts = "; ".join(self._unchecked_parts(submission, site, theirs))
             return Verdict(unchecked=parts and f"{parts}; the rest of the request agrees", is_compared=True)
-        if release < parse_release(FOLLOWED) and (reason := _harmless_difference(site, ours, theirs)):
-            return Verdict(unchecked=f"{self.name} {reason} than {FOLLOWED}", is_compared=True)
+        if not SAME_ANSWERS.is_in(release) and (reason := _harmless_difference(site, ours, theirs)):
+            return Verdict(unchecked=f"{self.name} {reason} than {SAME_ANSWERS.since}", is_compared=True)
         request = json.dumps(submission.without("environment", "files", "shell"))
         request = request if len(request) <= _LONGEST_REQUEST else f"{request[:_LONGEST_REQUEST]} ..."
-        return Verdict(f"  request: {request}\n  embedded broker: {ours}\n  {self.name}: {theirs}", is_compared=True)
+        lines = [f"request: {request}", f"embedded broker: {ours}", f"{self.name}: {theirs}"]
+        imitated = submission.site.version
+        if parse_release(imitated)[:2] != release[:2]:
+            lines.append(
+                f"the embedded broker imitates flux-core {imitated}; if your site has the installed release, "
+                f'set {TABLE}.flux-version = "{".".join(map(str, release))}"'
+            )
+        return Verdict("\n".join(f"  {line}" for line in lines), is_compared=True)
 
     def _essence(self, answer: Answer) -> object:
         return (

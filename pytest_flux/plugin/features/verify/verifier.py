@@ -116,7 +116,7 @@ class Verifier:
         try:
             self._load(model, site, needs_hosts=any(each.constrains("hostlist") for each in submissions))
         except UnsupportedSite as error:
-            yield from [f"{self.name} cannot model the site: {error}"] * len(submissions)
+            yield from [str(error)] * len(submissions)
         else:
             real = self._real.answer(submissions, as_guest=site is self.actual)
             yield from zip(self._embedded.answer(submissions), real, strict=True)
@@ -125,6 +125,12 @@ class Verifier:
         # Always reload both judges, because Fluxion's choice of nodes depends on the earlier jobs.
         if self._loaded not in ((model, site, True), (model, site, needs_hosts)):
             self._loaded = None
-            self._real.load(site, needs_hosts=needs_hosts)
-            self._embedded.load(model, needs_hosts=needs_hosts)
+            for name, judge, modelled in (
+                (self.name, self._real, site),
+                ("the embedded broker", self._embedded, model),
+            ):
+                try:
+                    judge.load(modelled, needs_hosts=needs_hosts)
+                except UnsupportedSite as error:
+                    raise UnsupportedSite(f"{name} cannot model the site: {error}") from None
             self._loaded = model, site, needs_hosts

@@ -90,6 +90,24 @@ def test_each_kind_of_request_is_checked_and_none_runs_again(verify, project):
 
 
 @pytest.mark.slow
+@pytest.mark.since(changes.VIRTUAL_QUEUES)
+def test_a_site_with_virtual_queues_and_hosts(verify, project):
+    (project / "site.toml").write_text(f'{SITE}queues.few.hosts = "login1,cpu[7-8]"\nqueues.quick.parent = "few"')
+    result = verify(module("flux run -q quick -N2 true; flux run -q quick -N3 true"))
+    result.stdout.fnmatch_lines(["2 requests of 1 test agree with *; 0 not checked"])
+
+
+@pytest.mark.slow
+def test_the_embedded_judge_has_the_declared_release(engine, verify, project):
+    """A judge of the newest release would reject this idset, so the request would not be checked."""
+    if engine != "embedded":
+        pytest.skip("the installed Flux may be of another release")
+    (project / "site.toml").write_text('fake-resources.nnodes = 3\npytest-flux.flux-version = "0.88.0"')
+    result = verify(module("flux run --requires=rank:1,2, true"))
+    result.stdout.fnmatch_lines(["1 request of 1 test agrees with *; 0 not checked"])
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("option", ["-n2", "--flux-scope=session", "--flux-pedantic"])
 def test_identical_requests_are_judged_once(verify, project, option):
     result = verify(module(*["flux run -n2 true"] * 3), option)

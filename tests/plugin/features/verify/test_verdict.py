@@ -34,3 +34,13 @@ def test_a_difference_is_a_disagreement_or_not_checked(minor, policy, ours, thei
     submission = make_submission(policy=policy)
     verdict = Comparison("flux-core", False, []).verdict(submission, submission.site, ours, theirs, (0, minor, 0))
     assert (bool(verdict.disagreement), bool(verdict.unchecked)) == (disagrees, not disagrees)
+
+
+@pytest.mark.parametrize(("declared", "has_hint"), [("0.92.0", True), ("0.88.1", False)])
+def test_a_disagreement_says_if_the_brokers_are_of_different_releases(declared, has_hint):
+    submission = make_submission()
+    submission.site = submission.site._replace(version=declared)
+    comparison = Comparison("flux-core", False, [])
+    verdict = comparison.verdict(submission, submission.site, TOO_LARGE, Answer(REJECTED, {}), (0, 88, 0))
+    assert "embedded broker: accepted, but denied" in verdict.disagreement
+    assert ('set pytest-flux.flux-version = "0.88.0"' in verdict.disagreement) == has_hint
