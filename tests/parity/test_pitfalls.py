@@ -15,6 +15,8 @@ import pytest
 
 import pytest_flux
 from pytest_flux.findings.text import is_notice
+from pytest_flux.protocol import changes
+from pytest_flux.protocol.release import parse_release
 from tests.findings.support import avoids, produces, recorded
 from tests.leaks import wait_for_end
 
@@ -68,11 +70,6 @@ MISTAKES = {
     "doubled braces": ("""flux resource list -no '{{"state": "{state}"}}'""", "doubled braces"),
     "shared file": (_SHARED_FILE, "/log with another writer"),
     "piped input": (_DIALOGUE, "pass --unbuffered"),
-    "repeated dependency": (
-        f"id=$(flux submit --urgency=0 true); job=$({_REPEATED}); flux job urgency $id 16; flux job status $job",
-        "remove the duplicate",
-    ),
-    "repeated past dependency": (f"id=$(flux submit --wait true); {_REPEATED}", "is repeated"),
     "path with a space": (_SCRIPT, "/my job', the only word"),
     "TMPDIR without parent": ("flux run --env=TMPDIR=a/b true; test -d a/b", "Unable to create or use TMPDIR=a/b"),
     "TMPDIR is a file": (": >a; flux run --env=TMPDIR=a printenv TMPDIR | grep -qx a", "resetting TMPDIR"),
@@ -149,10 +146,29 @@ MISTAKES = {
 }
 """The script, and a part of the explanation. Without one, the outcome speaks for itself."""
 
-BEFORE_0_89 = {
-    "virtual queue": (r"""printf '[queues.a]\n[queues.b]\nparent="a"\n' | flux config load""", "queues.b.parent"),
-    "follow": ("flux job eventlog -F -p exec $(flux submit --wait-event=start sleep 1)", "always exits with 1"),
+OF_OLDER_RELEASES = {
+    "virtual queue": (
+        changes.VIRTUAL_QUEUES,
+        r"""printf '[queues.a]\n[queues.b]\nparent="a"\n' | flux config load""",
+        "queues.b.parent",
+    ),
+    "follow": (
+        changes.FOLLOWED_EVENTLOGS_END,
+        "flux job eventlog -F -p exec $(flux submit --wait-event=start sleep 1)",
+        "always exits with 1",
+    ),
+    "repeated dependency": (
+        changes.REPEATED_DEPENDENCIES,
+        f"id=$(flux submit --urgency=0 true); job=$({_REPEATED}); flux job urgency $id 16; flux job status $job",
+        "remove the duplicate",
+    ),
+    "repeated past dependency": (
+        changes.REPEATED_DEPENDENCIES,
+        f"id=$(flux submit --wait true); {_REPEATED}",
+        "is repeated",
+    ),
 }
+"""The same, after the change that makes the script correct."""
 
 
 @pytest.fixture(autouse=True)
@@ -169,11 +185,25 @@ def instance(engine):
 
 
 @produces("input-not-buffered")
-@pytest.mark.parametrize("name", [*MISTAKES, *BEFORE_0_89])
+@pytest.mark.parametrize("name", MISTAKES)
 def test_a_mistake_fails(engine, instance, tmp_path, name):
-    if name in BEFORE_0_89 and not instance.getattr("version").startswith("0.88."):
-        pytest.skip("flux-core 0.89 accepts this")
-    script, explanation = (MISTAKES | BEFORE_0_89)[name]
+    _assert_fails(engine, instance, tmp_path, *MISTAKES[name])
+
+
+@pytest.mark.parametrize("name", OF_OLDER_RELEASES)
+def test_a_script_fails_only_with_an_older_release(engine, instance, tmp_path, name):
+    change, script, explanation = OF_OLDER_RELEASES[name]
+    if change.is_in(parse_release(instance.getattr("version"))):
+        instance.run(["sh", "-ec", script], cwd=tmp_path, input="", timeout=100, check=True)
+        instance.rpc("config.load", {})
+    else:
+        _assert_fails(engine, instance, tmp_path, script, explanation)
+    if engine.name == "embedded":
+        with pytest_flux.start(broker="embedded", conf={"pytest-flux": {"flux-version": "0.88.0"}}) as older:
+            _assert_fails(engine, older, tmp_path, script, explanation)
+
+
+def _assert_fails(engine, instance, tmp_path, script, explanation):
     with recorded() as found:
         done = instance.run(["sh", "-ec", script], cwd=tmp_path, input="", timeout=100)
     assert done.returncode != 0

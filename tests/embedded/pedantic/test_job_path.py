@@ -86,8 +86,8 @@ def test_a_batch_script_runs_below_a_tmpdir_with_a_space(tmp_path):
     assert codes == set()
 
 
-def test_a_job_with_a_repeated_dependency_never_starts():
-    with pytest_flux.start(broker="embedded") as flux:
+def test_a_job_with_a_repeated_dependency_never_starts_at_an_older_site():
+    with pytest_flux.start(broker="embedded", conf={"pytest-flux": {"flux-version": "0.90.0"}}) as flux:
         first = flux.submit(["true"], urgency=0)
         second = flux.submit(["true"], dependency=[f"afterany:{first.id}"] * 3)
         first.cancel()

@@ -12,7 +12,9 @@ from collections import OrderedDict, deque
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY
+from pytest_flux.environment import site_environ
 from pytest_flux.findings.pitfalls import explain
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.duration import parse_timestamp
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
@@ -59,7 +61,7 @@ def _reject(text: str) -> FluxError:
 
 
 def _explain_repetition(description: str) -> None:
-    """flux-core adds a repeated dependency once, and fails when it tries to remove it for the second time."""
+    """An older flux-core adds a repeated dependency once, and fails when it removes it for the second time."""
     explain(f"a job names the dependency {description} more than once, so it cannot run; remove the duplicate")
 
 
@@ -94,9 +96,11 @@ class Dependencies:
             if scheme in _AFTER and ".dependency-after" in self._jobtap:
                 self._check_after(job, scheme, value, seen)
             elif scheme == "begin-time" and ".begin-time" in self._jobtap:
-                self._check_begin_time(job, value)
+                self._check_begin_time(job, value, seen)
             elif scheme == _SINGLETON and ".dependency-singleton" in self._jobtap:
-                self._check_singleton(job)
+                if _SINGLETON not in seen:
+                    self._check_singleton(job)
+                seen.add(_SINGLETON)
             else:
                 raise _reject(f'dependency scheme "{scheme[:80]}" not supported')
 
@@ -129,6 +133,8 @@ class Dependencies:
         description = f"{kind}={value}"
         is_repeated = description in seen
         seen.add(description)
+        if is_repeated and site_environ.has(changes.REPEATED_DEPENDENCIES):
+            return
         if target.state == INACTIVE:
             self._check_inactive(target, kind, str(value))
             if is_repeated and job.state == NEW:
@@ -188,7 +194,7 @@ class Dependencies:
 
     # -- begin-time
 
-    def _check_begin_time(self, job: Job, value: object) -> None:
+    def _check_begin_time(self, job: Job, value: object, seen: set[str]) -> None:
         try:
             begin = parse_timestamp(value) if isinstance(value, str) else -1.0
         except ProtocolError:
@@ -196,6 +202,9 @@ class Dependencies:
         if begin < 0 or math.isinf(begin):
             raise _reject(f"Invalid begin-time={value}")
         description = f"begin-time={begin:.3f}"
+        if description in seen:
+            return
+        seen.add(description)
         self._add(job, description)
         delay = max(0.0, begin - self._reactor.clock.time())
         timer = self._reactor.clock.call_later(delay, lambda: self._remove(job, description))

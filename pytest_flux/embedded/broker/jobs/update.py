@@ -14,6 +14,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker import races
+from pytest_flux.embedded.broker.jobs.event_limits import check_context
 from pytest_flux.embedded.broker.jobs.pipeline import check_lifetime, check_limits
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58_for
@@ -49,6 +50,16 @@ def _difference(before: float, now: float) -> float:
     if not before:
         return -inf
     return now - before if now else inf
+
+
+def check_updates(updates: object) -> None:
+    """Raise FluxError EINVAL if updates are malformed, whatever their job."""
+    if not isinstance(updates, dict):
+        raise _refuse("jobspec update must be a JSON object")
+    for path in updates:
+        if path.split(".")[0] not in ("attributes", "resources", "tasks"):
+            raise _refuse(f"{path[:80]} is not a valid jobspec update key")
+    check_context(updates)
 
 
 class Update:
@@ -101,9 +112,6 @@ class Update:
     def request(self, request: Request, job: Job) -> None:
         """Check and post the updates in a request. Raises FluxError, in flux-core's words, if one is refused."""
         updates = request.field("updates", dict)
-        for path in updates:
-            if path.split(".")[0] not in ("attributes", "resources", "tasks"):
-                raise _refuse("one or more jobspec updates are invalid")
         if job.is_immutable and not request.is_owner:
             raise FluxError(errno.EPERM, "job is immutable due to previous instance owner update")
         additional: dict[str, Any] = {}

@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
+from pytest_flux.embedded.broker.jobs.event_limits import check_context
 from pytest_flux.embedded.broker.jobs.exec_service import ExecService
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY, authorize, check_unrestricted
+from pytest_flux.embedded.broker.jobs.update import check_updates
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.job_state import RUNNING, SCHED, URGENCY_DEFAULT, URGENCY_MAX, URGENCY_MIN
 from pytest_flux.protocol.jobtap import PERILOG, is_library
@@ -198,10 +200,13 @@ class JobManagerService(Service):
     @method("memo", roles=ALL)
     def memo(self, request: Request) -> Answer:
         """``{id, volatile?, memo: {}}`` → empty."""
-        job_id, memo = request.field("id", int), request.field("memo", dict)
+        job_id, memo = request.field("id", int), request.field("memo", object)
         volatile = request.field("volatile", bool, False)
         job = self._table.find_active(job_id, errno.ENOENT)
         authorize(request, job, "guests can only add a memo to their own jobs")
+        if not isinstance(memo, dict):
+            raise FluxError(errno.EINVAL, "memo must be an object")
+        check_context(memo)
         self._events.post(job, "memo", memo, commit=not volatile)
         if not volatile:
             races.hide_event(job.id, "memo", request.message)
@@ -211,7 +216,7 @@ class JobManagerService(Service):
     def update(self, request: Request) -> Later:
         """``{id, updates: {path: value}}`` → empty."""
         job_id = request.field("id", int)
-        request.field("updates", dict)
+        check_updates(request.field("updates", object))
         known = job_id in self._table.inactive
         job = self._table.find_active(job_id, errno.EINVAL if known else errno.ENOENT)
         authorize(request, job, "guests may only update their own jobs")
@@ -229,6 +234,7 @@ class JobManagerService(Service):
             raise FluxError(errno.ENOENT)
         if not name:
             raise FluxError(errno.EINVAL, "an event needs a name")
+        check_context(context)
         try:
             self._events.post(job, name, context)
         except ProtocolError as error:

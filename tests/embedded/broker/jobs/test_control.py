@@ -236,7 +236,7 @@ def test_a_job_times_out_unless_its_duration_is_extended(tmp_path: Path) -> None
             ("attributes.system.duration", -1, "must not be negative"),
             ("attributes.system.duration", 0.001, "in the past"),
             ("attributes.system.foo", 1, "update of attributes.system.foo not supported"),
-            ("foo", 1, "one or more jobspec updates are invalid"),
+            ("foo", 1, "foo is not a valid jobspec update key"),
         ):
             with pytest.raises(FluxError, match=text):
                 flux.rpc("job-manager.update", {"id": longer, "updates": {path: value}})

@@ -138,6 +138,17 @@ def test_alone_two_dependencies(waiting: _Waiting) -> None:
     assert job.state == SCHED
 
 
+def test_alone_repeated_dependencies_count_once(waiting: _Waiting) -> None:
+    past, future = waiting.submit(), waiting.submit(name="one")
+    waiting.end(past)
+    entries = [("afterok", str(past.id)), ("afterok", str(future.id)), ("begin-time", "1060"), ("singleton", "")]
+    job = waiting.submit(*entries, *entries, name="one")
+    waiting.pass_time(60)
+    waiting.end(future)
+    names = [event["name"] for event in job.eventlog]
+    assert (job.state, names.count("dependency-add"), names.count("dependency-remove")) == (SCHED, 4, 4)
+
+
 def test_alone_job_of_another_user(waiting: _Waiting) -> None:
     target = waiting.submit(userid=_OWNER + 1)
     with pytest.raises(FluxError, match="Permission denied"):
