@@ -197,7 +197,7 @@ def test_messages_and_comments_name_pages_and_sections_that_exist() -> None:
 def test_modules_name_files_that_exist() -> None:
     """Every Python file that a comment or docstring in the package mentions exists."""
     # Files of users may have the names of standard modules.
-    others = {"conftest.py", "test_a.py", *(f"{name}.py" for name in sys.stdlib_module_names)}
+    others = {"conftest.py", "setup.py", "test_a.py", "_test.py", *(f"{name}.py" for name in sys.stdlib_module_names)}
     files = {path.name for folder in (PACKAGE, ROOT / "tests", DOCS) for path in folder.rglob("*.py")} | others
     named = {
         f"{path.relative_to(ROOT)}: {name}"
