@@ -16,6 +16,7 @@ import pytest
 
 from pytest_flux.bindings import OLDEST
 from pytest_flux.environment import python_path
+from pytest_flux.environment.python_path import FLUX_PYTHON
 from pytest_flux.launcher import install_bindings as installer
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol.release import FOLLOWED
@@ -63,8 +64,8 @@ def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
     """
     # Neither the newest Python that it could be for, nor the one that runs this.
     version = "cp313"
-    info = f"flux_python-{python_path.FLUX_PYTHON}.dist-info"
-    wheel = machine.home / f"flux_python-{python_path.FLUX_PYTHON}-{version}-{version}-manylinux_2_17_x86_64.whl"
+    info = f"flux_python-{FLUX_PYTHON}.dist-info"
+    wheel = machine.home / f"flux_python-{FLUX_PYTHON}-{version}-{version}-manylinux_2_17_x86_64.whl"
     with zipfile.ZipFile(wheel, "w") as archive:
         archive.writestr("flux/__init__.py", "from _flux._core import lib\nprint(lib.flux_core_version_string())\n")
         archive.writestr("_flux/_core.abi3.so", "for another machine")
@@ -72,7 +73,7 @@ def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
         archive.writestr("src/_core_preproc.h", "")
         archive.writestr(
             f"{info}/METADATA",
-            f"Metadata-Version: 2.1\nName: flux-python\nVersion: {python_path.FLUX_PYTHON}\nRequires-Dist: cffi\n",
+            f"Metadata-Version: 2.1\nName: flux-python\nVersion: {FLUX_PYTHON}\nRequires-Dist: cffi\n",
         )
         archive.writestr(f"{info}/WHEEL", f"Wheel-Version: 1.0\nTag: {version}-{version}-manylinux_2_17_x86_64\n")
         archive.writestr(f"{info}/RECORD", "")
@@ -83,9 +84,7 @@ def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
     assert rejected.returncode == 1
     digest = hashlib.sha256(wheel.read_bytes()).hexdigest()
     assert digest in rejected.stderr
-    (machine.home / f"{python_path.FLUX_PYTHON}.txt").write_text(
-        f"flux-python=={python_path.FLUX_PYTHON} --hash=sha256:{digest}"
-    )
+    (machine.home / f"{FLUX_PYTHON}.txt").write_text(f"flux-python=={FLUX_PYTHON} --hash=sha256:{digest}")
     program = "import pytest_flux.launcher.install_bindings as it; it.REQUIREMENTS = '.'; it.install_bindings()"
     with ThreadPoolExecutor() as pool:
         both = list(pool.map(lambda _: machine.run(python, "-c", program, **pip), range(2)))
@@ -109,7 +108,7 @@ def test_bindings_from_the_wheel_of_another_platform(machine: Machine) -> None:
     # The Python that ran the command has them as it would have the wheel.
     shutil.rmtree(directory)
     program = "import importlib.metadata; print(importlib.metadata.version('flux-python'))"
-    assert machine.run(python, "-c", program, HOME="/nowhere").stdout == f"{python_path.FLUX_PYTHON}\n"
+    assert machine.run(python, "-c", program, HOME="/nowhere").stdout == f"{FLUX_PYTHON}\n"
     assert "flux-python" not in machine.run(python, "-m", "pip", "check").stdout.replace("_", "-")
 
 
@@ -154,7 +153,7 @@ def places(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("uninstalled", ["packages", "data"])
 def test_the_headers_of_uninstalled_bindings_are_ignored_and_replaced(places, monkeypatch, uninstalled):
-    copies = {name: place / python_path.files_of(FOLLOWED) for name, place in places.items()}
+    copies = {name: place / python_path.files_of(FLUX_PYTHON) for name, place in places.items()}
     installer.install_bindings()
     broken, (intact,) = copies.pop(uninstalled), copies.values()
     shutil.rmtree(broken / "flux")
@@ -166,7 +165,7 @@ def test_the_headers_of_uninstalled_bindings_are_ignored_and_replaced(places, mo
 
 def test_the_release_that_was_installed_last_is_in_use(places, monkeypatch):
     monkeypatch.setattr(sys, "path", [place for place in sys.path if not python_path.version_in(place)])
-    for release, version in [(None, FOLLOWED), ("0.85", "0.85.0"), ("0.82.0", "0.82.0"), (None, FOLLOWED)]:
+    for release, version in [(None, FLUX_PYTHON), ("0.85", "0.85.0"), ("0.82.0", "0.82.0"), (None, FLUX_PYTHON)]:
         installer.install_bindings(release)
         files = python_path.files_of(version)
         assert python_path.find_files({}) == str(places["data"] / files)
@@ -176,7 +175,7 @@ def test_the_release_that_was_installed_last_is_in_use(places, monkeypatch):
 def test_a_copy_of_another_release_that_cannot_be_replaced(places, monkeypatch):
     places["packages"].touch()
     monkeypatch.setattr(sys, "path", [place for place in sys.path if not python_path.version_in(place)])
-    sys.path.append(f"/environment/{python_path.files_of(FOLLOWED)}")
+    sys.path.append(f"/environment/{python_path.files_of(FLUX_PYTHON)}")
     installer.install_bindings()
     with pytest.raises(LaunchError, match="still uses the bindings in /environment/"):
         installer.install_bindings("0.85")
@@ -184,7 +183,9 @@ def test_a_copy_of_another_release_that_cannot_be_replaced(places, monkeypatch):
 
 @pytest.mark.parametrize("release", ["0.81", "0", "", "../0.85"])
 def test_a_release_that_is_not_tested(places, release):
-    with pytest.raises(LaunchError, match=rf"invalid --install-bindings=.*; valid values: 0\.82\.0, .*{FOLLOWED}$"):
+    with pytest.raises(
+        LaunchError, match=rf"invalid --install-bindings=.*; valid values: 0\.82\.0, .*{FLUX_PYTHON}$"
+    ):
         installer.install_bindings(release)
 
 
@@ -226,9 +227,16 @@ def test_pip_is_found_outside_the_environment(tmp_path: Path, monkeypatch: pytes
     assert subprocess.check_output(installer._find_pip()) == b"bundled\n"
 
 
+def test_a_download_without_a_version_file_is_found(tmp_path: Path) -> None:
+    """The default release of pytest-flux 3.0 got no such file."""
+    assert (
+        python_path.installed_files({"XDG_DATA_HOME": str(tmp_path)}) == f"{tmp_path}/pytest-flux/flux-python-0.88.0"
+    )
+
+
 def test_each_tested_release_is_pinned() -> None:
     versions = installer.pinned_versions()
-    minors = range(int(OLDEST.split(".")[1]), int(FOLLOWED.split(".")[1]) + 1)
+    minors = range(int(OLDEST.split(".")[1]), int(FLUX_PYTHON.split(".")[1]) + 1)
     assert versions == [f"0.{minor}.0" for minor in minors]
     for version in versions:
         pin, *hashes = Path(installer.REQUIREMENTS, f"{version}.txt").read_text().replace("\\", "").split()

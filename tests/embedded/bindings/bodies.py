@@ -923,7 +923,7 @@ def values():
     assert ids.encode(flags=0) == "1,2,3,4,5,6,7"
     assert ids.encode(flags=2 | 4) == "[1-7]"
     assert IDset("1-3") == IDset([1, 2, 3])
-    for words in ("x", "1-", "3-1", "1,1"):
+    for words in ("x", "1-", "3-1", "1," if BINDINGS >= (0, 92) else "1,1"):
         raises(ValueError, IDset, words)
     jobid = JobID("ƒuzzybunny")
     assert (int(jobid), jobid.dothex, jobid.f58plain) == (6787342413402046, "0018.1d0d.4d85.0fbe", "fuzzybunny")
