@@ -106,14 +106,17 @@ def test_written_pages_are_current() -> None:
     assert stale == [], "run: python docs/reference.py"
 
 
-def test_the_index_of_symptoms_leads_to_every_page_that_explains_some() -> None:
-    explaining = {
-        page.name for page in DOCS.glob("*.rst") if re.search("(?m)^Troubleshooting.*\n[-=]", page.read_text("utf-8"))
+def test_the_index_of_symptoms_leads_to_each_entry() -> None:
+    sections = {
+        page.name: page.read_text(encoding="utf-8").partition("\nTroubleshooting\n-")[2].partition("\n---")[0]
+        for page in DOCS.glob("*.rst")
     }
-    assert {"instances.rst", "clock-troubleshooting.rst", "flux-start.rst"} <= explaining
+    entries = {
+        f"{page}#{_anchor(title)}" for page, text in sections.items() for title in re.findall("(?m)^(.+)\n~+$", text)
+    }
     index = (DOCS / "troubleshooting.rst").read_text(encoding="utf-8")
-    assert set(re.findall(r"<([\w.-]+)#[\w-]+>`__", index)) == explaining - {"troubleshooting.rst"}
-    assert "    * ``flux: command not found``\n" in index
+    assert entries
+    assert set(re.findall(r"<(\S+)>`__", index)) == entries
 
 
 def test_the_api_pages_show_signatures_and_docstrings() -> None:
