@@ -26,6 +26,8 @@ CASES: list[dict[str, Any]] = json.loads(Path(__file__).with_name("flux-start-ca
 _NORMAL = (
     (re.compile(r"^[A-Z][a-z]{2} [ \d]\d \d\d:\d\d:\d\d\.\d{6} \S+ (\d{4} )?", re.MULTILINE), ""),
     (re.compile(r"\(pid \d+\)"), "(pid <PID>)"),
+    # The recorded release gives every instance the same name.
+    (re.compile(r"(kvsname=)test-\d+"), r"\1-"),
     (re.compile(r"(rundir=)/\S*/flux-\w+"), r"\1<RUNDIR>"),
     (re.compile(r"(\(rc=\d+\)) \d+\.\d+s"), r"\1 <TIME>"),
     (re.compile(r"(^|\s)/\S*/flux-broker\b"), r"\1<BROKER>"),

@@ -318,6 +318,17 @@ DIFFERENCES = {
         "URIs of the local host work without ssh.",
         "They need a running sshd, which clusters have but containers often lack.",
     ),
+    "flux proxy compares no versions": Difference(
+        UNDETECTED,
+        "`flux proxy` connects to an instance of any release.",
+        "It refuses another minor version, unless you pass `--force`.",
+    ),
+    "brokers are offered PMI 1.1": Difference(
+        INTENDED,
+        "`flux-start`, and jobs that start an instance, answer a request for PMI 1.1 with 1.1.",
+        "The answer is 1.2, which the brokers of older releases reject.",
+        since=changes.PMI_GROUPS,
+    ),
     "jobs do not notice that job-exec is gone": Difference(
         LENIENT, "Running jobs continue if the broker module job-exec is unloaded.", "They are lost."
     ),
