@@ -2,9 +2,9 @@
 
 Import this module only where it is needed, because loading cramjam takes milliseconds.
 
-cramjam decompresses a frame in a single call without an output limit, and 2.11 ignores all frames after the first. So
-we find the end of each frame, and an upper bound of its size, from the sizes of its blocks, and decompress it into a
-temporary file. The format is described in https://github.com/lz4/lz4/blob/dev/doc/lz4_Frame_format.md.
+cramjam decompresses a frame in a single call without an output limit. So we find the end of each frame, and an upper
+bound of its size, from the sizes of its blocks, and decompress it into a temporary file.
+The format is described in https://github.com/lz4/lz4/blob/dev/doc/lz4_Frame_format.md.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ def _skip(read: Callable[[int], bytes], count: int) -> None:
 
 @contextmanager
 def _temporary_file() -> Iterator[tuple[IO[bytes], cramjam.File]]:
-    """Open a file without a name twice: cramjam rejects Python's files, and in 2.11 its own never report an end."""
+    """Open a file without a name twice, because cramjam rejects Python's file objects."""
     descriptor, path = tempfile.mkstemp(prefix="flux-lz4-")
     with open(descriptor, "r+b") as file:
         try:
