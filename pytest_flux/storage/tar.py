@@ -2,9 +2,8 @@
 
 Member names are KVS keys with slashes. They are never paths of any file system.
 
-Why not tarfile: it takes a damaged header, or a file that is cut off between members, for the end of the archive, so
-a restore would lose keys silently. With 30,000 small members it also took twice as long to read, and four times as
-long to write.
+tarfile writes the headers, but does not read them: it takes a damaged header, or a file that is cut off between
+members, for the end of the archive, so a restore would lose keys silently.
 """
 
 from __future__ import annotations
@@ -20,14 +19,10 @@ BLOCK = 512
 END = bytes(2 * BLOCK)
 """The end of an archive, after the last member."""
 
-_NAME, _PREFIX = 100, 155
-_MODE = 0o644
-_OCTAL_MAX = 8**11 - 1
-_OWNER_MAX = 8**6 - 1
+_NAME = 100
 _EXTENSION_MAX = 1 << 20
 """The longest extended header, in bytes. Names are a few hundred bytes."""
 
-_CODES = {FILE: b"0", SYMLINK: b"2"}
 _KINDS = {b"0": FILE, b"\0": FILE, b"7": FILE, b"2": SYMLINK}
 
 
@@ -206,76 +201,16 @@ def _records(data: bytes, where: str) -> dict[str, bytes]:
 
 def encode_member(member: Member) -> bytes:
     """Encode a member's header. If a value does not fit into the ustar header, a pax header precedes it."""
-    name, target = _bytes(member.name), _bytes(member.target)
-    split = _split(name)
-    records = {}
-    if split is None or not name.isascii():
-        records["path"] = name
-        split = name[:_NAME], b""
-    if len(target) > _NAME or not target.isascii():
-        records["linkpath"] = target
-    if member.size > _OCTAL_MAX:
-        records["size"] = str(member.size).encode()
-    before = _encode_extension(records) if records else b""
-    return before + _header(
-        split[0],
-        split[1],
-        _CODES[member.kind],
-        min(member.size, _OCTAL_MAX),
-        member.mtime,
-        (member.uid, member.gid),
-        target[:_NAME],
-    )
+    # Readers do not need this module, which is slow to import.
+    import tarfile
+
+    info = tarfile.TarInfo(member.name)
+    info.type = tarfile.SYMTYPE if member.kind == SYMLINK else tarfile.REGTYPE
+    info.size, info.mtime, info.linkname = member.size, max(member.mtime, 0), member.target
+    info.uid, info.gid = member.uid, member.gid
+    return info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
 
 
 def padding(size: int) -> bytes:
     """The padding after ``size`` bytes of data."""
     return bytes(-size % BLOCK)
-
-
-def _bytes(text: str) -> bytes:
-    return text.encode("utf-8", "surrogateescape")
-
-
-def _split(name: bytes) -> tuple[bytes, bytes] | None:
-    """Name and prefix of a ustar header; None if the name does not fit."""
-    if len(name) <= _NAME:
-        return name, b""
-    slash = name.find(b"/", len(name) - _NAME - 1)
-    if slash <= 0 or slash > _PREFIX or slash == len(name) - 1:
-        return None
-    return name[slash + 1 :], name[:slash]
-
-
-def _header(
-    name: bytes, prefix: bytes, code: bytes, size: int, mtime: int, owner: tuple[int, int], target: bytes
-) -> bytes:
-    uid, gid = (number if number <= _OWNER_MAX else 0 for number in owner)
-    # As in libarchive, each number ends with a blank, and with a NUL after the blank if the field has room for it.
-    fields = (
-        name.ljust(_NAME, b"\0"),
-        b"%06o \0%06o \0%06o \0%011o %011o " % (_MODE, uid, gid, size, max(mtime, 0)),
-        b" " * 8,
-        code,
-        target.ljust(_NAME, b"\0"),
-        b"ustar\x0000" + bytes(64),
-        b"000000 \x00000000 \0",
-        prefix.ljust(_PREFIX, b"\0"),
-        bytes(12),
-    )
-    header = b"".join(fields)
-    return header[:148] + b"%06o\0 " % sum(header) + header[156:]
-
-
-def _encode_extension(records: dict[str, bytes]) -> bytes:
-    data = b"".join(_record(name.encode(), value) for name, value in records.items())
-    header = _header(b"PaxHeader/member", b"", b"x", len(data), 0, (0, 0), b"")
-    return header + data + padding(len(data))
-
-
-def _record(name: bytes, value: bytes) -> bytes:
-    rest = b" %b=%b\n" % (name, value)
-    length = len(rest)
-    while len(b"%d" % length) + len(rest) != length:
-        length = len(b"%d" % length) + len(rest)
-    return b"%d%b" % (length, rest)
