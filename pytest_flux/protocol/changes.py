@@ -148,7 +148,11 @@ CONSTRAINED_GPUS = Change(
     "GPUs are numbered from 0 under ``exec.sdexec-constrain-resources``",
     site="``exec.sdexec-constrain-resources`` does not renumber the GPUs of a job.",
 )
-SDEXEC_NEEDS_SERVICE = Change("0.90", "Constraints and properties of sdexec need ``exec.service``")
+SDEXEC_NEEDS_SERVICE = Change(
+    "0.90",
+    "Constraints and properties of sdexec need ``exec.service``",
+    site="``exec.sdexec-properties`` and ``exec.sdexec-constrain-resources`` do not need ``exec.service``.",
+)
 GPU_ENV = Change(
     "0.92",
     "``ROCR_VISIBLE_DEVICES`` for AMD GPUs, and the shell option ``gpu-env``",

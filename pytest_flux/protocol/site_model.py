@@ -1,8 +1,9 @@
 """The table ``[pytest-flux]``: facts about a site that Flux's own configuration does not record.
 
 Users write the ``SETTINGS``. ``cluster=`` adds ``dropped``, the tables of the site's scripts,
-``dropped-plugins``, the names of the plugins that cannot run here, and for a guest ``changes``, from which the site's
-configuration is restored. Real brokers ignore the table.
+``dropped-plugins``, the names of the plugins that cannot run here, ``constrained-resources`` if the site confines
+jobs to their devices, and for a guest ``changes``, from which the site's configuration is restored.
+Real brokers ignore the table.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ TABLE = "pytest-flux"
 SCRIPTS = ("prolog", "epilog", "housekeeping")
 DELAYS = ("queue-wait", *SCRIPTS)
 SETTINGS = ("flux-version", "ascii-only", "host-names", *DELAYS)
-DERIVED = ("dropped", "dropped-plugins", "changes")
+DERIVED = ("dropped", "dropped-plugins", "constrained-resources", "changes")
 
 IDLE = "pytest-flux-idle"
 """The command of a script that runs nothing. Its argument is the duration."""

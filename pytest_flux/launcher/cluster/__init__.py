@@ -24,6 +24,7 @@ from pytest_flux.launcher.cluster.queue_hosts import with_captured_hosts, with_q
 from pytest_flux.launcher.cluster.site_only import dropped_plugins, dropped_scripts, without_site_only
 from pytest_flux.launcher.spec import LaunchError
 from pytest_flux.protocol import changes
+from pytest_flux.protocol.json_value import value_at
 from pytest_flux.protocol.schedulers import FLUXION_MODULES
 from pytest_flux.protocol.site_model import TABLE, find_changes
 from pytest_flux.system.unpatched import os
@@ -62,6 +63,8 @@ def _with_derived(site: Site, config: dict[str, Any], role: str) -> dict[str, An
         model["dropped"] = dropped
     if plugins := dropped_plugins(site.config, config):
         model["dropped-plugins"] = plugins
+    if value_at(site.config, "exec", "sdexec-constrain-resources") is True:
+        model["constrained-resources"] = True
     if role == "guest":
         model["changes"] = find_changes(site.config, config)
     return {**config, TABLE: model} if model else config

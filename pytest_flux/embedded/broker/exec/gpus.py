@@ -29,11 +29,15 @@ _VARIABLES = {NVIDIA: "CUDA_VISIBLE_DEVICES", AMD: "ROCR_VISIBLE_DEVICES"}
 
 def is_constrained(jobspec: dict[str, Any], config: Mapping[str, Any]) -> bool:
     """Whether the site lets the job open only its own devices, so that its libraries number them from 0."""
-    return site_environ.has(changes.CONSTRAINED_GPUS) and bool(
-        value_at(jobspec, "attributes", "system", "exec", "bulkexec", "test-constrained-resources")
-        or value_at(config.get("exec"), "sdexec-constrain-resources")
-        or value_at(config.get(site_model.TABLE), "constrained-resources")
-    )
+    if not site_environ.has(changes.CONSTRAINED_GPUS):
+        return False
+    if value_at(jobspec, "attributes", "system", "exec", "bulkexec", "test-constrained-resources"):
+        return True
+    configured = value_at(config.get("exec"), "sdexec-constrain-resources")
+    if configured is None:
+        # ``cluster=`` leaves that key out, because real brokers would need systemd for it.
+        configured = value_at(config.get(site_model.TABLE), "constrained-resources")
+    return bool(configured)
 
 
 def vendor_of_machine(gpus: list[int]) -> str | None:

@@ -37,7 +37,9 @@ def pmi_name(name: str, starttime: float, program: str) -> str:
     return name if program.rpartition("/")[2].startswith("flux") else f"{name}.{starttime:.6f}"
 
 
-def pmi_values(attributes: Attributes, taskmap: Taskmap, options: dict[str, Any]) -> dict[str, str]:
+def pmi_values(
+    attributes: Attributes, taskmap: Taskmap, options: dict[str, Any], *, is_constrained: bool
+) -> dict[str, str]:
     """The initial values of the key-value space (flux-core's shell/pmi/pmi.c).
 
     They describe where tasks run, and contain the settings that a nested instance needs. Values that are too long for
@@ -48,6 +50,8 @@ def pmi_values(attributes: Attributes, taskmap: Taskmap, options: dict[str, Any]
     hint = attributes.get("tbon.interface-hint")
     if hint is not None:
         values["flux.tbon-interface-hint"] = hint
+    if is_constrained:
+        values["flux.constrained-resources"] = "1"
     if not value_at(options, "pmi-simple", "nomap"):
         values["PMI_process_mapping"] = taskmap.encode_pmi()
         values["flux.taskmap"] = taskmap.encode_wrapped()

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.exec import options
 from pytest_flux.embedded.broker.exec.condensing import starts_instance
+from pytest_flux.embedded.broker.exec.gpus import is_constrained
 from pytest_flux.embedded.broker.exec.job_tmpdir import Directories, make_tmpdir
 from pytest_flux.embedded.broker.exec.messages import (
     CreditRequest,
@@ -268,7 +269,12 @@ class Shell:
                 self._resources.starttime,
                 self.jobspec["tasks"][0]["command"][0],
             ),
-            values=pmi_values(self.attributes, self.placement.taskmap, self.options),
+            values=pmi_values(
+                self.attributes,
+                self.placement.taskmap,
+                self.options,
+                is_constrained=is_constrained(self.jobspec, self._config),
+            ),
             exchange=None if alone else self.report,
             abort=lambda note: self.report(ExceptionNote(note)),
             failed=self.die,

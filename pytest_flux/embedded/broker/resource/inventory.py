@@ -326,9 +326,9 @@ class Inventory:
     def _inherited(self) -> ResourceSet | None:
         """The resources from the enclosing instance, with ranks and cores renumbered from 0.
 
-        Cores are renumbered because a broker is bound to the cores of its job, and counts only these. Gpus keep their
-        numbers (flux-core's rlist_remap). None if there is no enclosing instance, or if the number of its nodes is
-        not the number of brokers.
+        Cores are renumbered because a broker is bound to the cores of its job, and counts only these. Gpus usually
+        keep their numbers (flux-core's rlist_remap). None if there is no enclosing instance, or if the number of its
+        nodes is not the number of brokers.
         """
         enclosing = self._enclosing
         given = enclosing.resources() if enclosing is not None else None
@@ -336,6 +336,9 @@ class Inventory:
             return None
         enclosing.on_expiration = self.set_expiration
         nodes = dict(enumerate(map(_as_bound, given.nodes.values())))
+        if self._attributes.get("constrained-resources") == "1":
+            # The job can open only its own gpus, which its libraries number from 0.
+            nodes = {rank: node._replace(gpus=(1 << node.gpus.bit_count()) - 1) for rank, node in nodes.items()}
         properties = given.renumbered().properties
         return ResourceSet(
             nodes, properties, starttime=given.starttime, expiration=given.expiration, scheduling=given.scheduling

@@ -92,3 +92,29 @@ def test_each_kind_of_fake_nodes_has_its_vendor(amd_topology):
             for rank, expected in {1: "0,1 unset\n", 2: "unset 0,1\n"}.items():
                 done = flux.run(f"{command.format(rank)} {SHOW}")
                 assert (done.stdout, done.stderr) == (expected, "")
+
+
+CONSTRAINED_SITE = """
+exec = {service = "sdexec", sdexec-constrain-resources = true}
+resource.config = [{hosts = "node", cores = "0-1", gpus = "4-7"}]
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("version", "expected"), [(changes.NEWEST.since, "0,1"), ("0.88.0", "4,5")])
+def test_a_site_that_confines_jobs_to_their_devices(tmp_path, version, expected):
+    site = tmp_path / "site.toml"
+    site.write_text(f'{CONSTRAINED_SITE}pytest-flux.flux-version = "{version}"')
+    with pytest_flux.start(cluster=site) as flux:
+        for command in ("flux run -g2", "flux alloc -n1 -g2 flux run -g2"):
+            assert flux.run(f"{command} {SHOW}", check=True).stdout == f"{expected} unset\n"
+
+
+@pytest.mark.slow
+@pytest.mark.since(changes.SDEXEC_NEEDS_SERVICE)
+def test_confinement_needs_sdexec(engine):
+    with pytest_flux.start(broker=engine) as flux:
+        for table in ({"sdexec-constrain-resources": True}, {"sdexec-properties": {}}):
+            with pytest.raises(pytest_flux.FluxError, match=r'requires exec\.service="sdexec"'):
+                flux.rpc("config.load", {"exec": table})
+        flux.rpc("config.load", {"exec": {"sdexec-constrain-resources": False}})
