@@ -282,7 +282,6 @@ TEST_TMPDIR = Change("0.92", "``flux start --test-tmpdir``", site="``flux start`
 SSH_CHARACTERS = Change(
     "0.92", "An ``ssh://`` URI may have only plain characters", site="An ``ssh://`` URI may end with a newline."
 )
-INVALID_SCHEMES = Change("0.92", "An empty or malformed URI scheme is the error EINVAL, not ENOENT")
 
 NEWEST = Change(FOLLOWED, "The wording and layout that embedded brokers and commands imitate")
 

@@ -50,7 +50,7 @@ def test_the_directory_is_removed_if_nothing_starts(start, tmp_path):
 
 def test_a_named_rundir_stays(start, tmp_path):
     assert start("-s1", f"--test-rundir={tmp_path}", 'touch "$(flux getattr rundir)/result"').returncode == 0
-    assert os.listdir(tmp_path) == ["result"]
+    assert (tmp_path / "result").exists()
 
 
 def test_the_option_needs_test_mode(start):

@@ -51,7 +51,7 @@ class SubmissionLog:
             "jobid": jobid,
             "error": error,
             "log": self._path,
-            "parents": self._attributes.get("jobid-path") or "/",
+            "parents": "/".join(self._attributes.enclosing_jobs()),
         }
         try:
             # A single write keeps the lines of several instances apart.

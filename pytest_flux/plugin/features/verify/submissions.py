@@ -46,8 +46,7 @@ class Submission:
         self.age: float = entry["age"]
         self.time_left: float = entry["time_left"]
         self.error: str = entry["error"]
-        # The path may begin with the name of the instance, such as test-PID.
-        self.parents = [parse_fluid(name) for name in entry["parents"].split("/") if name.startswith(("ƒ", "f"))]
+        self.parents = [parse_fluid(name) for name in entry["parents"].split("/") if name]
         self.address = (entry["log"], *self.parents, entry["jobid"])
         self.site = site
         job = "a rejected job" if self.error else f"job {f58(entry['jobid'])}"
