@@ -163,8 +163,10 @@ SECTIONS: dict[str, list[Entry | str]] = {
         Entry("SettingsKeywords", only=""),
         Entry("MarkerKeywords", only=""),
         Entry("FixtureKeywords", only=""),
+        Entry("AllocationKeywords", shows_all_fields=True, omit="ntasks tasks num_nodes duration job_name"),
         Entry(
             "SubmitKeywords",
+            inherits=True,
             shows_all_fields=True,
             omit="ntasks tasks num_nodes duration job_name stdin stdout stderr label",
         ),

@@ -33,7 +33,7 @@ from pytest_flux.instance.programs.program import Call, Program
 from pytest_flux.instance.setting_table.generated import FixtureKeywords, MarkerKeywords, SettingsKeywords
 from pytest_flux.instance.settings import Settings, SettingsError
 from pytest_flux.instance.standalone import start
-from pytest_flux.instance.submission import SubmitKeywords
+from pytest_flux.instance.submission import AllocationKeywords, SubmitKeywords
 from pytest_flux.plugin.declarations import define as flux_instance
 from pytest_flux.plugin.declarations import mark
 from pytest_flux.plugin.instances.fixture_setup import FluxInstanceFactory
@@ -45,6 +45,7 @@ from pytest_flux.protocol.message import Message
 from pytest_flux.protocol.treeobj import TreeObject
 
 __all__ = [
+    "AllocationKeywords",
     "AsyncFlux",
     "AsyncFluxInstance",
     "AsyncJob",

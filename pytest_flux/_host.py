@@ -79,6 +79,9 @@ class Host:
     def no_jobs_listed(self, lifecycle: Any) -> None:
         """Note that the list of jobs has been read while it was empty."""
 
+    def looped_over_no_jobs(self, lifecycle: Any) -> None:
+        """Note that a loop has begun over an empty result of ``wait_all()``."""
+
     # -- the instances of fixtures
 
     def jobs_of_fixtures(self, lifecycle: Any) -> set[int]:

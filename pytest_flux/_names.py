@@ -9,6 +9,7 @@ import sys
 _IS_SUPPORTED: bool = sys.modules["pytest_flux"]._IS_SUPPORTED
 
 PLACES = {
+    "AllocationKeywords": "instance.submission",
     "AsyncFlux": "client.aio",
     "AsyncFluxInstance": "instance.async_instance",
     "AsyncJob": "instance.async_instance",

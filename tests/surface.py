@@ -28,6 +28,7 @@ DICTS_OF_SETTINGS = (pytest_flux.SettingsKeywords, pytest_flux.MarkerKeywords, p
 """Their keys are generated from the same table as the list of settings in the reference."""
 
 WITH_ALIASES = (
+    pytest_flux.AllocationKeywords,
     pytest_flux.AsyncJob,
     pytest_flux.DumpJob,
     pytest_flux.Job,

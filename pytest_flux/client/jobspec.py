@@ -111,13 +111,18 @@ def nested(
     options = [*broker_options, *([] if config is None else ["-c{{tmpdir}}/conf.json"])]
     command = ["flux", "broker", *options, *command]
     jobspec = from_command(command, tasks=slots, cores_per_task=cores_per_slot, **how)
+    set_instance_options(jobspec)
+    if config is not None:
+        add_file(jobspec, "conf.json", dict(config))
+    return jobspec
+
+
+def set_instance_options(jobspec: Jobspec) -> None:
+    """Set the shell options of a job whose tasks are the brokers of an instance."""
     set_option(jobspec, "per-resource.type", "node")
     set_option(jobspec, "mpi", "none")
     set_option(jobspec, "exit-timeout", "none")
     set_option(jobspec, "pmi", "simple")
-    if config is not None:
-        add_file(jobspec, "conf.json", dict(config))
-    return jobspec
 
 
 def batch(script: str, name: str, arguments: Sequence[str] = (), **how: Any) -> Jobspec:  # noqa: ANN401

@@ -291,6 +291,12 @@ CODES = {
         "This is a guess unless the test discards the result, runs no plain command, and then uses the instance that "
         "it had before.",
     ),
+    "jobs-not-awaited": Code(
+        MISTAKE,
+        "jobs that a loop has missed",
+        "The test has looped over an empty result of ``wait_all()``. A job was submitted later and failed, and the "
+        "test never got it from the instance.",
+    ),
     "unread-jobs": Code(
         MISTAKE,
         "jobs in an instance that the test does not examine",

@@ -11,6 +11,7 @@ from pytest_flux.client.jobs import job_id
 from pytest_flux.client.nodes import Nodes, as_targets, rank_of_job, ranks_of_queue, ranks_of_targets, read_status
 from pytest_flux.client.resources import Resources
 from pytest_flux.instance.errors import named
+from pytest_flux.instance.job_selector import FIRST_ID, IdOfJob, job_selector
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.idset import encode_idset
 
@@ -62,9 +63,6 @@ class NodeSelection(NamedTuple):
 
     def _find_job(self, method: str) -> int:
         """The id of a job that is named as in a fault. A name selects the oldest running job, or else the last."""
-        from pytest_flux.instance.fault_injection.base import IdOfJob, job_selector
-        from pytest_flux.instance.fault_injection.journal import FIRST_ID
-
         wanted = job_selector(method, "job", self.job)
         if isinstance(wanted, IdOfJob) and any(job.id == wanted and job != wanted.job for job in self.jobs()):
             raise ValueError("this is a job of another instance")

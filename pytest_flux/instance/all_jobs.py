@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from pytest_flux.client import waiting
 from pytest_flux.clock.clock import ClockError, InstanceClock, cause_of_delay
 from pytest_flux.clock.errors import OutlivedError
-from pytest_flux.instance.job import Job, JobTimeout
+from pytest_flux.instance.job import Job, JobList, JobTimeout
 from pytest_flux.instance.job_sync import GRACE, begin_cancel, time_left
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import INACTIVE, STATES
@@ -26,6 +27,19 @@ ListJobs = Callable[[], Sequence[Job]]
 
 _MAX_STORIES = 3
 _MIN_ROUNDS_OF_CHAIN = 3
+
+
+class NoJobs(JobList):
+    """An empty result of ``wait_all()``. A loop over it checks nothing, so it calls ``on_loop``."""
+
+    def __init__(self, on_loop: Callable[[], None]) -> None:
+        super().__init__()
+        self._on_loop = on_loop
+
+    def __iter__(self) -> Iterator[Job]:
+        if not self:
+            self._on_loop()
+        return super().__iter__()
 
 
 def active_states(flux: Flux, jobs: Sequence[Job]) -> dict[int, int]:
@@ -92,7 +106,7 @@ def _wait_until_idle(
         # The last job tends to finish last, which makes the other waits unnecessary.
         for job in reversed(unfinished):
             if is_manual:
-                _run_clock(clock, job, deadline)
+                run_clock(clock, partial(_has_finished, job), deadline)
             with suppress(TimeoutError):
                 job.result(time_left(deadline))
             if not time_left(deadline) or _is_idle(flux):
@@ -117,14 +131,20 @@ def _wait_for_event_logs(flux: Flux) -> None:
             flux.jobs.result(latest["id"])
 
 
-def _run_clock(clock: InstanceClock, job: Job, deadline: float) -> None:
+def _has_finished(job: Job) -> bool:
+    return job.state == "INACTIVE"
+
+
+def run_clock(clock: InstanceClock, is_done: Callable[[], bool], deadline: float) -> None:
+    """Move the clock until a job event has made ``is_done()`` true, or until the real ``deadline``."""
+
     def is_over() -> bool:
         # Without the deadline, a periodic timer would keep the clock running for ever.
-        return not time_left(deadline) or job.state == "INACTIVE"
+        return not time_left(deadline) or is_done()
 
     if not is_over():
         clock._run_until(is_over, None, only_reads=True)
-        if not time_left(deadline) and (cause := cause_of_delay(clock)) and job.state != "INACTIVE":
+        if not time_left(deadline) and (cause := cause_of_delay(clock)) and not is_done():
             raise ClockError(f"the clock runs in real time because {cause}")
 
 

@@ -57,6 +57,14 @@ async def _within_default[T](seconds: float, wait: Callable[[], Awaitable[T]]) -
                 raise
 
 
+async def _last_look[T](look: Awaitable[T], seconds: float) -> T:
+    """Await a call with a timeout of 0, which ends a wait of ``seconds``. Its error names that time."""
+    try:
+        return await look
+    except JobTimeout as error:
+        raise type(error)(str(error).replace("within 0 s", f"within {seconds:g} s", 1)) from None
+
+
 class AsyncJob(Hinting):
     """The async counterpart of :class:`Job`. Properties are awaitable too: ``await job.state``.
 
@@ -151,6 +159,10 @@ class AsyncJob(Hinting):
             except FluxError as error:
                 if error.errnum not in (errno.ENOENT, errno.EPERM):
                     raise
+        return await self._in_thread(block)
+
+    async def _in_thread[T](self, block: Callable[[Job, float], T]) -> T:
+        """Call ``block`` with the twin and a short timeout, until it returns."""
         deadline = time.monotonic() + self._job._timeout
         while True:
             try:
@@ -245,10 +257,7 @@ class AsyncJob(Hinting):
             raise
         except TimeoutError:
             pass
-        try:
-            return await self._call(look)
-        except JobTimeout as error:
-            raise type(error)(str(error).replace("within 0 s", f"within {seconds:g} s", 1)) from None
+        return await _last_look(self._call(look), seconds)
 
     @overload
     async def output(
@@ -299,6 +308,15 @@ class AsyncJob(Hinting):
                     return event
         raise await self._unfulfilled(f"no event {name!r}")
 
+    async def wait_job(self, job: int | str, timeout: Timeout | None = None) -> AsyncJob:
+        """Wait until a step has been submitted inside this job, and return it: see :meth:`Job.wait_job`."""
+        step = await self._within(
+            timeout,
+            lambda: self._in_thread(lambda twin, left: twin.wait_job(job, left)),
+            lambda twin: twin.wait_job(job, 0),
+        )
+        return AsyncJob(step, self._instance)
+
     async def _unfulfilled(self, reason: object) -> JobLookupError:
         return JobLookupError(f"job {self.f58}: {reason}\n{await self.story()}")
 
@@ -322,7 +340,7 @@ class AsyncJob(Hinting):
 _BLOCKING = {
     "call(lambda flux: ...), with a method of the instance": (
         "run kvs brokers kill dump log environ env events resources clock wait_status stop handle submit_mock"
-        " jobs wait_all cancel_all program drain undrain stop_queue start_queue other_users"
+        " jobs wait_all cancel_all program drain undrain stop_queue start_queue other_users allocation"
     ),
     **RESTART_NAMES,
 }
@@ -426,6 +444,21 @@ class AsyncFluxInstance(Hinting):
     def job(self, jobid: JobId) -> AsyncJob:
         """Return the job with the given id, in any encoding (RFC 19)."""
         return AsyncJob(jobid, self)
+
+    async def wait_job(self, job: int | str, timeout: Timeout | None = None) -> AsyncJob:
+        """Wait until a job has been submitted, and return it: see :meth:`FluxInstance.wait_job`."""
+
+        async def arrive() -> Job:
+            while True:
+                with suppress(JobTimeout):
+                    return await self.call(lambda flux: flux.wait_job(job, _THREAD_WAIT))
+
+        seconds = self.instance.lifecycle.timeout_or_default(timeout)
+        with suppress(TimeoutError):
+            if timeout is None:
+                return AsyncJob(await _within_default(seconds, arrive), self)
+            return AsyncJob(await running_loop().within(seconds, arrive()), self)
+        return AsyncJob(await _last_look(self.call(lambda flux: flux.wait_job(job, 0)), seconds), self)
 
     def close(self) -> None:
         """Close the connection. This does not need a running event loop."""

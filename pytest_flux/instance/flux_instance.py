@@ -6,6 +6,7 @@ import contextlib
 import errno
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from types import CodeType, TracebackType
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, get_args, overload
 
@@ -35,6 +36,7 @@ from pytest_flux.instance.errors import (
 from pytest_flux.instance.events import Events
 from pytest_flux.instance.history.sources import JobSource
 from pytest_flux.instance.job import Job, JobList, JobTimeout
+from pytest_flux.instance.job_arrival import Arrival
 from pytest_flux.instance.lifecycle import Lifecycle
 from pytest_flux.instance.log import InstanceLog, LogText, tail
 from pytest_flux.instance.other_names import OTHER_NAMES
@@ -60,13 +62,14 @@ if TYPE_CHECKING:
     from pytest_flux.clock.clock import InstanceClock
     from pytest_flux.clock.driving.stalls import StallWatch
     from pytest_flux.findings.rejection_log import Rejection
+    from pytest_flux.instance.allocation import Allocation
     from pytest_flux.instance.fault_injection.injector import Faults
     from pytest_flux.instance.other_users.users import OtherUsers
     from pytest_flux.instance.programs.outcome import ProgramKeywords
     from pytest_flux.instance.programs.program import Call, Program
     from pytest_flux.instance.run_keywords import Arguments, RunKeywords
     from pytest_flux.instance.settings import SettingsKeywords
-    from pytest_flux.instance.submission import Command, Submission, SubmitKeywords
+    from pytest_flux.instance.submission import AllocationKeywords, Command, Submission, SubmitKeywords
 
 OVERLAY_STATUS = get_args(OverlayStatus)
 
@@ -335,7 +338,17 @@ class FluxInstance(Hinting):
         It lacks the ``PMI_*``, ``PMIX_*`` and ``PALS_*`` values that this process has inherited from an MPI launcher,
         except for ``PMIX_MCA_*``. It also lacks an inherited ``I_MPI_PMI_LIBRARY``.
         """
-        return self._entered(without_inherited(os.environ))
+        return self._for_programs(without_inherited(os.environ))
+
+    @property
+    def _allocation(self) -> Allocation | None:
+        """The open allocation in which the programs of this object run. Those of the owner stay outside."""
+        return None if self._is_owner else environ_changes.open_allocation(self.lifecycle)
+
+    def _for_programs(self, environ: Mapping[str, str]) -> dict[str, str]:
+        """Add the variables of the open allocation to ``environ``, or else those of the instance."""
+        allocation = self._allocation
+        return self._entered(environ) if allocation is None else allocation.add_variables(environ)
 
     def _entered(self, environ: Mapping[str, str]) -> dict[str, str]:
         """Add the variables of the instance to ``environ``."""
@@ -363,8 +376,26 @@ class FluxInstance(Hinting):
 
         # This may wait for the instance, so do it before other threads have to wait for us.
         self.lifecycle.run.variables()
-        with entering(self.lifecycle, lambda: self._entered(os.environ)):
+        with entering(self.lifecycle, lambda: self._for_programs(os.environ)):
             yield
+
+    @contextlib.contextmanager
+    def allocation(self, **how: Unpack[AllocationKeywords]) -> Iterator[Job]:
+        """Run a ``with`` block inside a new allocation, as in ``with flux.allocation(nodes=4) as job:``.
+
+        In the block, plain commands, ``flux.Flux()``, :attr:`env` and :meth:`run` are where the shell of `flux alloc`
+        would be. The other members stay outside; the steps are in ``job.jobs``. The end of the block cancels the
+        steps that are left, and waits for the job. A virtual clock is moved as far as the start and the end need.
+
+        Keywords are those of :meth:`submit`, except for the job's streams. ``num_tasks`` counts slots, and ``nodes``
+        without it requests whole nodes. Raises FluxError if the job is rejected, JobLookupError if it fails before
+        its instance is ready, and JobTimeout if it cannot start.
+        """
+        from pytest_flux.instance.allocation import inside, make_submission
+
+        job = self._submit(make_submission(how, self._submission))
+        with inside(job, how, self.lifecycle, self._entered):
+            yield job
 
     def path(self, path: str | os.PathLike[str]) -> Path:
         """Return the Path through which the test creates or reads a file of the sandbox, such as ``/p/scratch/in``.
@@ -452,10 +483,10 @@ class FluxInstance(Hinting):
     def _environ_of_run(self, given: Mapping[str, str] | None) -> Mapping[str, str]:
         if given is None:
             return self.env
-        if self._endpoint in map(given.get, ("FLUX_URI", SYSTEM_URI)):
+        if self._allocation is None and self._endpoint in map(given.get, ("FLUX_URI", SYSTEM_URI)):
             # This is a copy of `self.env`, in which the caller may have changed PATH on purpose.
             return without_copied(given)
-        return self._entered(without_copied(given))
+        return self._for_programs(without_copied(given))
 
     def _stall_watch(self) -> StallWatch | None:
         """A watch for a call that blocks, if the instance has a clock which this process does not follow."""
@@ -569,7 +600,9 @@ class FluxInstance(Hinting):
         A relative ``cwd`` starts at the current directory, unless it exists only from the directory in which the
         instance was started. Other relative paths start at ``cwd``.
         """
-        submission = self._submission(command, more, how)
+        return self._submit(self._submission(command, more, how))
+
+    def _submit(self, submission: Submission) -> Job:
         jobid = self.client.jobs.submit(submission.jobspec, urgency=submission.urgency, flags=submission.flags)
         return self._own_job(jobid)
 
@@ -702,9 +735,17 @@ class FluxInstance(Hinting):
         A manual clock is moved as far as necessary. Raises JobTimeout, which describes the unfinished jobs.
 
         Unlike ``assert job.wait()``, ``assert wait_all()`` only shows that there is a job, which may have failed. To
-        assert success, call :meth:`Job.check` on each job.
+        assert success, call :meth:`Job.check` on each job. If the tested code submits in the background, first call
+        :meth:`wait_job`.
         """
-        from pytest_flux.instance.all_jobs import wait_all
+        from pytest_flux.instance.all_jobs import NoJobs, wait_all
+
+        lifecycle = self.lifecycle
+        if (allocation := environ_changes.open_allocation(lifecycle)) is not None:
+            raise RuntimeError(
+                f"wait_all() would wait for the allocation {allocation.job} itself, whose block is still open; "
+                "wait for the steps in job.jobs, or call wait_all() after the block"
+            )
 
         def wait() -> None:
             with MovingClock(), own_requests():
@@ -722,7 +763,23 @@ class FluxInstance(Hinting):
                     raise JobTimeout(f"{error}\n{note}") from None
                 error.strerror = f"{error.strerror} ({note})"
             raise
-        return self.jobs
+        return self.jobs or NoJobs(partial(lifecycle.host.looped_over_no_jobs, lifecycle))
+
+    def wait_job(self, job: int | str, timeout: Timeout | None = None) -> Job:
+        """Wait until the tested code has submitted a job, and return it. This does not move a manual clock.
+
+        ``job`` is a name, or a position in the order of submission, counting from 1. A name selects the oldest
+        unfinished job of that name, or else the last one. Raises JobTimeout, which lists the jobs that have arrived.
+        """
+        arrival, history = Arrival(job, lambda: self._new_jobs), self.lifecycle.history
+        seconds = self.lifecycle.timeout_or_default(timeout)
+        if (watch := self._stall_watch()) is not None:
+            watch.note_call(None if timeout is None else seconds)
+        wait = partial(arrival.wait_in_instance, history, seconds, watch)
+        try:
+            return despite_pauses(wait) if timeout is None else wait()
+        except TimeoutError:
+            raise JobTimeout(arrival.describe_timeout(history, seconds)) from None
 
     def cancel_all(self, note: str | None = None) -> None:
         """Cancel all :attr:`jobs` that have not finished. Like :meth:`Job.cancel`, wait until they have stopped."""

@@ -20,6 +20,7 @@ from pytest_flux.instance import job_sync
 from pytest_flux.instance.errors import named
 from pytest_flux.instance.history.details import JobDetails
 from pytest_flux.instance.history.sources import JobSource, LostJobs, NestedJobs
+from pytest_flux.instance.job_arrival import Arrival
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.escaping import escape
@@ -318,6 +319,20 @@ class Job(JobDetails):
             return flux.jobs.wait_event(self.id, name, timeout=seconds)
 
         return self._wait(f"had the event {name!r}", timeout, wait)
+
+    def wait_job(self, job: int | str, timeout: Timeout | None = None) -> Job:
+        """Wait until a step has been submitted inside this batch job or allocation, and return it.
+
+        ``job`` is a name or a position, as for :meth:`FluxInstance.wait_job`. Raises JobTimeout, or JobLookupError if
+        this job finishes without the step. Both list the steps that have arrived.
+        """
+        arrival = Arrival(job, lambda: self.jobs)
+        try:
+            return self._wait(
+                f"had a step {job!r}", timeout, lambda _, left: arrival.wait_in_job(self._nested(), left)
+            )
+        except (JobTimeout, JobLookupError) as error:
+            raise type(error)(f"{error}\n{arrival.describe('step')}") from None
 
     def cancel(self, note: str | None = None) -> None:
         """Cancel the job, and wait until its status is CANCELED.

@@ -7,9 +7,10 @@ RESTART_NAMES = {
 OTHER_NAMES = {
     "'jobs'": "job_list list_jobs queue ps",
     "wait_all()": "wait wait_for_jobs gather",
+    "wait_job()": "wait_for_job wait_submitted next_job",
     "submit(), once for each": "map starmap submit_many",
     "run('flux batch -n1 SCRIPT')": "batch sbatch submit_batch submit_script batch_script run_script",
-    "run('flux alloc -n1 COMMAND')": "alloc salloc allocate submit_alloc",
+    "allocation(), or run('flux alloc -n1 COMMAND')": "alloc salloc allocate submit_alloc",
     "log()": "logs stdout stderr",
     "run()": "check_output check_call call popen execute exec exec_run shell",
     "'brokers', or 'size'": "nodes nodelist workers ranks broker nnodes",

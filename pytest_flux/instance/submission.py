@@ -33,8 +33,8 @@ if TYPE_CHECKING:
 Command = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
 
 
-class SubmitKeywords(TypedDict, total=False):
-    """The keywords of :meth:`FluxInstance.submit`, for type checkers. None stands for the default."""
+class AllocationKeywords(TypedDict, total=False):
+    """The keywords of :meth:`FluxInstance.allocation`, for type checkers. None stands for the default."""
 
     num_tasks: int | None
     ntasks: int | None
@@ -53,6 +53,18 @@ class SubmitKeywords(TypedDict, total=False):
     job_name: str | None
     queue: str | None
     bank: str | None
+    dependency: str | Sequence[str] | None
+    begin_time: datetime.datetime | float | None
+    requires: str | None
+    attributes: Mapping[str, object] | None
+    shell_options: Mapping[str, object] | None
+    urgency: int | str | None
+    flags: str | Sequence[str] | None
+
+
+class SubmitKeywords(AllocationKeywords, total=False):
+    """The keywords of :meth:`FluxInstance.submit`: those of an allocation, and those for the job's streams."""
+
     input: Path | None
     output: Path | None
     error: Path | None
@@ -62,13 +74,6 @@ class SubmitKeywords(TypedDict, total=False):
     label_io: bool | None
     label: bool | None
     unbuffered: bool | None
-    dependency: str | Sequence[str] | None
-    begin_time: datetime.datetime | float | None
-    requires: str | None
-    attributes: Mapping[str, object] | None
-    shell_options: Mapping[str, object] | None
-    urgency: int | str | None
-    flags: str | Sequence[str] | None
 
 
 # Keywords that are passed on to client.jobspec, each with the name that client.jobspec has for it.

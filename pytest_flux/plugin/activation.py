@@ -61,6 +61,7 @@ FEATURES: dict[str, list[str]] = {
     "features.bad_days.search": [option("bad_days"), option("faults")],
     "features.bindings": [ACTIVE, option("bindings")],
     "features.debugger": [INSTANCE],
+    "features.empty_loops": [INSTANCE],
     "features.environ.dead_values": [INSTANCE],
     "features.environ.of_session": [option("environ")],
     "features.environ.of_test": [INSTANCE],

@@ -180,6 +180,10 @@ def pytest_flux_no_jobs_listed(config: pytest.Config, lifecycle: Lifecycle) -> N
     """The user's code has got an empty list from ``jobs`` or ``wait_all()``."""
 
 
+def pytest_flux_looped_over_no_jobs(config: pytest.Config, lifecycle: Lifecycle) -> None:
+    """The user's code has begun a loop over an empty result of ``wait_all()``."""
+
+
 def pytest_flux_before_disconnect(lifecycle: Lifecycle) -> None:
     """A stop or kill, in any thread, is about to close the connections to an instance. This may be repeated."""
 

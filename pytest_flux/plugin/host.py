@@ -99,6 +99,13 @@ class SessionHost(_host.Host):
         if used_member() in ("jobs", "wait_all"):
             self._config.hook.pytest_flux_no_jobs_listed(config=self._config, lifecycle=lifecycle)
 
+    def looped_over_no_jobs(self, lifecycle: Lifecycle) -> None:
+        from pytest_flux.plugin.instances.member_uses import used_member
+
+        # Our own loops, such as that of summary(), are not the user's.
+        if used_member() == "__iter__":
+            self._config.hook.pytest_flux_looped_over_no_jobs(config=self._config, lifecycle=lifecycle)
+
     def jobs_of_fixtures(self, lifecycle: Lifecycle) -> set[int]:
         return self._config.hook.pytest_flux_jobs_of_fixtures(config=self._config, lifecycle=lifecycle) or set()
 

@@ -30,6 +30,7 @@ SETTINGS = {
         "system": {"personality": "system"},
         "site": {"cluster": "site.toml"},
         "prolog": {"cluster": ("site.toml", "prolog.toml")},
+        "delays": {"cluster": ("site.toml", "delays.toml")},
     },
     "counts": {"discovered": {}, "counted": {"cores": 3, "gpus": 1}},
     "scheduler": {"anysched": {}, "simple": {"scheduler": "simple"}, "fluxion": {"scheduler": "fluxion"}},
@@ -47,6 +48,7 @@ SETTINGS = {
         "leftovers": {},
         "recovery": {"recovery": "{here}/earlier.tar"},
         "outage": {"broker": "embedded"},
+        "allocation": {},
         "failure": {},
         "task_limit": {},
     },
@@ -139,7 +141,7 @@ UNSUPPORTED = {
     "that personality needs its own rundir": lambda row: has(row, nodes="system", path="rundir"),
     "starts only rank 0": lambda row: has(row, nodes="system", scenario="recovery", size="two"),
     "the resources already come from": lambda row: (
-        has(row, counts="counted") and (has(row, nodes="site prolog") or has(row, scenario="recovery"))
+        has(row, counts="counted") and (has(row, nodes="site prolog delays") or has(row, scenario="recovery"))
     ),
     "the sandbox protects this path": lambda row: has(row, sandbox="sandbox copied", path="dump"),
 }

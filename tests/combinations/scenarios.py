@@ -1,6 +1,7 @@
 """The bodies of the tests. ``axes.py:FAILURES`` lists those that must fail."""
 
 import fcntl
+import os
 import shlex
 import sys
 from pathlib import Path
@@ -8,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from pytest_flux import JobFailed, faults
+from pytest_flux.environment.login_node import instance_uri
 from pytest_flux.system.unpatched import time
 
 
@@ -88,6 +90,22 @@ def outage(flux, client, directory):
     assert "Connection refused" in flux.run("flux getattr size").stderr
     flux.submit(["true"])
     assert [job.status for job in flux.wait_all() if not job.is_saved] == ["COMPLETED", "COMPLETED"]
+
+
+def allocation(flux, client, directory):
+    """A tool in an allocation restarts a killed step, and cancels all jobs. That must spare those outside."""
+    outside = flux.job(client.submit(["true"]))
+    flux.wait_all()
+    held = flux.submit(["true"], urgency=0)
+    flux.program("solver", takes=["10m", 0])
+    flux.faults.add(faults.kill(step="solver"))
+    with flux.allocation() as job:
+        assert instance_uri(os.environ) != flux.uri
+        flux.run("flux run solver || flux run solver; flux cancel --all", check=True)
+        assert job.wait_job(2).name == "solver"
+    assert [step.status for step in job.jobs] == ["FAILED", "COMPLETED"]
+    assert (flux.wait_job(1), job.status, held.state) == (outside, "COMPLETED", "SCHED")
+    held.cancel()
 
 
 def failure(flux, client, directory):

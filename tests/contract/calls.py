@@ -110,6 +110,12 @@ def never_started(w):
     return flux
 
 
+def without_entering(w):
+    """A nested instance for each call would take minutes. Apart from its block, the request determines it."""
+    w.of_call.enter_context(mock.patch("pytest_flux.instance.allocation.inside"))
+    return w.flux
+
+
 def sandboxed(w):
     """An instance that has not been started, whose sandbox owns every path."""
     sandbox = mock.Mock(locate=str, is_in_large_part=lambda _: False)
@@ -119,9 +125,11 @@ def sandboxed(w):
 
 TARGETS = {
     "AsyncFlux.*": lambda w: w.wait(w.async_flux.client()),
+    "AsyncFluxInstance.wait_job": lambda w: after(w.async_flux, w.done),
     "AsyncFluxInstance.*": lambda w: w.async_flux,
     "AsyncJob.cancel": lambda w: w.async_flux.job(w.held().id),
     "AsyncJob.kill": lambda w: w.async_flux.job(w.running().id),
+    "AsyncJob.wait_job": lambda w: w.async_flux.job(w.nested.id),
     "AsyncJob.*": lambda w: w.async_flux.job(w.done.id),
     "BadDay.*": lambda w: pytest_flux.bad_day(size=1, personality="job"),
     "BrokerHandle.*": lambda w: w.simulated.brokers[1],
@@ -138,6 +146,7 @@ TARGETS = {
     "Flux.service_remove": with_service,
     "Flux.unsubscribe": subscribed,
     "Flux.*": lambda w: w.connect(),
+    "FluxInstance.allocation": without_entering,
     "FluxInstance.drain": undrained,
     "FluxInstance.kill": never_started,
     "FluxInstance.path": sandboxed,
@@ -145,10 +154,12 @@ TARGETS = {
     "FluxInstance.stop_queue": lambda w: after(w.flux, w.of_call.callback(w.flux.start_queue)),
     "FluxInstance.undrain": drained,
     "FluxInstance.wait_all": lambda w: after(w.flux, w.done, w.flux.cancel_all(), w.flux.wait_all()),
+    "FluxInstance.wait_job": lambda w: after(w.flux, w.done),
     "FluxInstance.*": lambda w: w.flux,
     "InstanceClock.*": lambda w: w.simulated.clock,
     "Job.cancel": lambda w: w.held(),
     "Job.kill": lambda w: w.running(),
+    "Job.wait_job": lambda w: w.nested,
     "Job.*": lambda w: w.done,
     "JobList.*": lambda w: pytest_flux.JobList([w.done]),
     "JobResult.*": lambda w: pytest_flux.JobResult(1),
@@ -242,12 +253,14 @@ EXTRAS = {
     "*.rpc": lambda w: {"payload": {"name": "size"}},
     "AsyncFlux.stream": lambda w: {"payload": VALUES["AsyncFlux.stream.payload"](w)},
     "*Flux": lambda w: {"uri": w.flux.uri},
+    "FluxInstance.allocation": _HELD,
     "FluxInstance.submit*": _HELD,
     "FluxInstance.*drain": lambda w: {"nodes": 0},
     "OtherUsers.submit": _HELD,
     "Jobs.*submit": _HELD,
     "Jobs.list": lambda w: {"constraint": {"name": ["absent"]}},
     "Jobs.wait": lambda w: {"jobid": VALUES["Jobs.wait.jobid"](w)},
+    **dict.fromkeys(("faults.kill", "faults.preempt", "faults.time_out"), lambda w: {"job": 1}),
     "bad_days": lambda w: {"within": 2, "jobs": 1, "faults": [faults.drain]},
     "faults.drain": lambda w: {"rank": 1},
     "faults.lose": lambda w: {"rank": 1},
@@ -379,6 +392,8 @@ class Call:
         if self._signature.name == "start" and not {"timeout", "exit_timeout"} & keywords.keys():
             self._w.of_call.enter_context(mock.patch.object(pytest_flux.FluxInstance, "start"))
         result = self._function(*values, **keywords)
+        if self._signature.name == "FluxInstance.allocation":
+            return self._w.of_call.enter_context(result)
         if inspect.isasyncgen(result):
             result = _collect(result)
         return self._w.wait(result) if inspect.iscoroutine(result) else result

@@ -98,6 +98,7 @@ _DEFAULTS = {
     "SettingsKeywords": _SETTINGS,
     "FixtureKeywords": _SETTINGS,
     "MarkerKeywords": {**_SETTINGS, **_OF_TEST},
+    "AllocationKeywords": dict.fromkeys(pytest_flux.AllocationKeywords.__annotations__),
     "SubmitKeywords": dict.fromkeys(pytest_flux.SubmitKeywords.__annotations__),
     "ProgramKeywords": {**Outcome()._asdict(), "ranks": {}, "reads_stdin": False},
 }

@@ -51,6 +51,13 @@ class World(ExitStack):
         job.info()
         return job
 
+    @cached_property
+    def nested(self):
+        """A finished job with one step."""
+        job = self.flux.submit(["flux", "start", "flux", "run", "true"], cwd="/")
+        job.check()
+        return job
+
     def held(self):
         return self.flux.submit(["true"], urgency=0, cwd="/")
 

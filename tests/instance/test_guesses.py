@@ -146,7 +146,7 @@ WRONG: dict[str, tuple[Callable[[Any], object], str]] = {
     "attribute of a broker": (lambda flux: flux.brokers[0].terminate(), "did you mean kill(signal.SIGTERM)?"),
     "attribute of an instance": (lambda flux: flux.check_output("true"), "did you mean run()?"),
     "batch job": (lambda flux: flux.submit_script, "did you mean run('flux batch"),
-    "allocation": (lambda flux: flux.alloc, "did you mean run('flux alloc"),
+    "allocation": (lambda flux: flux.alloc, "did you mean allocation()"),
     "unrelated name": (lambda flux: flux.submit_task, "valid values: "),
     "scope": (lambda _: untyped.Settings(scope="module"), "flux_instance(scope=...)"),
     "option of the run": (lambda _: untyped.Settings(strict=True), "did you mean the option --flux-strict"),

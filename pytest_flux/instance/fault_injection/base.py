@@ -13,6 +13,7 @@ from pytest_flux.client.hints import EMBEDDED_MARKER
 from pytest_flux.clock.clock import Delay, seconds_of
 from pytest_flux.instance.fault_injection.target import Condition, Instance, Settings
 from pytest_flux.instance.history.sources import has_exited
+from pytest_flux.instance.job_selector import IdOfJob, job_selector
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import RUN
@@ -58,35 +59,6 @@ def as_text(delay: Delay) -> str:
         if seconds and seconds % length == 0:
             return f"{seconds / length:.0f}{unit}"
     return f"{seconds:g}s" if seconds == float(f"{seconds:g}") else f"{seconds!r}s"
-
-
-class IdOfJob(int):
-    """An id that remembers the Job that it was taken from, because each instance has jobs with the same ids."""
-
-    job: Job
-
-
-def job_selector(kind: str, name: str, value: Any) -> int | str:  # noqa: ANN401 - of any type
-    """Normalize the argument that names a job or step. Raises TypeError or ValueError if it can never match."""
-    found = getattr(value, "id", value)
-    if hasattr(value, "_enclosing"):
-        if name == "step" and value._enclosing is None:
-            raise ValueError(f"{kind}(step={value!r}): this job runs inside no other job; pass it as job=")
-        if name != "step" and value._enclosing is not None:
-            raise ValueError(
-                f"{kind}({name}={value!r}): this job runs inside job {value._enclosing}; select that job or the"
-                " step's hosts, or pass the step as step= to kill(), preempt() or time_out()"
-            )
-        found = IdOfJob(found)
-        found.job = value
-    if isinstance(found, str) and found.isascii() and found.isdigit():
-        found = int(found)
-    text = f"{kind}({name}={value!r}): expected a Job, a job id, a job name, or a job number counting from 1"
-    if isinstance(found, bool) or not isinstance(found, (int, str)):
-        raise TypeError(text)
-    if not found or (isinstance(found, int) and not 0 < found < 1 << 64):
-        raise ValueError(text)
-    return int(found) if isinstance(found, int) and not isinstance(found, IdOfJob) else found
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
@@ -296,7 +268,10 @@ class OfJobOrStep(OfJob):
 
     def connect(self, flux: Instance) -> Flux:
         """The connection to that instance."""
-        return self.step.job._source.connect() if isinstance(self.step, IdOfJob) else flux.client
+        if not isinstance(self.step, IdOfJob):
+            return flux.client
+        step: Job = self.step.job
+        return step._source.connect()
 
     def begin(self, flux: Instance) -> None:
         """Cause the fault. Raises TooLate if the job has finished, or the instance of the step has exited."""

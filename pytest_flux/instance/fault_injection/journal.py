@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from pytest_flux.instance.job_selector import FIRST_ID
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import CLEANUP, NEW, next_state
@@ -17,9 +18,6 @@ from pytest_flux.protocol.simulated_users import SIMULATED_USERIDS
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
-
-FIRST_ID = 1 << 24
-"""A job id starts with the milliseconds since the instance started (RFC 19), so smaller integers are job numbers."""
 
 _END_OF_BACKLOG = -1
 

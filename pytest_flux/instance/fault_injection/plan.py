@@ -17,7 +17,7 @@ from pytest_flux.clock.conditions import is_true
 from pytest_flux.clock.driving.patches import is_followed
 from pytest_flux.findings.error_chain import chain_of
 from pytest_flux.findings.exceptions import describe
-from pytest_flux.instance.fault_injection.base import Fault, IdOfJob, Lasting, OfJob, OfJobOrStep, TooLate
+from pytest_flux.instance.fault_injection.base import Fault, Lasting, OfJob, OfJobOrStep, TooLate
 from pytest_flux.instance.fault_injection.started_programs import count_started_programs
 from pytest_flux.instance.fault_injection.steps import Steps
 from pytest_flux.instance.fault_injection.target import (
@@ -29,6 +29,7 @@ from pytest_flux.instance.fault_injection.target import (
     may_be_of_flux,
     time_of,
 )
+from pytest_flux.instance.job_selector import IdOfJob
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.acting_for import acting_for

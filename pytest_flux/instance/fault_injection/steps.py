@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.own_requests import own_requests
-from pytest_flux.instance.fault_injection.base import IdOfJob
-from pytest_flux.instance.fault_injection.journal import FIRST_ID, Journal, KnownJob
+from pytest_flux.instance.fault_injection.journal import Journal, KnownJob
+from pytest_flux.instance.job_selector import FIRST_ID, IdOfJob
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import parse_fluid
 from pytest_flux.protocol.job_state import CLEANUP, INACTIVE

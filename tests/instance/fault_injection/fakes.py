@@ -7,7 +7,8 @@ from unittest import mock
 
 from pytest_flux.clock.clock import ClockError
 from pytest_flux.instance.fault_injection.base import Lasting
-from pytest_flux.instance.fault_injection.journal import FIRST_ID, Journal
+from pytest_flux.instance.fault_injection.journal import Journal
+from pytest_flux.instance.job_selector import FIRST_ID
 
 RUNNING = ["submit", "validate", "depend", "priority", "alloc", "start"]
 

@@ -12,7 +12,6 @@ from pytest_flux.client.own_requests import own_requests
 from pytest_flux.instance.fault_injection.base import (
     REASON,
     STARTED,
-    IdOfJob,
     ImpossibleFault,
     Lasting,
     OfJob,
@@ -20,6 +19,7 @@ from pytest_flux.instance.fault_injection.base import (
     TooLate,
 )
 from pytest_flux.instance.fault_injection.target import Instance, time_of
+from pytest_flux.instance.job_selector import IdOfJob
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.job_state import NEW, RUN, URGENCY_HOLD

@@ -25,7 +25,17 @@ if TYPE_CHECKING:
 
 _LISTING = frozenset({"jobs", "wait_all", "rejections"})
 """The members whose result is silently empty for the wrong instance."""
-_WITH_JOBS = _LISTING | {"job", "submit", "submit_mock", "cancel_all", "other_users", "faults", "dump"}
+_WITH_JOBS = _LISTING | {
+    "job",
+    "wait_job",
+    "allocation",
+    "submit",
+    "submit_mock",
+    "cancel_all",
+    "other_users",
+    "faults",
+    "dump",
+}
 _CONNECTING = frozenset({"env", "environ", "client", "rpc", "events", "handle"})
 """Through these members, the test can submit or read jobs without our noticing."""
 

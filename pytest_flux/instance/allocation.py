@@ -1,0 +1,191 @@
+"""``FluxInstance.allocation()``: run the test's code where the shell of `flux alloc` would be.
+
+The job is that of `flux alloc --bg`: an instance without an initial program. A shell that only waits for the test
+would hold a virtual clock, and could not lend its place to this process anyway. The test gets the shell's variables
+instead, in a block of ``environ_blocks/``, which is also the only record of the allocations that are open.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any
+
+from pytest_flux.client import waiting
+from pytest_flux.client.environment import ask_environment, enter
+from pytest_flux.client.jobspec import set_instance_options
+from pytest_flux.client.own_requests import own_requests
+from pytest_flux.clock.clock import InstanceClock
+from pytest_flux.clock.errors import ClockError, MovingClock, OutlivedError
+from pytest_flux.embedded.broker.lifecycle.runat import program_environ
+from pytest_flux.environment import child_environment, fake_node, following
+from pytest_flux.instance.all_jobs import run_clock
+from pytest_flux.instance.environ_blocks import entering
+from pytest_flux.instance.job import Job, JobLookupError, JobTimeout
+from pytest_flux.instance.job_sync import GRACE
+from pytest_flux.instance.submission import AllocationKeywords, Submission, SubmitKeywords
+from pytest_flux.protocol.eventlog import decode_eventlog
+from pytest_flux.protocol.hidden_values import Environment
+from pytest_flux.protocol.stdlog import LOG_ERR
+from pytest_flux.system.unpatched import os, time
+
+if TYPE_CHECKING:
+    from pytest_flux.client import Flux
+    from pytest_flux.instance.lifecycle import Lifecycle
+
+AddVariables = Callable[[Mapping[str, str]], dict[str, str]]
+
+_COMMAND = ("flux", "broker", "-Sbroker.rc2_none=1")
+
+_NOT_COPIED = frozenset({*child_environment.ORDER, following.VARIABLE, following.JOB_PATH})
+"""Search paths are merged instead. And for a virtual clock, the test's programs remain the test's."""
+
+
+def make_submission(how: Mapping[str, Any], submission_of: Callable[..., Submission]) -> Submission:
+    """Build the request of `flux alloc` with ``FluxInstance._submission``. Raises TypeError and ValueError."""
+    keywords = {name: value for name, value in how.items() if value is not None}
+    for name in keywords:
+        if name in SubmitKeywords.__optional_keys__ and name not in AllocationKeywords.__optional_keys__:
+            raise TypeError(f"allocation(): {name}= has no effect, because the block keeps the test's streams")
+    if keywords.keys() & {"nodes", "num_nodes"} and not keywords.keys() & {"num_tasks", "ntasks", "tasks"}:
+        keywords.setdefault("exclusive", True)
+    try:
+        submission = submission_of(_COMMAND, (), keywords)
+    except (TypeError, ValueError) as error:
+        raise type(error)(str(error).replace("submit():", "allocation():", 1)) from None
+    set_instance_options(submission.jobspec)
+    return submission
+
+
+class Allocation:
+    """The variables of the instance in ``job``. ``add_outer`` adds those of the instance around it."""
+
+    def __init__(self, job: Job, nested: Flux, lifecycle: Lifecycle, add_outer: AddVariables) -> None:
+        self.job = job
+        self.uri = nested.uri
+        self._lifecycle = lifecycle
+        self._add_outer = add_outer
+        timeout, is_embedded = lifecycle.settings.timeout, lifecycle.engine() == "embedded"
+        of_broker = ask_environment(nested, timeout, is_embedded=is_embedded)
+        self._inside = program_environ(of_broker, self.uri, nested.getattr("jobid"))
+        self._changed = {name for name, _ in job.env.items() ^ self._inside.items()} - _NOT_COPIED
+        self._outside = add_outer(os.environ)
+
+    def enter(self, environ: Mapping[str, str]) -> dict[str, str]:
+        """Return ``environ`` as the shell of `flux alloc` would get it."""
+        result = enter(self._add_outer(environ), self.uri, self._inside)
+        for name in self._changed:
+            result.pop(name, None)
+            if name in self._inside:
+                result[name] = self._inside[name]
+        if fake_node.HOST in result:
+            child_environment.contribute(result, "fake node", fake_node.COMMANDS, moves=False)
+        return self._lifecycle.program_environ(result)
+
+    def add_variables(self, environ: Mapping[str, str]) -> dict[str, str]:
+        """Return ``environ`` for a program that starts in the allocation. The values that the test has set stay."""
+        if environ.get("FLUX_URI") == self.uri:
+            return Environment(self._lifecycle.program_environ(environ))
+        chosen = (self._changed - {"FLUX_URI"}) & environ.keys()
+        own = {name: environ[name] for name in chosen if environ[name] != self._outside.get(name)}
+        return Environment(self.enter(environ) | own)
+
+
+@contextlib.contextmanager
+def inside(job: Job, how: Mapping[str, Any], lifecycle: Lifecycle, add_outer: AddVariables) -> Iterator[None]:
+    """Wait for the instance in a new job, enter it, and end it afterwards. ``how`` has the job's keywords."""
+
+    def make_environ() -> dict[str, str]:
+        given = how.get("environment")
+        return allocation.enter({**os.environ, **(how.get("env") or {})} if given is None else given)
+
+    with contextlib.ExitStack() as stack:
+        try:
+            with own_requests():
+                allocation = Allocation(job, _wait_until_ready(job, lifecycle), lifecycle, add_outer)
+            if how.get("cwd") is not None:
+                stack.enter_context(contextlib.chdir(job._directory))
+            stack.enter_context(entering(lifecycle, make_environ)).allocation = allocation
+        except BaseException:
+            _cancel(job, lifecycle)
+            raise
+        # End the job inside the block, so that a thread which is still at work cannot reach the outer instance.
+        try:
+            yield
+        except BaseException as error:
+            try:
+                _end(job, lifecycle)
+            except (OSError, ClockError) as second:
+                error.add_note(str(second))
+            raise
+        _end(job, lifecycle)
+
+
+def _wait_until_ready(job: Job, lifecycle: Lifecycle) -> Flux:
+    def has_left_queue() -> bool:
+        names = {event["name"] for event in decode_eventlog(job._lookup("eventlog")["eventlog"])}
+        return not names.isdisjoint({"start", "clean"})
+
+    def connect(_: Flux, seconds: float) -> Flux:
+        try:
+            return job._nested().connect_when_ready(seconds)
+        except ConnectionError, FileNotFoundError:
+            raise LookupError("its instance has exited before it was ready") from None
+
+    _move_clock(job, lifecycle, has_left_queue, "cannot start")
+    try:
+        # The start of an instance takes no virtual time.
+        with waiting.real_time:
+            return job._wait("started an instance", None, connect)
+    except (JobLookupError, JobTimeout) as error:
+        raise type(error)(f"allocation(): {error}") from None
+
+
+def _move_clock(job: Job, lifecycle: Lifecycle, is_done: Callable[[], bool], problem: str) -> bool:
+    """Move a virtual clock until ``is_done()``. Return whether there is such a clock. Raises JobTimeout."""
+    flux, timeout = lifecycle.client, lifecycle.settings.timeout
+    if "clock.mode" not in flux.lsattr():
+        return False
+    clock = InstanceClock(lambda: flux, timeout)
+    try:
+        with MovingClock(), clock._stepping():
+            run_clock(clock, is_done, time.monotonic() + timeout)
+    except OutlivedError:
+        raise
+    except ClockError as error:
+        reason = getattr(error, "_reason", "") or error
+        raise JobTimeout(f"allocation(): job {job} {problem} ({reason})\n{job._story('holds')}") from None
+    if not is_done():
+        raise JobTimeout(f"allocation(): job {job} {problem} within {timeout:g} s\n{job._story('holds')}")
+    return True
+
+
+@own_requests()
+def _end(job: Job, lifecycle: Lifecycle) -> None:
+    """Shut the nested instance down, which cancels its jobs, and wait for the end of ``job``."""
+    if not _is_reachable(job, lifecycle):
+        return
+    # The instance may have exited, or be about to.
+    with waiting.real_time, contextlib.suppress(OSError):
+        job._nested().connect().rpc("shutdown.start", {"loglevel": LOG_ERR}, nodeid=0).get()
+    try:
+        if not _move_clock(job, lifecycle, lambda: job.state == "INACTIVE", "cannot finish"):
+            with contextlib.suppress(JobLookupError):
+                job.wait_event("finish")
+            # Like `flux alloc`, do not wait for a long epilog.
+            with contextlib.suppress(TimeoutError):
+                job.result(GRACE)
+    except BaseException:
+        _cancel(job, lifecycle)
+        raise
+
+
+def _is_reachable(job: Job, lifecycle: Lifecycle) -> bool:
+    """The test may have stopped, killed or restarted the outer instance."""
+    return lifecycle.is_running and lifecycle.may_respond and job._source is lifecycle.history
+
+
+def _cancel(job: Job, lifecycle: Lifecycle) -> None:
+    with own_requests(), contextlib.suppress(OSError):
+        if _is_reachable(job, lifecycle):
+            job.cancel()
