@@ -65,6 +65,29 @@ def test_landing_page_shows_the_report_of_its_test(pytester, run_pytest):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("right", "wrong", "message"),
+    [
+        ("", "", None),
+        ("check=False).returncode == 0", "check=False).returncode >= 0", "['a', 'b', 'c'] == ['a', 'b', 'b']"),
+        ("< SECONDS_PER_CHUNK", "< 60", "'timeleft']' returned non-zero"),
+        ('f"-N{nodes}"', '"-N1"', "(1, 'COMPLETED') != (4, 'COMPLETED')"),
+    ],
+    ids=["correct", "ignores a crash", "runs out of time", "uses one node"],
+)
+def test_tool_in_an_allocation(pytester, run_pytest, right, wrong, message):
+    shutil.copytree(ROOT / "examples" / "allocation", pytester.path, dirs_exist_ok=True)
+    tool = pytester.path / "tool.py"
+    tool.write_text(tool.read_text().replace(right, wrong))
+    result = run_pytest(_fail_on_notices(allowed=["clock-jumped"]))
+    if message is None:
+        result.assert_outcomes(passed=1)
+    else:
+        result.assert_outcomes(failed=1)
+        assert message in result.stdout.str()
+
+
+@pytest.mark.slow
 def test_starter(pytester):
     write_starter(pytester.path)
     result = pytester.runpytest_subprocess("-Werror", "test_tool.py")
