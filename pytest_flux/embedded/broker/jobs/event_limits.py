@@ -11,6 +11,21 @@ from pytest_flux.protocol.errors import FluxError
 
 _MAX_DEPTH = 128
 _MAX_SIZE = 1 << 20
+_LONGEST_NAME = 53
+
+
+def is_event_name(text: str) -> bool:
+    """Whether a text may be the name of an event, or the type of an exception."""
+    return bool(text) and "=" not in text and not any(character.isspace() for character in text)
+
+
+def check_event_name(name: str) -> None:
+    """Raise FluxError EINVAL if a client may not post an event of this name."""
+    if not name:
+        raise FluxError(errno.EINVAL, "an event needs a name")
+    if site_environ.has(changes.BOUNDED_MEMOS) and (not is_event_name(name) or len(name.encode()) > _LONGEST_NAME):
+        expected = f"expected at most {_LONGEST_NAME} bytes without spaces or '='"
+        raise FluxError(errno.EINVAL, f"invalid event name {name[:80]!r}: {expected}")
 
 
 def check_context(context: object) -> None:

@@ -165,13 +165,13 @@ class JobListService(Service):
         if not waiting:
             del self._waiting[job.id]
 
-    @method("job-state-pause", roles=ALL)
+    @method("job-state-pause")
     def pause(self, request: Request) -> Answer:
         """→ empty. Pause updates: requests for a single job wait until ``job-state-unpause``."""
         self._is_paused = True
         return None
 
-    @method("job-state-unpause", roles=ALL)
+    @method("job-state-unpause")
     def unpause(self, request: Request) -> Answer:
         """→ empty."""
         self._is_paused = False

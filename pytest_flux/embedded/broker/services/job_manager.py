@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from pytest_flux.embedded.broker import races
 from pytest_flux.embedded.broker.core.service import ALL, LATER, Answer, Later, Request, Service, method
-from pytest_flux.embedded.broker.jobs.event_limits import check_context
+from pytest_flux.embedded.broker.jobs.event_limits import check_context, check_event_name, is_event_name
 from pytest_flux.embedded.broker.jobs.exec_service import ExecService
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY, authorize, check_unrestricted
 from pytest_flux.embedded.broker.jobs.update import check_updates
@@ -232,8 +232,7 @@ class JobManagerService(Service):
         job = self._table.active.get(job_id)
         if job is None:
             raise FluxError(errno.ENOENT)
-        if not name:
-            raise FluxError(errno.EINVAL, "an event needs a name")
+        check_event_name(name)
         check_context(context)
         try:
             self._events.post(job, name, context)
@@ -500,7 +499,7 @@ def _exception(request: Request) -> tuple[str, int]:
     kind, severity = request.field("type", str), request.field("severity", int)
     if not 0 <= severity <= 7:
         raise FluxError(errno.EPROTO, "invalid exception severity")
-    if not kind or "=" in kind or any(character.isspace() for character in kind):
+    if not is_event_name(kind):
         raise FluxError(errno.EPROTO, "invalid exception type")
     return kind, severity
 

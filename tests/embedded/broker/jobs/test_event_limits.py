@@ -1,4 +1,4 @@
-"""Memos and updates that are malformed, too deep or too large."""
+"""Memos, updates and events that are malformed, too deep or too large."""
 
 import errno
 
@@ -31,6 +31,11 @@ def test_invalid_memos_and_updates_are_rejected(engine):
                     flux.rpc(topic, {"id": job.id, key: value})
                 assert caught.value.errno == errno.EINVAL
         flux.rpc("job-manager.memo", {"id": job.id, "memo": nested(128)})
+        flux.rpc("job-manager.post-event.post", {"id": job.id, "name": "x" * 53})
+        for name in ("x" * 54, "a b", "a=b"):
+            with pytest.raises(FluxError) as caught:
+                flux.rpc("job-manager.post-event.post", {"id": job.id, "name": name})
+            assert caught.value.errno == errno.EINVAL
         job.cancel()
 
 
