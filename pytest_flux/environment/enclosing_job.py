@@ -1,4 +1,7 @@
-"""The variables that tell a process in which Flux job and instance it runs, apart from FLUX_URI."""
+"""The variables that tell a process in which Flux job and instance it runs, apart from FLUX_URI.
+
+An isolated suite keeps them if the job has several tasks, because pytest is then an MPI program.
+"""
 
 from __future__ import annotations
 

@@ -57,7 +57,8 @@ OPTIONS = (
         "[TARGET]",
         optional=True,
         attached=True,
-        usage="Recovery mode: start from a dump file or a statedir (default: the system instance's)",
+        usage="Recovery mode: start from a dump file or a copy of a statedir. Without TARGET, open the system "
+        "instance's statedir, which an installed Flux changes in place",
     ),
     Option("sysconfig", usage="Read the configuration of the system instance"),
     Option("verbose", "v", "[LEVEL]", optional=True, usage="1: show broker commands, 2: trace PMI as well"),
@@ -127,7 +128,7 @@ OPTIONS = (
         "recovery-in-place",
         exact=True,
         group=3,
-        usage="Keep the changes made under --recovery=STATEDIR; by default, a recovery works on a copy",
+        usage="Keep the changes made under --recovery=STATEDIR, instead of working on a copy",
     ),
     Option(
         "recovery-rollback",

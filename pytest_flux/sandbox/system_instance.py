@@ -6,6 +6,16 @@ outside the namespace, so even a killed process leaves nothing behind.
 
 An ordinary user needs a user namespace for that, in which the files of all other users belong to ``nobody``. ssh
 rejects included configuration files with such an owner, so we mount the user's own copies over them.
+
+Besides the side effects that docs/real-jobs.rst lists, the namespace has these:
+
+* A real Flux distrusts any TMPDIR, and gives jobs ``/tmp`` instead. The plugin prevents that in the jobs of a test's
+  instance, but not if the test runs `flux start` without one, or if a nested job clears its environment.
+* ``os.getgroups()`` shows the user's other groups as ``nobody``'s. A copy that preserves an ACL with another user or
+  group, as `cp -a` does, fails or loses the ACL.
+* Rootless podman cannot set up its own namespace, which needs the set-uid program ``newuidmap``.
+* Parts of ``/proc``, such as ``environ`` and ``fd``, cannot be read for the user's processes outside the namespace.
+* A program that calls ``pytest.main()`` stays inside the namespace afterwards.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Flux saves drained nodes, closed queues and held jobs. So these faults are undone before the last stop of an instance.
 After a kill, or a stop from which the test might have restarted the instance, the next instance undoes them instead.
+
+That instance undrains the nodes and opens the queues if a fixture or ``start()`` starts it, but not under
+``flux-start``. A held job stays held. Real brokers do not save the effect of ``stop_queue``.
 """
 
 from __future__ import annotations

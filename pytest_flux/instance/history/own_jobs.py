@@ -7,6 +7,8 @@ attribute if its environment lacks it, so that the job keeps the environment tha
 
 Marks form a tree, with dots between the levels: a pytest process, its tests and fixtures, and the pytest processes
 that any of these start. A job belongs to its mark, and to all marks above that.
+
+A job without any environment could be anyone's, so ``jobs`` warns about it.
 """
 
 from __future__ import annotations

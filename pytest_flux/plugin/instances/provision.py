@@ -1,4 +1,4 @@
-"""Decide how a fixture gets its instance. ``docs/scopes.rst`` shows the result as a table.
+"""Decide how a fixture gets its instance. ``docs/architecture/test.rst`` shows the result as a table.
 
 The decision depends only on its arguments. ``fixture_setup.py`` collects them, and carries it out.
 """

@@ -6,6 +6,9 @@ so the mark does not tell which of our jobs ``job=3`` counts.
 Job ids increase, so we ask for the highest one at the start of the run, of each test with an instance, and around the
 setup of each wide fixture. Times would not do: the instance may have a virtual clock, or run on another host. The
 connection is our own, because fixtures can submit through an inherited ``FLUX_URI`` before any test has attached.
+
+``job=3`` leaves out the jobs of other pytest-xdist workers, of finished tests, and of fixtures that the test does not
+request.
 """
 
 from __future__ import annotations

@@ -5,6 +5,12 @@ instead of being skipped. A system instance needs no variable, so a mount namesp
 not wanted, a dead FLUX_URI hides it from the code that keeps its environment.
 
 Our own features get the hidden addresses from ``plugin/session/users_flux.py``.
+
+The namespace covers ``/run/flux`` and the run directory of each Flux on PATH, but only if a socket exists there. It
+is not used if ``--flux-uri`` or ``--flux-attach`` names the system instance.
+
+A test's real brokers and their programs do not get SLURM_JOB_ID, so they do not inherit the time limit of a Slurm
+job.
 """
 
 from __future__ import annotations

@@ -3,6 +3,11 @@
 When the pool replaces an instance, it sets up the dependent fixtures again. Their teardown then runs
 on the new instance, where a correct clean-up may fail. Other fixtures are not set up again, because that might be
 expensive or impossible, so their tests lack the prepared state.
+
+An example is a ``setUpClass`` that submits jobs through FLUX_URI, followed by a test that asks for ``size=4``.
+
+If a command or request fails in a teardown on the new instance, its error is suppressed, and the rest of that
+teardown is skipped. A failed ``assert`` or ``Job.check()`` always counts.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""End a run whose workers' job has ended early, and name the tests that were lost with it."""
+"""End a run whose workers' job has ended early, and name the tests that were lost with it.
+
+That happens if a node is lost, for example. The run then fails.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Notice that the jobs of a fixture are no longer as it has left them.
 
 Jobs start and finish by themselves, so a new state proves nothing, unless the baseline rules it out.
+
+So we miss a job that a test has killed with a signal, which seems to have failed by itself.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ fixture, and after each test. What follows depends on who has done it:
 * A test, or the teardown of a fixture: the instance is *spent*, and the next test gets a new one. That is no leak.
 
 An instance with ``restore=False`` has no baseline, and is never spent or broken.
+
+If a parametrized wide fixture stops an instance that it has requested from another fixture, it gets the stopped
+instance for its next parameter.
 """
 
 from __future__ import annotations

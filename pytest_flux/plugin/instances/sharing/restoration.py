@@ -1,4 +1,8 @@
-"""Undo the differences that ``baseline.py`` has found, with requests to the services. It restores the KVS itself."""
+"""Undo the differences that ``baseline.py`` has found, with requests to the services. It restores the KVS itself.
+
+Job ids, logs, statistics, the attributes of ranks other than 0, the settings of a reloaded jobtap plugin, and the
+subscriptions of ``client`` are not reset. A removed jobtap plugin cannot be restored, so it costs a new instance.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 Fixtures may end in any order, so that is a three-way merge, like reverting a commit that is not the latest. It
 descends into tables and KVS directories, because several fixtures may have written to the same one.
+
+If two fixtures set an attribute to the same value, it is removed with the first of them. A KVS key that both have
+written stays until both have ended (``written_keys.py``).
 """
 
 # ruff: noqa: ANN401 - the merge works on values of any type
