@@ -29,6 +29,9 @@ class _Lifecycle(Protocol):
     run: BrokerRun
 
     @property
+    def history(self) -> object: ...
+
+    @property
     def injected(self) -> _StandInsAndFaults: ...
 
     @property

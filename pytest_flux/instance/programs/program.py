@@ -143,6 +143,8 @@ class Program(Hinting):
         self._owners = lifecycle.present_owners()
         has_clock = lifecycle.settings.clock is not None
         self._created = find_moment(lifecycle.history, may_respond=lifecycle.may_respond, has_clock=has_clock)
+        # Our moment means nothing to other instances, so any job of these may be older than the stand-in.
+        self._earlier_histories = {each.history for each in peers.running()}
         self._install()
         try:
             self._offer()

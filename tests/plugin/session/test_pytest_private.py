@@ -37,7 +37,7 @@ OF_OTHERS = {
     *("._partial_result", "._current", "._flux_precedes_tests"),  # our own
     *("._enclosing", "._inputs", "._lookup", "._sibling", "._source", "._system"),  # our Job and Program
     *("._final", "._errors", "._take_errors"),  # likewise
-    *("._created", "._launches", "._listing", "._owners"),  # likewise
+    *("._created", "._earlier_histories", "._lifecycle", "._launches", "._listing", "._owners"),  # likewise
     *("._directory", "._new_jobs", "._on_use"),  # likewise, and our FluxInstance
     *("._entered", "._is_owner"),  # likewise
     "._add",  # our Faults

@@ -11,6 +11,7 @@ import pytest
 from pytest_flux.findings.codes import NOTICE, OF_CALLS
 from pytest_flux.findings.error_chain import chain_of
 from pytest_flux.findings.text import is_notice
+from pytest_flux.instance import peers
 from pytest_flux.plugin.features.causes import failed_calls, remedies, search
 from pytest_flux.plugin.features.causes.jobs import mark_retry
 from pytest_flux.plugin.features.causes.search import Scene
@@ -90,7 +91,7 @@ class Examination:
         return [each for found in list(self._of_ended.values()) for each in found]
 
     def _find_bypassed(self, instances: Collection[FluxInstance], errors: frozenset[str]) -> list[Finding]:
-        if not any(instance.lifecycle.injected.programs for instance in instances):
+        if not any(peers.stand_ins_for(instance.lifecycle) for instance in instances):
             return []
         with paused_timeout(self.item.config):
             return list(search.find_bypassed(instances, errors))

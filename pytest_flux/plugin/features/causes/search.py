@@ -138,7 +138,7 @@ def find_in_instance(scene: Scene, instance: FluxInstance) -> list[Finding]:
 def find_bypassed(instances: Collection[FluxInstance], errors: frozenset[str] = frozenset()) -> Iterator[Finding]:
     """The findings that concern a passing test even if none of the codes in ``errors`` is a cause."""
     for instance in instances:
-        if instance.lifecycle.injected.programs:
+        if stand_ins.expected_in(instance):
             searches = [(unknown.OF_BYPASS, stand_ins.find_bypassed(instance))]
             yield from filter(
                 is_notice, unknown.resolve(_ask(instance, searches, _verdict_timeout(instance)), errors)
@@ -181,7 +181,7 @@ def _searches(scene: Scene, instance: FluxInstance, clock_state: dict[str, Any])
     if has_clock or instance.settings.clock is not None:
         of_clock = clock.find(instance, clock_state, scene.instances, is_moving=instance in scene.moving)
         searches.append((unknown.OF_CLOCK, of_clock))
-    if instance.lifecycle.injected.programs:
+    if stand_ins.expected_in(instance):
         searches.append((frozenset(), stand_ins.find_blocked(instance)))
         searches.append((unknown.OF_BYPASS, stand_ins.find_bypassed(instance)))
     searches.append((unknown.OF_IDLE, _of_idle(scene, instance, has_clock=has_clock)))

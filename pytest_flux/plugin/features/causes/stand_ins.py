@@ -14,12 +14,13 @@ from collections.abc import Iterator
 from contextlib import suppress
 from itertools import filterfalse, pairwise
 from string import Template
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from pytest_flux.embedded.broker.exec.task_command import program_of
 from pytest_flux.environment.stand_ins import shell_list
 from pytest_flux.environment.stand_ins.links import find_executable, starts_stand_in
 from pytest_flux.findings import Finding
+from pytest_flux.instance import peers
 from pytest_flux.instance.history.endings import has_lost_node
 from pytest_flux.instance.history.missing_programs import only_tasks
 from pytest_flux.instance.history.stderr import lineage
@@ -50,7 +51,7 @@ _ASSIGNMENT = re.compile(r"(\w+)=(.*)")
 
 def find_unused(instance: FluxInstance) -> Iterator[Finding]:
     """Name the stand-ins that were never called."""
-    for name, callers in _callers(instance).items():
+    for name, callers in _callers(instance.lifecycle.injected.programs).items():
         if not callers:
             fact = f"{name} was never called"
             if os.path.isabs(name) and not _is_in_sandbox(instance, name):
@@ -74,13 +75,23 @@ def find_blocked(instance: FluxInstance) -> Iterator[Finding]:
             yield Finding("awaiting-input", fact, END_THE_INPUT)
 
 
+def expected_in(instance: FluxInstance) -> list[Program]:
+    """The stand-ins of other instances that are older than all jobs of this one, and then its own."""
+    lifecycle = instance.lifecycle
+    found = cast("list[Program]", peers.stand_ins_for(lifecycle))
+    others = [each for each in found if each._lifecycle is not lifecycle]
+    older = [each for each in others if lifecycle.history not in each._earlier_histories]
+    return [*older, *lifecycle.injected.programs]
+
+
 def find_bypassed(instance: FluxInstance) -> Iterator[Finding | Unknown]:
     """For each stand-in, find the first job that was meant to call it but has not, and the first that may be one."""
-    callers = _callers(instance)
+    expected = expected_in(instance)
+    callers = _callers(expected)
     if not callers:
         return
-    programs = instance.lifecycle.injected.oldest_programs()
-    unmissed, all_callers = dict(programs), dict(callers)
+    programs = {program.name: program for program in reversed(expected)}
+    unmissed, all_callers = instance.lifecycle.injected.oldest_programs(), dict(callers)
     guessed: set[str] = set()
     # A bypass can fail a test that has passed, so no job is left out.
     for job in started(instance, unjudged_jobs(instance), OF_BYPASS):
@@ -114,10 +125,10 @@ def repeats_failure(finding: Finding, others: list[Finding]) -> bool:
     return bool(failure) and any(each.fact.startswith(failure) for each in others)
 
 
-def _callers(instance: FluxInstance) -> dict[str, set[Job | None]]:
+def _callers(programs: list[Program]) -> dict[str, set[Job | None]]:
     callers: dict[str, set[Job | None]] = {}
     # A later stand-in hides an earlier one of the same name.
-    for program in instance.lifecycle.injected.programs:
+    for program in programs:
         callers.setdefault(program.name, set()).update(call.job for call in program.calls)
     return dict(sorted(callers.items()))
 
@@ -171,7 +182,8 @@ def _examine(
     never = f"{name} was never called, although job {job} names it"
     if not is_called and (finding := _examine_commands(job, name, never)):
         # A test, or an earlier one in the same instance, may run the real program before it creates the stand-in.
-        return finding._replace(is_guess=True) if _is_older(job, program) else finding
+        is_older = program._lifecycle is instance.lifecycle and _is_older(job, program)
+        return finding._replace(is_guess=True) if is_older else finding
     paths = (os.path.join(job._directory, path) for path in _candidates(name, words, is_called=is_called))
     real = next((path for path in paths if _is_real_program(path) and not _is_hidden(instance, path)), None)
     if real is None and not is_called and _must_have_run(job, name, words):
