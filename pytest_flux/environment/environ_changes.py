@@ -28,6 +28,8 @@ class Change:
         self.assigned = {name: after.get(name) for name in self.original}
         # A patch may bring back a value from before a restart.
         self._moves: list[Callable[[str], str]] = []
+        # Each teardown asks again, and with many stand-ins the search paths are long.
+        self._added: dict[tuple[str | None, str], set[str]] = {}
         _changes.add(self)
 
     def undone(self, name: str, value: str | None) -> str | None:
@@ -38,7 +40,9 @@ class Change:
         if not (moved and new and name.endswith("PATH")):
             return value
         places = moved.split(os.pathsep)[::-1]
-        added = set(new.split(os.pathsep)).difference((old or "").split(os.pathsep)).intersection(places)
+        if (old, new) not in self._added:
+            self._added[old, new] = set(new.split(os.pathsep)).difference((old or "").split(os.pathsep))
+        added = self._added[old, new].intersection(places)
         for place in added:
             # Remove only the last occurrence, because the test may have put the same directory first.
             places.remove(place)
