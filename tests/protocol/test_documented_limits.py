@@ -9,9 +9,10 @@ import pytest_flux
 from pytest_flux.embedded.commands.flux import main
 from pytest_flux.protocol import limits
 
+PAGE = Path(__file__).parents[2] / "docs/architecture/limits.rst"
 UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 NEVER_REJECT = {"UNREAD_IN_MEMORY", "UNREAD_OF_PEER"}
-# The words with which docs/limits.rst states each limit. Many share a value, so the value alone proves nothing.
+# The words with which the page states each limit. Many share a value, so the value alone proves nothing.
 STATEMENTS = {
     "MAX_IDS": "can contain {} ids",
     "MAX_HOSTS": "A hostlist can contain {} names",
@@ -47,7 +48,7 @@ STATEMENTS = {
     "MAX_SITE_DOCUMENTS": "{} documents",
     "MAX_BANKS": "You can have {} `banks",
     "MAX_SITE_BANKS": "The whole site can have {} banks",
-    "MAX_TRACE_LINE": "`job trace <replay.rst>`_ can be {}",
+    "MAX_TRACE_LINE": "`job trace <../replay.rst>`_ can be {}",
     "MAX_TRACE_JOB_LIST": "a single line, can be {}",
     "MAX_TEMPLATE": "can expand to {} characters",
     "MAX_FIELD_WIDTH": "{} characters wide",
@@ -71,7 +72,7 @@ def test_every_limit_has_a_statement():
 
 @pytest.mark.parametrize("name", STATEMENTS)
 def test_the_manual_states_the_limit(name):
-    page = " ".join((Path(__file__).parents[2] / "docs/limits.rst").read_text(encoding="utf-8").split())
+    page = " ".join(PAGE.read_text(encoding="utf-8").split())
     before, after = map(re.escape, STATEMENTS[name].split("{}"))
     found = re.findall(rf"{before}(\d+(?:,\d+)*)(?: ([KMG]iB))?{after}", page)
     assert [int(number.replace(",", "")) * UNITS[unit] for number, unit in found] == [getattr(limits, name)]
