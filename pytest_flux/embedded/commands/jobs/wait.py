@@ -184,7 +184,8 @@ def eventlog(options: Options, context: Context) -> int:
         try:
             text = flux.jobs.lookup(jobid, path)[path]
         except FluxError as error:
-            raise _lookup_error(error, name, path, "flux_job_eventlog_lookup_get") from None
+            text = f"flux_job_eventlog_lookup_get: {os.strerror(error.errnum)}"
+            raise _lookup_error(error, name, path, text) from None
     sys.stdout.writelines(formatter.format(event) for event in decode_eventlog(text))
     return 0
 
@@ -237,7 +238,8 @@ class _Wait:
                         if self._event is None:
                             return 0
                         raise CommandError(f"event '{self._event}' never received") from None
-                    raise _lookup_error(error, self._name, self._path, "flux_job_event_watch_get") from None
+                    text = f"flux_job_event_watch_get: {reason(error)}"
+                    raise _lookup_error(error, self._name, self._path, text) from None
                 for event in events_of(answer):
                     if self._take(event):
                         rpc.cancel(CANCEL_TOPIC)
@@ -282,9 +284,9 @@ def _formatter(options: Options, context: Context) -> EventFormatter:
     return EventFormatter(unformatted=form.lower() == "json", timestamps=times, color=color)
 
 
-def _lookup_error(error: FluxError, name: str, path: str, function: str) -> CommandError:
+def _lookup_error(error: FluxError, name: str, path: str, otherwise: str) -> CommandError:
     if error.errnum != errno.ENOENT:
-        return CommandError(f"{function}: {reason(error)}")
+        return CommandError(otherwise)
     return CommandError(f"job {name} not found" if path == MAIN else f"eventlog path {path} not found")
 
 
