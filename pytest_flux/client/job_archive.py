@@ -170,7 +170,7 @@ class _ArchivedJobs(Jobs):
         if job_archive.TRUNCATED in self._record:
             limit = job_archive.MAX_OUTPUT >> 20
             text = f"its output log, which adds about 100 bytes to each line, exceeded {limit} MiB and was not kept"
-            raise FluxError(errno.EFBIG, f"{text}; story() shows the end")
+            raise FluxError(errno.EFBIG, f"{text}; story() shows the end. To keep all of it, use --output=FILE")
         if job_archive.LOST_OUTPUT in self._record:
             raise FluxError(errno.ENODATA, "its output was lost, because its instance was killed while it ran")
         log = OutputLog()

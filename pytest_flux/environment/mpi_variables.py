@@ -3,6 +3,9 @@
 With them, the tasks of an MPI job look for the launcher's server instead of Flux's, and fail or hang. They must stay
 in ``os.environ``, because MPI in this process aborts without them. So the tested code passes them on to its jobs.
 Inside ``environ()``, each one therefore has a *flag*, a variable with the same value, by which job shells remove it.
+
+``job.env`` shows the variables, although the tasks lack them. One that is named in ``submit(env={...})`` does reach
+the tasks. An inherited I_MPI_PMI_LIBRARY is hidden too, because Intel MPI aborts with it.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 Brokers read the topology from a file instead of examining the machine. A second variable tells hwloc that these are
 not the machine's CPUs, so that binding succeeds and does nothing. Jobs need both, because they may start brokers.
 FLUX_HWLOC_XMLFILE_NOT_THISSYSTEM is no substitute: flux-core's job shell ignores it, and fails to bind its tasks.
+
+The topology has NVIDIA GPUs, and replaces the user's FLUX_HWLOC_XMLFILE. If a batch job on real brokers drops the
+variables, as with ``--env=-*``, its steps print errors about CPU affinity; ``--env='*HWLOC*'`` keeps them. Nothing is
+bound, so ``resource.rediscover`` in a nested instance finds the whole node, and old releases may log extra cores.
 """
 
 from __future__ import annotations

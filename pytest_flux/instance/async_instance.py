@@ -396,7 +396,10 @@ class AsyncFluxInstance(Hinting):
         return self._client
 
     async def call[T](self, function: Callable[[FluxInstance], T]) -> T:
-        """Call a function in a thread, with the instance: ``await flux.call(lambda flux: flux.kvs.get("a"))``."""
+        """Call a function in a thread, with the instance: ``await flux.call(lambda flux: flux.kvs.get("a"))``.
+
+        The thread's connection closes afterwards, so start and read a ``kvs.watch()`` in the same call.
+        """
 
         def call() -> T:
             try:

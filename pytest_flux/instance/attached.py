@@ -1,4 +1,9 @@
-"""An instance that somebody else started: an enclosing instance, a cluster, another worker, an earlier run."""
+"""An instance that somebody else started: an enclosing instance, a cluster, another worker, an earlier run.
+
+``jobs`` omits the purged jobs of such an instance, and stand-ins run only on the host where pytest runs. After the
+module ``job-ingest`` is reloaded, new job ids can be lower than old ones, so ``jobs`` takes the test's jobs for
+earlier ones. The ``Job`` objects from ``submit()`` still work.
+"""
 
 from __future__ import annotations
 

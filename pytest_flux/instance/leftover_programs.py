@@ -2,6 +2,18 @@
 
 Stopping or restoring an instance misses two kinds of processes: programs that were started beside it, with ``run()``,
 ``env`` or ``environ()``, and daemons whose job has finished in an instance that lives on.
+
+We recognize programs by a variable in their environment (``docs/architecture/ownership.rst``), and leave these
+running:
+
+* Children of ``os.fork()``, programs without the instance's environment, the workers of ``multiprocessing``,
+  ``concurrent.futures`` and joblib, and whatever any of these has started, while its parent lives.
+* The programs of an instance that outlives this pytest process: an attached, shared or kept-alive one.
+* A program that overwrites its environment to change its title, as setproctitle (without ``SPT_NOENV=1``) and Perl's
+  ``$0`` do, unless pytest's own process has started it with ``subprocess`` or asyncio. It survives the death of
+  pytest in any case, and a timeout of ``run()`` unless it is the process that ``run()`` has started.
+
+With ``--flux-keep-programs``, programs are ended only if pytest itself is killed.
 """
 
 from __future__ import annotations

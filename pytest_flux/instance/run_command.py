@@ -8,6 +8,11 @@ A file in our package would need no cleanup, but could not name the Python to ru
 change the environment of jobs.
 
 Stand-ins must outlive a run directory too, so they share the cleanup of the command (``programs/directory.py``).
+
+The instances of ``start()``, ``--flux-shared`` and ``--flux-keep-alive``, and a test's second guest instance, each
+have their own command, which is removed when they stop. If its environment was cleared, the shared command connects
+to an instance with ``role="guest"``, as it would to a system instance: the one that the test is inside, or else the
+most recently used one.
 """
 
 from __future__ import annotations

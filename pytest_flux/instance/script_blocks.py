@@ -5,6 +5,9 @@ not bring the user's own Flux back.
 
 A FLUX_URI that the script has assigned outlasts these blocks (``environ_blocks/block.py``), and no later instance
 replaces it. If it did, a clean-up such as `flux cancel --all` would go to an instance that the script has not chosen.
+
+That holds even for an assignment of the same value, until the script unsets the variable or assigns its original
+value. The end of ``mock.patch.dict`` or ``environ()`` is no assignment.
 """
 
 from __future__ import annotations

@@ -102,6 +102,10 @@ def start(size: int | None = None, /, **given: Unpack[SettingsKeywords]) -> Flux
 
     If the main thread has started it, plain commands reach the instance until ``stop()`` or the end of the ``with``
     block, unless you assign ``FLUX_URI`` yourself.
+
+    Apart from the sandbox, ``start()`` ignores a test's markers and hooks. Of pytest's options, it follows only
+    ``flux_embed_sites``, ``--flux-verify``, ``--flux-require`` and ``--flux-findings``. Its instance gets no dump,
+    and reports show its findings but not its logs or jobs. The same holds for ``BadDay.instance()``.
     """
     instance = make_standalone(with_size(size, given))
     instance.start()

@@ -90,7 +90,7 @@ class LateRanks:
         if can_generate_table(self._spec, self._engine, self._rundir):
             self._report("in PMI", "pass -Sbroker.quorum=1")
         else:
-            remedy = "use -Sbroker.quorum=1 with your own [bootstrap] table (see docs/flux-start.rst)"
+            remedy = "use -Sbroker.quorum=1 with your own [bootstrap] table (see docs/architecture/launcher.rst)"
             self._report("in PMI", remedy)
 
     def _report(self, how: str, remedy: str) -> None:

@@ -3,6 +3,12 @@
 flux-core names the resources that it discovers after the machine, whatever the brokers are called. So we discover
 them first, and an rc script puts the result into the KVS. Unlike a configuration, that is invisible to tests, and
 does not override resources that they load themselves. Embedded brokers use the names anyway.
+
+The names do not resolve, and ``--requires=host:`` matches none of them inside `flux batch` or `flux alloc`. With
+``wrap=`` and without ``cores=``, the nodes keep the machine's name, so ``wrap="env"`` avoids both of these
+limits. Configured and saved resources keep their own names. If ``resource.config`` lists the names of
+``hosts=``, the nodes are drained without ``resource.noverify``. A test that reloads the module ``resource`` with
+other names must pass ``noverify`` too.
 """
 
 from __future__ import annotations

@@ -16,6 +16,8 @@ def pytest_flux_settings(config: pytest.Config, settings: Settings, nodeid: str)
     """Called before an instance starts. Return modified settings (``dataclasses.replace``), or None.
 
     ``nodeid`` identifies the test, or the class, module or package for a fixture with a wider scope.
+
+    Once pytest has loaded a conftest, its hooks apply to the tests of all directories, so select tests by ``nodeid``.
     """
 
 
@@ -29,7 +31,11 @@ def pytest_flux_engine(config: pytest.Config, broker: str) -> str | None:
 
 @pytest.hookspec
 def pytest_flux_instance_started(config: pytest.Config, instance: FluxInstance, nodeid: str) -> None:
-    """Called after an instance has started, before any test uses it."""
+    """Called after an instance has started, before any test uses it.
+
+    With ``--flux-keep-alive``, it is called for each use of an instance, so it must be repeatable. If it raises an
+    error on a used instance, it is called again on a new one.
+    """
 
 
 @pytest.hookspec

@@ -3,6 +3,9 @@
 Flux forgets both kinds of job, but tests want to inspect them. A *record* maps keys of the job's KVS directory (RFC
 16) to their text. An *archive* has one line of JSON for each job: ``[id, record]``. A nested instance compresses its
 archive and stores it in the guest namespace of the job that it runs in, so that the archive stays with that job.
+
+An installed Flux saves the inner jobs when the batch job exits, so purged ones are missing. If the batch job is
+killed, its active jobs become FAILED with the exception ``instance-lost``, and their last events may be missing.
 """
 
 from __future__ import annotations

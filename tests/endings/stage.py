@@ -56,7 +56,7 @@ class Stage:
             self.users_files = content(self.rundir)
         if engine == "system" and row.moment == "nested" and row.ending not in ("KILL-process", "KILL-supervisor"):
             # flux-core kills a batch job that is slow to stop, and its directories stay
-            # (docs/flux-start.rst). So unless we are the ones who kill it, the job gets a TMPDIR that we do
+            # (docs/architecture/launcher.rst). So unless we kill it ourselves, the job gets a TMPDIR that we do
             # not check.
             (self.work / "nested").mkdir()
         self.nested_rundirs: list[Path] = []

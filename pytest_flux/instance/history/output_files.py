@@ -1,6 +1,10 @@
 """Find and read the files of jobs whose output went to files, as that of every batch job does.
 
 Flux's output log then only names the files, so a search for errors in it finds nothing.
+
+Files are read as they are at the time of the call. If each task or node has its own, they are concatenated in order.
+A relative ``--cwd`` starts at the directory of the brokers, which for a step is that of its batch job. So the files
+of such a job cannot be found if the brokers run on another host.
 """
 
 from __future__ import annotations

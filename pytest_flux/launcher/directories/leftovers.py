@@ -8,6 +8,9 @@ Tests and jobs write into such a directory too, so a file is not ours merely bec
 The *claim* is a file in the scratch directory that lists the names of that table which were there before. Its name
 contains a random token, so that a late cleanup, such as the sweeper's, cannot remove the files of the next session.
 It is removed last, so that the next session can finish a cleanup that was interrupted.
+
+If ``bin`` exists before the start, the instance leaves it alone, and does not put it on PATH. Nothing cleans up after
+a killed broker that was started with ``-Srundir``, and an old flux-core leaves its ``content.sqlite``.
 """
 
 from __future__ import annotations

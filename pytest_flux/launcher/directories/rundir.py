@@ -3,6 +3,10 @@
 Its path must be short, because the path of a UNIX socket has at most 107 bytes, and less on macOS. If the user's
 path is too long, the instance reaches the directory through a symbolic link in a private temporary directory.
 Brokers, URIs and the marks of processes then know only the path of the link.
+
+The link changes with each start. These paths are not shortened: that of ``-Srundir``, ``--flux-rundir`` with
+``personality="system"`` (at most 80 bytes), and TMPDIR for the batch jobs of flux-core (at most 84 bytes). flux-core
+treats some directories as patterns, so the user's path should contain neither ``[`` nor a backslash.
 """
 
 from __future__ import annotations

@@ -6,6 +6,8 @@ Instances with fake nodes get the embedded broker by default. Real ones, from ``
 * If the instance is a fixture's and has ``cluster=``, the test is skipped. It may wait for ever for the lost job,
   so it is interrupted within seconds.
 * Otherwise, the test keeps its result and gets a notice.
+
+``start(broker="system")`` gives no notice.
 """
 
 from __future__ import annotations

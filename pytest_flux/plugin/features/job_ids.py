@@ -3,6 +3,8 @@
 Real instances differ in their timing, but ours are alike, so an id that is sent to the wrong one would name a job
 there too. Each further instance therefore gets its own generator id (RFC 19). That takes a request, because an
 instance may have been started in advance, or for an earlier test.
+
+The generator id of an instance from ``pytest_flux.start()`` is free again once that instance stops.
 """
 
 from __future__ import annotations

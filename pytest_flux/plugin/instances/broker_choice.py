@@ -7,6 +7,11 @@ broker, or that Flux cannot provide the settings. ``flux-start`` shares the last
 
 The choice is final. Running a test again on another broker would let the second run see the memory and files of the
 first, and pass for that reason.
+
+The filters ``error:command-failed`` and ``error:request-failed`` ask for the embedded broker unless
+``ignore:not-examined`` is given too. We cannot foresee these calls, which fail on real brokers: ``rejections``, a
+stand-in for a path, ``faults.add()`` with a fault that needs embedded brokers, ``other_users`` unless the brokers are
+configured for it, and the restart of a broker without ``personality="system"``.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 Keywords override markers, and markers override the settings of the run. The tables of the run, which may hold the
 limits of a site, are overridden key by key.
+
+``cores`` and ``gpus`` are ignored if a source with a higher precedence gives the resources, so ``flux_cores`` in the
+ini file does not apply to a test with ``cluster=``. If the ini file has ``flux_cluster``, a test with ``cores=`` must
+pass ``cluster=None``.
 """
 
 from __future__ import annotations

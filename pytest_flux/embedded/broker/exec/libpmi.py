@@ -3,6 +3,8 @@
 flux-core ships this library compiled. Our wheel is pure Python, so we compile ``libpmi.c`` on first use, and keep the
 result in the user's cache. Anyone who builds MPI programs has a C compiler. To spare everyone else the compiler and
 the cache, we do this only for jobs that show signs of Open MPI.
+
+The signs are a program that links to Open MPI, ``orted`` on PATH, and any ``OMPI_*`` variable.
 """
 
 from __future__ import annotations

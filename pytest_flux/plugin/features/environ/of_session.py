@@ -5,6 +5,10 @@ and implement our hooks. So the choice is made again when the session starts, an
 
 The tests know nothing of the plugin, and may depend on each other's jobs and servers. So nothing is restored or ended
 between them. Their programs share one mark. They are ended when Python exits, after the suite's exit handlers.
+
+A program that reads a pipe from ``subprocess.Popen`` first gets the end of its input, and two seconds to finish. An
+error at that point does not change pytest's exit code. Once the instance has stopped, the exit handlers get a dead
+address, even without isolation.
 """
 
 from __future__ import annotations
