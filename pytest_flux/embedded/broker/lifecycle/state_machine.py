@@ -453,7 +453,8 @@ class StateMachine:
         if self._router.rank == 0:
             self._after(self._attributes.duration("broker.shutdown-timeout"), self._shutdown_timeout)
         if self._overlay.is_childless:
-            self.post("children-none")
+            is_leaf = self._attributes.get("tbon.descendants", "0") == "0"
+            self.post("children-none" if is_leaf else "children-complete")
 
     def check_children(self) -> None:
         """Called when a child has changed: continue the shutdown if no child subtree is online any more."""
