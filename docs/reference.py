@@ -138,7 +138,7 @@ PATH
 
 Programs, jobs and nested instances search these places, in order:
 
-1. `Stand-ins <starter.rst#stand-in-programs>`_, the newest first.
+1. `Stand-ins <stand-ins.rst>`_, the newest first.
 2. The ``hostname`` command, on a fake node.
 3. The instance's ``flux``, unless ``PATH`` already finds it. If you have put your own ``flux`` first on ``PATH``,
    jobs from ``submit()`` still find that one.
@@ -147,7 +147,7 @@ Programs, jobs and nested instances search these places, in order:
    system's ``sleep``.
 
 If a program or script later prepends a directory, that comes before all of these. However, a job whose command is the
-name of a stand-in `still runs the stand-in <starter.rst#when-the-real-program-runs>`_.
+name of a stand-in `still runs the stand-in <stand-ins.rst#when-the-real-program-runs>`_.
 
 If the profile of ``bash -l`` replaces ``PATH``, the directories of pytest-flux are put back in the same order, and
 the directory of an installed ``flux`` is appended. pytest-flux does this by setting ``BASH_ENV``. If you have set

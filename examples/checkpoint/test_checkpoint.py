@@ -4,9 +4,13 @@ from pathlib import Path
 import pytest
 
 
-@pytest.mark.flux(conf={"fake-resources": {"nnodes": 4, "cores-per-node": 2}}, clock="manual")
+@pytest.mark.flux(
+    conf={"fake-resources": {"nnodes": 4, "cores-per-node": 2}},
+    clock="manual",
+)
 def test_eight_hours_in_three_jobs(flux_instance, tmp_path):
-    (tmp_path / "chain.sh").write_text(Path(__file__).with_name("chain.sh").read_text())
+    script = Path(__file__).with_name("chain.sh").read_text()
+    (tmp_path / "chain.sh").write_text(script)
 
     def solver(call):
         for hour in range(len(list(tmp_path.glob("state.*"))), 8):

@@ -3,7 +3,12 @@ from pathlib import Path
 import pytest
 
 HERE = Path(__file__).parent
-pytestmark = pytest.mark.flux(cluster="site.toml", role="guest", clock="manual", sandbox=("/p/scratch", "/g/home"))
+pytestmark = pytest.mark.flux(
+    cluster="site.toml",
+    role="guest",
+    clock="manual",
+    sandbox=("/p/scratch", "/g/home"),
+)
 
 
 @pytest.fixture

@@ -51,7 +51,14 @@ class InstanceClock:
     """The virtual clock of an instance. It stands still until you move it (``manual``) or jumps by itself (``auto``).
 
     Methods that move time return once everything that became due has happened, on all ranks and with all its
-    consequences, so the test does not have to wait afterwards.
+    consequences, so the test does not have to wait afterwards. However, after ``run_until()`` or ``wait_all()``, a
+    job script that just woke up may still be running its next commands. ``advance(0)`` waits for those.
+
+    Calls such as ``job.wait()`` and ``run()`` move a manual clock only inside ``follow()``. Elsewhere, if they wait
+    for a later virtual time, they raise ClockError after the instance's timeout, unless the call has its own
+    ``timeout``.
+
+    Nested instances share the clock, but only the outermost instance can move it.
     """
 
     def __init__(self, connect: Callable[[], Flux], timeout: float) -> None:
@@ -92,7 +99,10 @@ class InstanceClock:
     def advance(self, delay: Delay) -> datetime:
         """Move the clock forward by seconds, a duration such as ``"8h"`` or a timedelta, and return the new time.
 
-        Each of the :attr:`holds` gets a grace period. If it lasts longer, time jumps over it, which is reported.
+        Each of the :attr:`holds` gets up to two seconds. If it lasts longer, time jumps over it, which is reported.
+
+        Raises TimeoutError if a broker does not become idle, or the function of a stand-in does not return. Resume a
+        suspended broker with ``cont()`` first, and model run time with ``takes=``.
         """
         seconds = seconds_of(delay)
         if (mover := self._mover()) is not None:
@@ -164,14 +174,25 @@ class InstanceClock:
         ``time``, ``datetime``, ``sleep`` and the waits of `threading`, `queue`, `asyncio`, `subprocess` and `zmq` use
         that time, in this thread and in the threads that it starts. Time jumps when these threads, and the processes
         that the test or the instance has started, are all waiting on the clock. So a tool that polls its jobs once a
-        minute needs no real time.
+        minute needs no real time. Threads that started before the block see virtual time, but sleep in real time.
 
         With ``processes``, every Python process that starts during the block follows the clock in the same way:
-        subprocesses, daemons, and the tasks of jobs.
+        subprocesses, daemons, and the tasks of jobs. Only one such block can be open at a time. Its end does not stop
+        these processes: they return to real time, and ignore later blocks. Wait for jobs that run Python inside the
+        block, or cancel them, because the clock cannot move again until they have finished.
 
         With a duration such as ``stretch="5s"``, repeated waits of up to that length grow while nothing happens, in
         Python and in shell loops. That speeds up tools that poll, but can hide that a tool gives up after a number of
-        polls, so pytest reports it. ``stretch=True`` lengthens only Python's waits of less than a second.
+        polls, so pytest reports it. The duration can also be a number of seconds or a timedelta, of at most a day.
+        ``stretch=True`` lengthens only Python's waits of less than a second. ``stretch=1`` means the same, so write
+        ``"1s"`` for one second.
+
+        A wait raises NothingDue if it could never finish, because no process is busy and no deadline is pending. It
+        raises ClockError if a wait in real time keeps the clock from jumping for the instance's ``timeout``. That
+        error is delivered with SIGURG, so do not install a handler for this signal.
+
+        The block replaces the clocks of the whole process, so only one thread can open it at a time, and tests in
+        other threads see its dates. To run tests in parallel, use pytest-xdist, whose workers are processes.
         """
         from pytest_flux.clock.driving.patches import follow_dates
 

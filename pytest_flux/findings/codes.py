@@ -375,7 +375,7 @@ CODES = {
     ),
     "wait-cut-short": _cause(
         "A command such as ``flux submit --wait`` has lost its broker. As on flux-core, it has `exited with 0 "
-        "<faults.rst#outages>`_, as if its jobs had finished."
+        "<faults.rst#commands-that-lose-their-broker>`_, as if its jobs had finished."
     ),
     "input-not-buffered": _cause(
         "Input for a job has been held back, because its pipe is still open and the command lacks ``--unbuffered``."

@@ -400,7 +400,9 @@ class FluxInstance(Hinting):
     def path(self, path: str | os.PathLike[str]) -> Path:
         """Return the Path through which the test creates or reads a file of the sandbox, such as ``/p/scratch/in``.
 
-        Links are followed as in the sandbox. Raises ValueError for a place that jobs cannot write to.
+        Links are followed as in the sandbox. Raises ValueError for a place that jobs cannot write to, such as the
+        target of a link that leads out of a copied directory; :meth:`program` replaces such a link. In a copy, both
+        methods make a read-only directory writable until the next :meth:`submit` or :meth:`run`.
         """
         from pytest_flux.sandbox.access import path_for_test
 
@@ -644,6 +646,9 @@ class FluxInstance(Hinting):
         The job exits with ``status``. With ``exception="init"`` it fails before it starts, and with
         ``exception="run"`` as soon as it starts. Other keywords are as for :meth:`submit`. With a virtual clock, mock
         jobs take no real time.
+
+        As in flux-core, the return code is -15 if the job is canceled, and -14 if it times out. Assert on its
+        ``status``, or use a stand-in to get the code of a real process.
         """
         from pytest_flux.client.jobspec import MOCK_COMMAND, set_mock
         from pytest_flux.clock.clock import seconds_of

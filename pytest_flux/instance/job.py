@@ -270,7 +270,13 @@ class Job(JobDetails):
         ``strict=False`` accepts failed programs. ``strict=True`` fails for every command at which ``set -e`` would
         stop, and raises RuntimeError if it could not watch a script, as with ``watch_scripts=False``.
 
-        ``ignore`` has regular expressions for expected problems, which are searched in each line of the list.
+        ``ignore`` has regular expressions for expected problems, which are searched in each line of the list, except
+        for its suggested fix. A pattern need not match anything, so look at ``jobs`` to assert that a step failed. A
+        step that was cut off by the end of its allocation also matches ``exceeded its time limit``.
+
+        By default, each failure is listed once: a failed `flux run` as a step, and a program that ends the script as
+        the failure of the job. ``strict=True`` also lists their lines, so it may need two patterns, such as
+        ``"solver"`` and ``"failed with exit code 1"``.
         """
         from pytest_flux.instance.history.problems import check, compile_patterns
 

@@ -5,6 +5,14 @@ A *large part* gets an empty *placeholder* instead, on which the original is mou
 none can be added to a running sandbox, so the fallback is a link into ``MIRROR``.
 
 The test is not confined. So no link that we create leads to a real file when it is followed outside the sandbox.
+
+``path()`` and ``program()`` copy the large part that they need, unless it is a file. If a setting names a
+subdirectory of a large directory, the rest of that directory is copied too if it fits. Sockets and devices are not
+copied.
+
+Jobs can notice the links, because ``pwd -P`` shows the mirror and ``find`` needs ``-L``. They stand for the large
+parts beyond ``MAX_PLACEHOLDERS``, and for the other entries of a large directory in which the test has changed one.
+In a copy, the absolute target of a link starts with ``STORAGE``.
 """
 
 from __future__ import annotations

@@ -3,6 +3,12 @@
 bubblewrap makes the existing mounts read-only, but its namespace still receives new ones from the machine, and those
 are writable (mount_namespaces(7)). No option prevents that, so unshare(1) starts it in a namespace that receives
 nothing. In return, the automounted directories that the sandbox needs must be mounted beforehand, and stay mounted.
+
+We mount the project, the working directory, ``$HOME``, Python's directories, those of ``sandbox_copy=``, and those
+on ``PATH``, ``LD_LIBRARY_PATH`` and ``MODULEPATH``.
+
+Some machines grant user namespaces only to bubblewrap. There, a
+sandbox fails if there is an automounter, and otherwise runs without this protection.
 """
 
 from __future__ import annotations

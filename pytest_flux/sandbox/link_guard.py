@@ -10,6 +10,10 @@ The hook also tells ``read_only.py`` when the test is about to change a director
 the changes that the function of a stand-in makes.
 
 A hook cannot be removed. It returns immediately once all sandboxes are gone, and their tests have ended.
+
+The guard starts with the first call of ``path()``. It cannot see subprocesses or C libraries, and misses paths from
+``resolve()`` or ``readlink()``, ``os.mkfifo()``, and changes of attributes through a file that is open for reading.
+It wrongly refuses a write through a link to ``/dev/stdout`` or ``/dev/stderr`` if that stream is a real file.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Find the user's shell script in the arguments of a subprocess, which no sandbox would confine.
 
-Installed tools such as ``zcat`` and ``mpicc`` are shell scripts too, and only their place tells them apart. A command
-line for ``sh -c`` is not examined, so ``shell=True`` runs anything.
+Installed tools such as ``zcat`` and ``mpicc`` are shell scripts too, and only their place tells them apart: an
+environment of Python, conda or Spack or, outside the project, ``PATH``, a ``bin`` directory, ``/usr`` or ``/opt``.
+A command line for ``sh -c`` is not examined, so ``shell=True`` runs anything.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 Its directory is ``RUNDIR/sandbox``, so it is removed or kept with the rundir. It holds the private files, and the
 description from which each call of bubblewrap builds the same view. It is itself hidden in that view.
+
+The sockets and job records of the instance stay writable, so ``check()`` fails after a script has emptied ``/tmp``.
+If pyfakefs is active when the first sandbox starts, pytest fails with "could not create numbered dir", so a test must
+request ``flux_instance`` before ``fs``.
 """
 
 from __future__ import annotations

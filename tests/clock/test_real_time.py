@@ -1,4 +1,4 @@
-"""What stays in real time, according to docs/clock-troubleshooting.rst."""
+"""What stays in real time, according to docs/clock.rst and docs/architecture/time.rst."""
 
 from __future__ import annotations
 

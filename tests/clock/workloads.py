@@ -13,7 +13,7 @@ OPENING = 1000
 DURATIONS = (10, 10, 250, 250, 500, 500, 750, 1000, 3000)
 """Most sums of these coincide with others, and with polls."""
 
-# The order of deadlines at the same instant, from docs/clock.rst.
+# The order of deadlines at the same instant, from docs/architecture/time.rst.
 FLUX, TIMEOUT, SLEEP, PYTHON = range(4)
 
 

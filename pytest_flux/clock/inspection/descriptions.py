@@ -16,7 +16,7 @@ from pytest_flux.system.unpatched import os
 _MOST_HOLDS = 5
 _COMMANDS = {"flux", "flux-start", "flux-broker", "flux-shell", "job-worker"}
 
-USE_THE_CLOCK = "give it a wait that follows the clock (see docs/clock-troubleshooting.rst)"
+USE_THE_CLOCK = "give it a wait that follows the clock (see docs/clock.rst)"
 
 # From outside, a loop that polls without a pause looks like any other computation, so the advice covers both.
 _BUSY_THREAD = (
@@ -24,9 +24,7 @@ _BUSY_THREAD = (
     "time.sleep() between its polls, or call clock.advance() before waiting for the thread"
 )
 # Any process computes now and then, which is no evidence of polling. The manual covers that case.
-_BUSY_PROCESS = (
-    "a computation holds the clock until it ends, unless a stand-in replaces it (see docs/clock-troubleshooting.rst)"
-)
+_BUSY_PROCESS = "a computation holds the clock until it ends, unless a stand-in replaces it (see docs/clock.rst)"
 _JUMPED_OVER = "wait for it first, as wait_all() does for jobs, use a stand-in, or let it sleep between its polls"
 _SHARE = "a tool's own `flux start` shares the clock only inside `with clock.follow(processes=True)`"
 _JOIN = (

@@ -6,7 +6,7 @@
 #
 # Every script is watched before we know whether its test will ask, so the script should not notice. We set a trap or an
 # option only if the script's text has nothing that could show it or be affected by it. Otherwise, we record the reason.
-# Patterns cannot prove that: list a new effect in docs/scripts.rst instead of adding a pattern for it.
+# Patterns cannot prove that: list a new effect in docs/architecture/special-cases.rst instead of adding a pattern.
 # There is no EXIT trap, which would change how bash handles signals, and no DEBUG trap, which would slow every command.
 
 builtin set +aeu

@@ -92,9 +92,16 @@ def replay(
 
     The embedded broker's scheduler decides when each job starts; no instance is started.
 
+    A trace may contain empty lines, and bytes that are not UTF-8, which are escaped. The output of ``sacct`` needs
+    the columns ``JobID`` or ``JobIDRaw``; ``Submit``; ``Elapsed``, or both ``Start`` and ``End``; and one of
+    ``ReqCPUS``, ``NCPUS``, ``AllocCPUS`` and ``AllocTRES``. Each array task counts as a job, and a job that several
+    exports list counts once, with its longest run time. In SWF, the records of a preempted job are combined into one
+    job.
+
     :param trace: The path of a trace file, optionally gzipped, or an iterable of ``TraceJob``.
     :param policy: ``"fcfs"``, ``"easy"`` or ``"conservative"``.
     :param policies: Several policies to run in parallel. The result is then a dict with a ``Replay`` per policy.
+        They run one after another if ``priority`` is a function that other processes cannot import.
     :param depth: How many waiting jobs each scheduling pass considers. Jobs further back are not backfilled.
     :param format: ``"swf"``, ``"owf"``, ``"sacct"`` or ``"flux"``. Detected by default.
     :param first: The number of jobs to skip.
@@ -108,12 +115,15 @@ def replay(
     :param limits: Limits on the running jobs of each queue, such as ``{"debug": {"jobs": 2, "processors": 64}}``.
     :param failures: Node failures as ``(rank, down, up)``, in seconds from the start of the replay.
     :param requeue: Whether jobs on a failed node are submitted again.
-    :param dependencies: Submit a job that follows another (SWF fields 17 and 18) only when that job has finished.
+    :param dependencies: Submit a job that follows another (SWF fields 17 and 18) only when that job has finished,
+        and the think time has passed. Without a think time, the job also waits for its recorded submission time. If
+        the preceding job does not run, the job is submitted at its recorded time.
     :param timeout: Raise ``TimeoutError`` after this much real time.
     :param csv: Write each job to this file when it finishes instead of keeping it in memory. The trace must be sorted
         by submit time. An earlier result in the file is replaced only if the replay succeeds.
     :param timezone: The time zone of the dates in ``sacct`` output, such as ``"America/New_York"``. Defaults to the
-        local time zone.
+        local time zone. If an hour repeats at the end of daylight saving time, the order of the jobs determines which
+        of the two is meant.
 
     Raises ``OSError`` or ``ProtocolError`` if the trace is unreadable or contains no jobs, and ``ValueError`` for an
     invalid argument.

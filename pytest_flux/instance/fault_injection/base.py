@@ -67,8 +67,9 @@ class Fault:
 
     ``at`` is a delay, counted from the first use of ``flux_instance.faults``. ``after_job`` is a job that must have
     started: a Job, an id, a name or a number. ``when`` is a function that takes the instance and must return a true
-    value. It is called after each event in the instance, which on a virtual clock includes the start of a stand-in's
-    wait. Neither passing time nor a change in the code under test alone triggers it.
+    value. It is called after each event in the instance, which on a virtual clock includes the events of steps,
+    and the start of a wait in a stand-in or ``sleep``. Neither passing time nor a change in the code under test alone
+    triggers it.
     """
 
     at: Delay | None = None

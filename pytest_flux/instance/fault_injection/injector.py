@@ -99,8 +99,8 @@ class Faults:
         Flux then shows a lost node as offline, and a job's exception, unless a broker is suspended or that takes more
         than 10 seconds. A job that is being terminated may still be running.
 
-        If one of the faults is impossible in this instance, none is planned. A fault that never happens is named in
-        pytest's terminal summary, unless it is ``optional``.
+        If one of the faults is impossible in this instance, none is planned. A fault that never happens gives the
+        finding ``missed-fault``, unless it is ``optional`` or the test skips itself.
         """
         self._follow_restart()._add(faults, optional=optional)
 
@@ -153,7 +153,8 @@ class Faults:
         """Check conditions after each event in the instance, and at the end of the test.
 
         A condition is a function that takes the instance. The test fails if it returns a false value or raises an
-        exception. A change in the code under test alone does not trigger a check.
+        exception. A change in the code under test alone does not trigger a check. Events at the same instant may
+        share one check, and ``FluxInstance.kill()`` makes the last one before it kills the instance.
         """
         if (current := self._follow_restart()) is not self:
             current.always(*conditions)

@@ -35,6 +35,9 @@ class Call(Hinting):
     def stdin(self) -> bytes:
         """The program's standard input. Waits for its end.
 
+        Input from a file, a here-document or a pipeline is always recorded. Debuggers do not list this attribute,
+        because reading it consumes the input.
+
         A stream that may never end, such as the input that ``flux run`` forwards, is read only if the program has
         ``reads_stdin=True`` or its function uses this attribute. Otherwise, RuntimeError is raised.
         """

@@ -24,7 +24,22 @@ class _ResultKeywords(TypedDict, total=False):
 
 
 class ReactionKeywords(_ResultKeywords, total=False):
-    """The keywords of a stand-in's reaction to a signal, for type checkers."""
+    """The keywords of a stand-in's reaction to a signal.
+
+    The keys of ``on_signal`` are signals such as ``"USR1"``, ``"SIGUSR1"`` or a number. A reaction inherits nothing
+    from the run, so ``{"TERM": {}}`` exits immediately with 0, and ``{"TERM": {"resume": True}}`` ignores the signal.
+    It prints and writes only if it finishes. During a reaction, the same signal is ignored, and a different one
+    interrupts it. With ``resume``, the run pauses for the reaction, and can then react again.
+
+    In a parallel job, every task reacts, but only one prints and writes. ``ranks={3: {"on_signal": {}}}`` lets the
+    signal kill task 3. If a task dies, or fails with a status of its own, the common reaction prints and writes
+    nothing.
+
+    A reaction starts only when the stand-in's function waits or returns, and after ``reads_stdin=True`` has read all
+    input. Without a virtual clock, a function defers signals for up to two seconds. While the function waits, the
+    reactions that were passed to ``program()`` apply: they end the function, or pause it if they resume. The
+    reactions that the function returns apply afterwards.
+    """
 
     resume: Varying[bool]
 

@@ -213,8 +213,12 @@ OF_INSTANCE = (
         "site",
         "give jobs a read-only machine with these empty directories",
         doc="run jobs and the programs of ``run()`` on a read-only machine, on which the given directories are empty "
-        "and writable: a path, a tuple of paths, or True for a sandbox without such directories "
-        "(embedded brokers only; needs bubblewrap)",
+        "and writable: a path, a tuple of paths, or True for a sandbox without such directories (embedded brokers "
+        "only; needs bubblewrap). Each test gets a new sandbox and instance, whatever the fixture's scope, unless "
+        "``restore=False``. ``start()`` and ``day.instance()`` default to a sandbox of their own with the "
+        "directories of the test, or in a wider fixture, of its class or module. ``--flux-keep`` keeps the files in "
+        "``sandbox/root`` below the rundir, unless ``rundir`` is set. In a sandbox, ``run()`` returns 128 + N "
+        "instead of -N for a program that signal N killed",
     ),
     Setting(
         "sandbox_copy",
@@ -223,7 +227,10 @@ OF_INSTANCE = (
         "site",
         "give jobs a sandbox with writable copies of these directories",
         doc="a real directory, or a tuple of them, that jobs see with its content and may change, while the original "
-        "stays unchanged. It implies a sandbox, even with ``sandbox=False``",
+        "stays unchanged. It implies a sandbox, even with ``sandbox=False``. The copy is made when the instance "
+        "starts, and preserves modification times and permissions, but a read-only directory becomes writable if a "
+        "setting names it or a directory below it. A subdirectory that is also in ``sandbox`` starts empty. For each "
+        "directory, at most 512 MiB are copied and 50,000 entries examined",
         relative_to="source",
     ),
     Setting(

@@ -13,7 +13,7 @@ def test_the_manual_shows_the_files_of_the_example(tmp_path):
     def code(path):
         return [line for line in path.read_text().splitlines() if line not in ("", f"# {path.name}")]
 
-    write_snippets(ROOT / "docs" / "scripts.rst", tmp_path)
+    write_snippets(ROOT / "docs" / "checkpoints.rst", tmp_path)
     for name in ("chain.sh", "test_checkpoint.py"):
         assert code(tmp_path / name) == code(ROOT / "examples" / "checkpoint" / name)
 

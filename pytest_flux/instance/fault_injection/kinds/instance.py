@@ -31,7 +31,11 @@ class disconnect(Fault):  # noqa: N801
 class outage(Lasting):  # noqa: N801
     """Flux is unreachable: the tested code loses its connections to rank 0, and new connections are refused.
 
-    Jobs and the plugin's own connections are not affected. This needs embedded brokers.
+    This affects the programs that the test starts, including those of ``run()``, and Flux's Python bindings,
+    including ``handle()``. It does not affect the instance's other methods, Job objects, ``owner.run()``, other ranks
+    or nested instances. Jobs can still connect, except for daemons that are no longer descendants of rank 0's broker.
+
+    This needs embedded brokers.
     """
 
     needs_embedded = True
@@ -104,7 +108,11 @@ class fill_disk(Lasting):  # noqa: N801
 
 @dataclass(frozen=True, kw_only=True, repr=False)
 class expire(Fault):  # noqa: N801
-    """The instance reaches its own time limit: its jobs are canceled, and it exits. No other fault can follow."""
+    """The instance reaches its own time limit: its jobs are canceled, and it exits. No other fault can follow.
+
+    An instance with its own `flux` command, such as one from ``start()``, then removes that command and its
+    stand-ins. Virtual time keeps working only for the test, and for Python processes that have already slept in it.
+    """
 
     is_default = False
 

@@ -32,7 +32,12 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, kw_only=True, repr=False)
 class kill(OfJobOrStep):  # noqa: N801
-    """A job's tasks receive a signal. The default is SIGKILL, which Linux sends when memory runs out."""
+    """A job's tasks receive a signal. The default is SIGKILL, which Linux sends when memory runs out.
+
+    ``step`` selects a job inside a batch job or allocation, in the same ways as ``job``. A position counts the steps
+    of all of the test's jobs, and a name also finds the step of a step. With both keywords, as in ``kill(job=2,
+    step=1)``, only the steps of that job count.
+    """
 
     signal: int | str = 9
 

@@ -111,6 +111,11 @@ class lose(OfNodes):  # noqa: N801
     """Nodes die, along with everything that runs on them. They boot again when the fault ends.
 
     Select them with ``rank=2``, ``host="gpu[1-4]"``, ``queue="gpu"``, or ``job=3`` for one node of a job.
+    ``rank`` also takes an idset or a list, and ``host`` a list such as ``job.hosts``. ``job`` waits until the job
+    runs, and selects its last node, or the one with the index ``node``.
+
+    `flux resource status` shows a lost node as offline, which takes a real Flux a few seconds. `flux resource list`
+    may omit the node instead of listing it as down.
     """
 
     kills_broker = True
