@@ -106,7 +106,7 @@ def _wait_until_idle(
         # The last job tends to finish last, which makes the other waits unnecessary.
         for job in reversed(unfinished):
             if is_manual:
-                run_clock(clock, partial(_has_finished, job), deadline)
+                run_clock(clock, partial(_has_finished, job), deadline, is_exact=False)
             with suppress(TimeoutError):
                 job.result(time_left(deadline))
             if not time_left(deadline) or _is_idle(flux):
@@ -135,15 +135,18 @@ def _has_finished(job: Job) -> bool:
     return job.state == "INACTIVE"
 
 
-def run_clock(clock: InstanceClock, is_done: Callable[[], bool], deadline: float) -> None:
-    """Move the clock until a job event has made ``is_done()`` true, or until the real ``deadline``."""
+def run_clock(clock: InstanceClock, is_done: Callable[[], bool], deadline: float, *, is_exact: bool) -> None:
+    """Move the clock until a job event has made ``is_done()`` true, or until the real ``deadline``.
+
+    Unless it ``is_exact``, which is slower, a followed clock may move on to the next timer after that event.
+    """
 
     def is_over() -> bool:
         # Without the deadline, a periodic timer would keep the clock running for ever.
         return not time_left(deadline) or is_done()
 
     if not is_over():
-        clock._run_until(is_over, None, only_reads=True)
+        clock._run_until(is_over, None, only_reads=not is_exact)
         if not time_left(deadline) and (cause := cause_of_delay(clock)) and not is_done():
             raise ClockError(f"the clock runs in real time because {cause}")
 

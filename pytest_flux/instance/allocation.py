@@ -149,7 +149,7 @@ def _move_clock(job: Job, lifecycle: Lifecycle, is_done: Callable[[], bool], pro
     clock = InstanceClock(lambda: flux, timeout)
     try:
         with MovingClock(), clock._stepping():
-            run_clock(clock, is_done, time.monotonic() + timeout)
+            run_clock(clock, is_done, time.monotonic() + timeout, is_exact=True)
     except OutlivedError:
         raise
     except ClockError as error:

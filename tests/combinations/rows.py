@@ -61,6 +61,13 @@ def with_bystanders(rows):
         row["bystander"] = bystander
         if fails:
             rows.append({**row, "scenario": "stall", "run": "plain"})
+    # The tool in an allocation cancels all jobs that it can reach, so it meets each bystander that has a job.
+    inside = [row for row in rows if row["scenario"] == "allocation" and row["bystander"] == "nobody"]
+    for bystander in ("instance", "enclosing", "cluster"):
+        for row in inside:
+            if row["bystander"] == "nobody" and is_supported({**row, "bystander": bystander}):
+                row["bystander"] = bystander
+                break
     return rows
 
 

@@ -93,16 +93,16 @@ def outage(flux, client, directory):
 
 
 def allocation(flux, client, directory):
-    """A tool in an allocation restarts a killed step, and cancels all jobs. That must spare those outside."""
+    """A tool in an allocation replaces a killed step, and cancels all jobs. That must spare those outside."""
     outside = flux.job(client.submit(["true"]))
     flux.wait_all()
     held = flux.submit(["true"], urgency=0)
-    flux.program("solver", takes=["10m", 0])
+    flux.program("solver", takes="10m")
     flux.faults.add(faults.kill(step="solver"))
     with flux.allocation() as job:
         assert instance_uri(os.environ) != flux.uri
-        flux.run("flux run solver || flux run solver; flux cancel --all", check=True)
-        assert job.wait_job(2).name == "solver"
+        flux.run("flux run solver || flux run true; flux cancel --all", check=True)
+        assert job.wait_job(2).name == "true"
     assert [step.status for step in job.jobs] == ["FAILED", "COMPLETED"]
     assert (flux.wait_job(1), job.status, held.state) == (outside, "COMPLETED", "SCHED")
     held.cancel()

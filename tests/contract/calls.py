@@ -464,7 +464,7 @@ def plain(w, value):
     p = pytest_flux
     match value:
         case p.AsyncJob():
-            return _request(w.flux.job(value.id))
+            return _request(value._job)
         case p.Job():
             return _request(value)
         case p.FluxInstance():

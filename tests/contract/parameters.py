@@ -30,7 +30,7 @@ _KINDS = {
 _OTHERS = """
     Any AwaitedState Callable CodeType Condition Connection Delay Duration Fault FluxInstance HasJobspec IO
     InstanceLog JobId JobSelector Lifecycle Literal Message OverlayStatus Pattern Priority Rpc Scope Settings TextIO
-    TreeObject _HasFaults bool bytes datetime float int str timedelta tzinfo
+    TreeObject HasFaults bool bytes datetime float int str timedelta tzinfo
 """
 """Types to which only the rule about defaults applies. A type that is in neither table is an error."""
 

@@ -322,7 +322,7 @@ def check_jobs(check):
     for job in purged, failed, batch:
         job.wait()
     w.flux.run(["flux", "job", "purge", "--force", str(purged)], check=True)
-    arguments = {"wait_event": ["finish"]}
+    arguments = {"wait_event": ["finish"], "wait_job": [1]}
     for label, job in {"purged": purged, "failed": failed, "inner": batch.jobs[0]}.items():
         twin = w.async_flux.job(job)
         facts = twin == w.async_flux.job(job), twin == job, int(twin), hash(twin), str(twin)

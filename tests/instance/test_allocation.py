@@ -111,6 +111,18 @@ def test_clock_moves_as_far_as_necessary(clock):
         assert job.runtime < timedelta(minutes=2)
 
 
+def test_followed_clock_stops_at_the_start_and_the_end():
+    """Beside another program, each step of the clock lasts until the next deadline, which is a time limit."""
+    with start_site() as site, site.clock.follow(), subprocess.Popen(["sleep", "inf"]) as other:
+        try:
+            neighbor = site.submit_mock("8h")
+            with site.allocation(nodes=1, time_limit="1h") as job:
+                assert int(flux("job", "timeleft")) > 3000
+            assert (job.status, neighbor.state) == ("COMPLETED", "RUN")
+        finally:
+            other.kill()
+
+
 def test_automatic_clock_does_not_use_up_the_time_limit():
     with start_site(clock="auto") as site, site.allocation(nodes=1, time_limit="1h"):
         site.program("solver", takes="20m")
