@@ -280,9 +280,9 @@ CODES = {
     "block-left-open": Code(
         NOTICE,
         "environ() blocks that outlive their instance",
-        "A block was `still open <real-jobs.rst#blocks-that-stay-open>`_ when its instance stopped, for "
-        "example in a suspended generator. Until it ends, ``FLUX_URI`` is a dead address, so that its code cannot "
-        "reach your real jobs. Later tests cannot use the enclosing instance either.",
+        "An ``environ()`` block was still open when its instance stopped, for example in a suspended generator, a "
+        "thread or the ``ExitStack`` of a fixture. Until it ends, ``FLUX_URI`` leads nowhere, so that its code "
+        "cannot reach your real jobs. Later tests can use their own instances, but not your allocation.",
     ),
     "unused-instance": Code(
         MISTAKE,

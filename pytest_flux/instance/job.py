@@ -40,7 +40,10 @@ if TYPE_CHECKING:
 
 
 class JobTimeout(TimeoutError, PytestFluxError):
-    """A job did not reach the expected state in time. The message describes the job."""
+    """A job did not reach the expected state in time. The message describes the job.
+
+    If rank 0 does not respond, this exception comes a few seconds after the timeout.
+    """
 
     __module__ = "pytest_flux"
 
@@ -362,7 +365,11 @@ class Job(JobDetails):
             raise FluxError(error.errnum, f"{error.text}: {hint}") from None
 
     def info(self) -> dict[str, Any]:
-        """Return the job's `job-list` attributes, such as ``name``, ``nodelist`` and ``t_run``."""
+        """Return the job's `job-list` attributes, such as ``name``, ``nodelist`` and ``t_run``.
+
+        ``state`` and ``result`` compare equal to Flux's numbers. To look them up in a set or dict of numbers, convert
+        them with ``int()``.
+        """
         return self._name(lambda flux: job_sync.info(flux, self.id, self._timeout))
 
     def story(self) -> str:
