@@ -16,9 +16,9 @@ Index of symptoms
 
 .. docs/reference.py generates this page from the section "Troubleshooting" of each page.
 
-Each link leads to the cause of a symptom and its remedy. Error messages that explain themselves are not listed. A name
-in brackets, such as ``[job-failed]``, is the code of a `finding <findings.rst>`_. If a test passes although it should
-fail, see `How a wrong test can still pass <proof.rst#how-a-wrong-test-can-still-pass>`_.
+Each link leads to the cause of a symptom and its remedy. Error messages that explain themselves are not listed. A
+name in brackets, such as ``[job-failed]``, is the code of a `finding <findings.rst>`_. If a test passes although it
+should fail, see `How a wrong test can still pass <proof.rst#how-a-wrong-test-can-still-pass>`_.
 
 Other pages list the embedded broker's `differences from flux-core <embedded.rst>`_, and the limits of particular
 `platforms and versions <platforms.rst>`_.

@@ -6,7 +6,6 @@ On Linux, psutil reads the same files, but importing it takes longer than a shor
 
 from __future__ import annotations
 
-import functools
 
 from pytest_flux.system.unpatched import open, os, time
 
@@ -24,6 +23,8 @@ _VSIZE, _START_CODE, _ENV_START, _ENV_END = 20, 23, 47, 48
 _EXEC_ATTEMPTS, _EXEC_PAUSE = 500, 0.0005
 # Large enough to get an environment in one read: an exec() between two reads would truncate it.
 _ENVIRONMENT_CHUNK = 1 << 21
+
+_computed_boot_time: int | None = None
 
 own_servers: set[int] = set()
 """Children that this package has started for its own purposes. Virtual time does not wait for them."""
@@ -226,13 +227,15 @@ def boot_time() -> float:
             return next(int(line.split()[1]) for line in file if line.startswith(b"btime"))
     except (OSError, StopIteration):
         # With subset=pid, /proc has only processes.
-        return _computed_boot_time()
+        return _compute_boot_time()
 
 
-# Callers compare start times, so the result must not drift.
-@functools.cache
-def _computed_boot_time() -> int:
-    return int(time.time() - time.clock_gettime(time.CLOCK_BOOTTIME))
+def _compute_boot_time() -> int:
+    # Callers compare start times, so the result must not drift. This module is loaded too early to import functools.
+    global _computed_boot_time  # noqa: PLW0603
+    if _computed_boot_time is None:
+        _computed_boot_time = int(time.time() - time.clock_gettime(time.CLOCK_BOOTTIME))
+    return _computed_boot_time
 
 
 def is_suspended(pid: int) -> bool:

@@ -230,5 +230,5 @@ def test_the_boot_time_is_the_same_without_proc_stat(monkeypatch):
 
     expected = process_table.boot_time()
     monkeypatch.setattr(process_table, "open", missing)
-    process_table._computed_boot_time.cache_clear()
+    monkeypatch.setattr(process_table, "_computed_boot_time", None)
     assert process_table.boot_time() == pytest.approx(expected, abs=2)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 from pytest_flux.embedded import pedantic
 from pytest_flux.environment import fake_node, scratch, site_environ
 from pytest_flux.protocol import changes
-from pytest_flux.protocol.jobtap import PERILOG
 from pytest_flux.protocol.release import describe_newer, parse_release
 from pytest_flux.system.stderr import report
 
@@ -79,6 +78,8 @@ def _replace_scripts(config: dict[str, Any], model: dict[str, Any]) -> None:
 
 def _with_perilog(manager: dict[str, Any]) -> dict[str, Any]:
     """Load the plugin that runs prologs and epilogs, unless the site does."""
+    from pytest_flux.protocol.jobtap import PERILOG
+
     plugins = manager.get("plugins", [])
     if not isinstance(plugins, list):
         return manager
