@@ -301,7 +301,7 @@ CODES = {
         MISTAKE,
         "jobs in an instance that the test does not examine",
         "Plain commands have submitted jobs to the instance that the test started last, but the test reads only the "
-        "jobs of an instance that it has left.",
+        "jobs or rejections of an instance that it has left.",
     ),
     "ran-in-tmp": Code(
         MISTAKE,

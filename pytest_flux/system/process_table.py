@@ -6,7 +6,6 @@ On Linux, psutil reads the same files, but importing it takes longer than a shor
 
 from __future__ import annotations
 
-
 from pytest_flux.system.unpatched import open, os, time
 
 # mpi_variables.py may import this module while a project's files can still shadow the standard library.
