@@ -126,6 +126,9 @@ def is_meaningful(row):
     if has(row, bystander="cluster", isolation="exposed"):
         # Guests would be refused.
         return False
+    if has(row, scenario="allocation", run="bad_days", bystander="neighbour"):
+        # The neighbor's processes hold the clock, so each slow response to the nested broker takes real time.
+        return False
     if has(row, scenario="outage", client="executor"):
         # An executor does not reconnect.
         return False
