@@ -428,7 +428,7 @@ def test_needs_owner(site, wrong):
 
 
 def test_site_setting(site, wrong):
-    site("[job-manager]\n" + 'prolog.command = ["/site/prolog"]' * wrong).submit_mock(0).wait()
+    site("[job-manager]\n" + 'plugins = [{load = "mf_priority.so"}]' * wrong).kvs.get("resource.R")
 
 
 reused = pytest_flux.flux_instance(scope="module")
