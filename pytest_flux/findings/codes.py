@@ -371,7 +371,7 @@ CODES = {
     ),
     "flux-pitfall": _cause(
         "A command or broker has behaved as flux-core does, in a way that often surprises. For example, ``--`` "
-        "before the script of ``flux batch`` shifts the script's arguments, and a repeated dependency fails its job."
+        "before the script of ``flux batch`` shifts the script's arguments."
     ),
     "wait-cut-short": _cause(
         "A command such as ``flux submit --wait`` has lost its broker. As on flux-core, it has `exited with 0 "
