@@ -20,8 +20,8 @@ from tests.plugin.examples import write_snippets
 
 ROOT = Path(__file__).parent.parent
 README = ROOT / "README.rst"
-PAGES = [README, *(ROOT / "docs" / f"{name}.rst" for name in ("flux-start", "failures"))]
-WITH_FILES = [ROOT / "docs" / f"{name}.rst" for name in ("installation", "tutorial", "replay")]
+PAGES = [README, ROOT / "docs" / "flux-start.rst"]
+WITH_FILES = [ROOT / "docs" / f"{name}.rst" for name in ("index", "installation", "tutorial", "replay")]
 """The pages whose commands run in a directory with the files that the page shows."""
 
 _VARIES = (
@@ -138,7 +138,9 @@ def test_first_screen_shows_the_fixture_and_it_works(pytester):
 def test_python_examples_pass(pytester, engine):
     examples = [block for block in _blocks(README.read_text(encoding="utf-8")) if "def test" in block]
     pytester.makepyfile("\n".join(examples))
-    pytester.runpytest_subprocess(f"--flux-broker={engine}").assert_outcomes(passed=2)
+    # Real brokers have no virtual clock, which the second example uses.
+    outcomes = {"embedded": {"passed": 2}, "system": {"passed": 1, "skipped": 1}}
+    pytester.runpytest_subprocess(f"--flux-broker={engine}").assert_outcomes(**outcomes[engine])
 
 
 @pytest.mark.slow

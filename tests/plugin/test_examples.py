@@ -7,7 +7,6 @@ import re
 import shutil
 import subprocess
 import sys
-import textwrap
 
 import psutil
 import pytest
@@ -54,14 +53,6 @@ def test_report_of_a_failure(run_pytest: Run) -> None:
     result = run_pytest("--flux-broker=embedded", "failing.py")
     result.assert_outcomes(failed=1)
     result.stdout.fnmatch_lines(["E *job ƒ*: sh: failed, exit code 3", "E *something is wrong", "*flux: broker*"])
-
-
-def test_landing_page_shows_the_report_of_its_test(pytester, run_pytest):
-    page = ROOT / "docs" / "index.rst"
-    [file] = write_snippets(page, pytester.path)
-    [shown] = re.findall(r"code-block:: text\n\n((?:    .*\n)+)", page.read_text(encoding="utf-8"))
-    lines = re.sub(r"ƒ\w+|-{3,}|\.{3}", "*", textwrap.dedent(shown)).splitlines()
-    run_pytest("--flux-broker=embedded", file).stdout.fnmatch_lines(lines)
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Where the stand-in differs from the C module, by name. docs/python.rst lists the same texts (test_docs.py)."""
+"""Where the stand-in differs from the C module, by name. The manual lists the same texts (test_docs.py)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""docs/python.rst has every difference between the stand-in and flux-core's C module."""
+"""The manual has every difference between the stand-in and flux-core's C module."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.embedded.bindings.differences import DIFFERENCES
 
-PAGE = Path(__file__).parents[3] / "docs" / "python.rst"
+PAGE = Path(__file__).parents[3] / "docs" / "architecture" / "special-cases.rst"
 
 
 def test_page_has_every_difference() -> None:
