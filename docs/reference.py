@@ -13,6 +13,7 @@ import runpy
 import textwrap
 from collections.abc import Iterable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest_flux
 from pytest_flux import plugin
@@ -105,7 +106,7 @@ GUIDES = {
     "reuse": "scopes.rst",
     "faults": "faults.rst",
     "workers": "scopes.rst#running-workers-on-a-cluster",
-    "--flux-preset": "proof.rst#recommended-settings",
+    "--flux-preset": "pedantic.rst#recommended-settings",
     "--flux-isolate": "real-jobs.rst",
     "--flux-isolate-by": "real-jobs.rst#login-nodes",
     "--flux-scope": "scopes.rst",
@@ -157,7 +158,7 @@ PYTHONPATH
 ~~~~~~~~~~
 
 1. The directory of pytest-flux's ``sitecustomize`` module, which also runs your own ``sitecustomize`` if you have
-   one. This directory is added only inside ``follow(processes=True)``, or for a modelled site.
+   one. This directory is added only inside ``follow(processes=True)``, or for a modeled site.
 2. The `Python bindings <python.rst>`_, on both kinds of broker.
 3. Your entries.
 
@@ -171,21 +172,46 @@ FINDINGS = """\
 Findings
 ========
 
-A *finding* is something that pytest-flux has observed during a test, such as a failed job, with a suggested fix if
-one is known. Each kind of finding has a *code*, such as ``job-failed``, and belongs to one of the three groups below:
-notices, errors and causes. The explanation of a stuck test, the failure report, the terminal summary and the HTML
-report show the same findings, with their codes in brackets:
+A *finding* is something that pytest-flux observed during a test, such as a failed job. Reports show each finding with
+its *code* in brackets, and with a suggested fix if one is known:
 
 .. code-block:: text
 
-    [job-failed] job ƒ2UzHM (cat) failed with exit code 1, after printing `cat: input.dat: No such file or directory`
     [stand-in-unused] solver was never called
 
-The lists below are in alphabetical order. You are most likely to meet these codes (the selection is model-labelled):
+Some findings fail the test (`errors`_), some are listed although it passes (`notices`_), and the others help to
+explain a test that failed or is stuck (`causes`_).
 
-* about jobs: ``job-failed``, ``job-pending``, ``rejected-submission`` and ``unsatisfiable``;
-* about commands and scripts: ``command-failed``, ``missing-program`` and ``shell-error``;
-* about the test itself: ``stand-in-unused``, ``no-bindings`` and ``needs-owner``.
+Where to start
+--------------
+
+.. list-table::
+   :header-rows: 1
+   :widths: 28 72
+
+   * - Code
+     - What to do
+   * - ``job-failed``
+     - Read the job's exit code and stderr in the report.
+   * - ``job-pending``
+     - Read what the job is waiting for, such as a dependency or the scheduler.
+   * - ``rejected-submission``
+     - Correct the request, or add the queue or limit that it needs to your `site <cluster.rst>`_.
+   * - ``unsatisfiable``
+     - Request less, or enlarge the instance with ``size=``, ``cores=``, ``gpus=`` or ``cluster=``.
+   * - ``command-failed``
+     - Read the message of the ``flux`` command, which your code may have hidden.
+   * - ``missing-program``
+     - Install the program, or create a `stand-in <stand-ins.rst>`_ for it.
+   * - ``shell-error``
+     - Correct the line of the script, or handle the command's failure there.
+   * - ``stand-in-unused``
+     - Check the stand-in's name, and `whether the real program ran <stand-ins.rst#when-the-real-program-runs>`_.
+   * - ``no-bindings``
+     - Install the `Python bindings <installation.rst#python-bindings>`_, and set ``flux_bindings = true``.
+   * - ``needs-owner``
+     - Use an operation that a `guest <cluster.rst#testing-as-a-guest>`_ may use, or call it on
+       ``flux_instance.owner``.
 
 Filtering
 ---------
@@ -238,49 +264,30 @@ test made fail on purpose. See `Failures <failures.rst#remedies>`_ for when a re
 `passed tests <failures.rst#errors-that-your-code-hides>`_.
 
 {cause}"""
-SUPPORTED = """\
-Supported commands
-------------------
-
-The embedded ``flux`` has the commands of flux-core, except for these:
-{lacking}.
-``flux help`` lists the commands, and ``flux help COMMAND`` their subcommands and options. As in flux-core,
-``flux job cancel`` exists only at a site whose `flux-version <site-files.rst#the-pytest-flux-table>`_ is below 0.79.
-
-`flux clock <clock.rst#the-flux-clock-command>`_ and `flux replay <replay.rst>`_ exist only in pytest-flux.
-``flux account`` needs a site with `banks <cluster.rst#banks>`_, and has only the subcommands that read data:
-
-{account}
-Supported services
-------------------
-
-Every service also implements ``disconnect`` and ``stats-get``, and services that are modules in flux-core implement
-{common}. Other requests fail, usually with ``ENOSYS``.
-
-So "Unknown service method" or "No service matching" can mean that only a real Flux has the service. If the list below
-lacks it, give the test ``broker="system"``.
-
-{services}"""
 EMBEDDED = """\
 The embedded broker
 ===================
 
 When Flux is not installed, tests run on the embedded broker, which is written in Python. It runs on one host and
-speaks flux-core's protocols, so flux-core's tools, its Python bindings and MPI programs work with it. It is tested
-with `a selection of flux-core's own tests <#compatible-test-suites>`_.
+speaks flux-core's protocols, so flux-core's tools, its Python bindings and MPI programs work with it.
 
-This page groups the known differences by their effect on a test (the groups and their order are model-labelled). A
-difference is *lenient* if the embedded broker is more forgiving than flux-core, and *strict* if it is less so.
-Differences in wording and statistics are listed only in ``tests/parity/differences.py``.
+This page lists the known differences from flux-core. A difference is *lenient* if the embedded broker is more
+forgiving than flux-core, and *strict* if it is less so.
 
-On either broker, a test has more rights than a user of a cluster, unless it runs
-`as a guest <cluster.rst#testing-as-a-guest>`_.
+Compatible test suites
+----------------------
+
+In a selection of 163 files from flux-core 0.88's own suite, flux-core passes 5,553 tests and fails 2, and
+**the embedded broker passes 5,269 of those 5,553**.
+
+The guide for maintainers has the `details, and the results of other projects' suites
+<maintaining/compatibility.rst>`_.
 
 Lenient and undetected
 ----------------------
 
 A test that relies on one of these differences can pass on the embedded broker and fail on a cluster,
-**without a report, even in pedantic mode**. The more likely ones come first.
+**without a report, even in pedantic mode**.
 
 {undetected}
 Lenient and reported
@@ -288,8 +295,8 @@ Lenient and reported
 
 If a test relies on one of these differences, pytest's summary has a `notice <findings.rst#notices>`_, and
 ``flux-start`` prints the same message on stderr. The test passes, even with ``-W error``, because a correct test may
-do the same. To fail it, use a `filter <findings.rst#filtering>`_. `Pedantic mode <proof.rst#pedantic-mode>`_ removes
-`some <proof.rst#troubleshooting>`_ of these differences.
+do the same. To fail it, use a `filter <findings.rst#filtering>`_. `Pedantic mode <pedantic.rst#pedantic-mode>`_
+removes `some <maintaining/compatibility.rst#differences-that-pedantic-mode-keeps>`_ of these differences.
 
 {lenient}
 Ignored settings
@@ -301,27 +308,47 @@ These settings are also reported, because they take effect only on flux-core:
 Strict
 ------
 
-A test that runs into one of these differences fails on the embedded broker, although it can pass on a cluster.
+A test that runs into one of these differences fails on the embedded broker, although it can pass on a cluster. The
+guide for maintainers lists the `rare ones <maintaining/compatibility.rst#rare-strict-differences>`_.
 
 {strict}
-These are unlikely to concern an ordinary test:
-
-{rarely_strict}
 Intended differences
 --------------------
 
 Here the embedded broker deliberately avoids a hang, a leak, or a loss of saved jobs. Nothing is reported, so use real
-brokers if you test these very things.
+brokers to test these cases.
 
 {intended}
-{supported}
-Compatible test suites
-----------------------
+Supported commands
+------------------
 
-In a `selection of 163 files <../tests/parity/selected_files.txt>`_ from flux-core 0.88's suite, flux-core itself
-passes 5,553 tests and fails 2. **The embedded broker passes 5,269 of those 5,553.**
-``tests/parity/differences.py`` gives the cause of each of the other 284. The files use flux-core's own commands, so
-the result says nothing about our ``flux`` command.
+The embedded ``flux`` has the commands of flux-core, except for these:
+{lacking}.
+``flux help`` lists the commands, and ``flux help COMMAND`` their subcommands and options.
+
+`flux clock <clock.rst#the-flux-clock-command>`_ and `flux replay <replay.rst>`_ exist only in pytest-flux.
+``flux account`` needs a site with `banks <cluster.rst#banks>`_, and has only the subcommands that read data:
+
+{account}
+The errors "Unknown service method" and "No service matching" can mean that only a real Flux has a service. If the
+`list of services <maintaining/compatibility.rst#supported-services>`_ lacks it, give the test ``broker="system"``.
+"""
+COMPATIBILITY = """\
+Compatibility with Flux
+=======================
+
+.. docs/reference.py generates this page.
+
+The manual lists the `differences that users meet <../embedded.rst>`_. ``tests/parity/differences.py`` has all of
+them, including those in wording and statistics.
+
+Test suites
+-----------
+
+The manual gives the `result of flux-core's own suite <../embedded.rst#compatible-test-suites>`_.
+``tests/parity/selected_files.txt`` lists the selected files, and ``tests/parity/differences.py`` gives the cause of
+each test that fails only on the embedded broker. The files use flux-core's own commands, so the result says nothing
+about our ``flux`` command.
 
 The following suites run unmodified on the embedded broker with the Python bindings. Every test has the same
 outcome as it does on flux-core 0.88 with flux-core's own bindings, so the failures occur there too.
@@ -345,17 +372,65 @@ psij-python          914ffa3      0 of 17
 psij-python fails on either broker because flux-core 0.88 rejects its default task count. In your own code, pass
 ``ResourceSpecV1(process_count=1, cpu_cores_per_process=1)``.
 
-The guide for maintainers has the `method and the commands <maintaining/flux-core.rst#running-other-test-suites>`_.
+`Running other test suites <flux-core.rst#running-other-test-suites>`_ has the method and the commands.
 
 Comparison with Fluxion
 -----------------------
 
 On 240 seeded random workloads (``fcfs`` and ``easy``, each with ``first``, ``low`` and ``lonodex``), the embedded
-scheduler and the real Fluxion start the same jobs in the same order, on the same cores and GPUs. To repeat the
+scheduler and the real Fluxion 0.54 started the same jobs in the same order, on the same cores and GPUs. To repeat the
 comparison, run this in a clone, with the ``flux`` command of an installation that has Fluxion::
 
     python -m tests.embedded.broker.fluxion.workloads --flux /usr/bin/flux
-"""
+
+Copied pitfalls
+---------------
+
+Besides the `examples in the manual <../proof.rst#pitfalls>`_, we copy this surprising behavior of flux-core:
+
+* ``flux run`` fails if its job finishes with more than 4 MiB of input left.
+* ``flux job attach`` fails if it has input for a job that had already finished, unless it still holds that input
+  back.
+* A job whose ``PATH`` lacks ``flux`` cannot run it. ``/usr/bin`` and ``/bin`` count as having it, as they do where
+  Flux is installed from a package.
+* A job whose jobspec has a value of the wrong type, such as ``"cwd": null``, is accepted and fails when it starts.
+* Canceling a job whose task left background processes takes 25 seconds, but the end of a test does not wait for that.
+* On the real clock, mock jobs ignore signals and node failures.
+* A request to cancel a new job is handled only after the job was scheduled. Assuming that a new job is still pending
+  is a race too, and delaying the job would hide it.
+
+Differences that pedantic mode keeps
+------------------------------------
+
+In these cases, pedantic mode gives a notice, but does not behave like flux-core:
+
+* A setting for performance or network tuning is ignored.
+* A job asks for a PMI plugin, as with ``-o pmi=pmix``.
+* Fluxion is configured with ``match-format=rv1``.
+* A prolog is delayed because it runs on many fake nodes.
+* The site's configuration (``cluster=``) has a file or a limit that the embedded broker does not use.
+* A program connects to a batch job's ``local://`` URI from another node. This is detected only if the instance has
+  fake nodes, and the program uses the embedded ``flux`` command or bindings. The URI from ``flux uri JOBID`` works on
+  every node of a cluster.
+* An older ``flux run`` might mistake an argument of the application for an abbreviation of one of its own options.
+* Running jobs have the same ``--output`` file, and one of them has several nodes.
+* A bulk submission uses ``--resources-shape`` or ``--resources-json``.
+* A job finishes with at most 4 MiB of its input left.
+* ``flux archive create --mmap`` copies the files, or a program overwrites a job's eventlog.
+
+Rare strict differences
+-----------------------
+
+A test that runs into one of these differences fails on the embedded broker, but an ordinary test is unlikely to.
+
+{strict}
+Supported services
+------------------
+
+Every service also implements ``disconnect`` and ``stats-get``, and services that are modules in flux-core implement
+{common}. Other requests fail, usually with ``ENOSYS``.
+
+{services}"""
 
 
 def render() -> dict[str, str]:
@@ -367,6 +442,7 @@ def render() -> dict[str, str]:
         "troubleshooting.rst": SYMPTOMS["render"](),
         "findings.rst": _findings(),
         "embedded.rst": _embedded(),
+        "maintaining/compatibility.rst": _compatibility(),
         "platforms.rst": _versions(),
         "site-files.rst": _site_versions(),
     }
@@ -413,20 +489,22 @@ def _site_versions() -> str:
     return _with_rows("site-files.rst", "Behavior", rows)
 
 
-def _embedded() -> str:
-    known = runpy.run_path(str(DIFFERENCES))
-    differences = sorted(known["DIFFERENCES"].values(), key=lambda each: not each.is_common)
+def _differences(kind: str) -> list[Any]:
+    """The differences of one kind, the common ones first."""
+    known = runpy.run_path(str(DIFFERENCES))["DIFFERENCES"].values()
+    return sorted((each for each in known if each.kind == kind), key=lambda each: not each.is_common)
 
+
+def _strict(*, is_common: bool) -> str:
+    return "".join(_item("* ", each.here) for each in _differences("strict") if each.is_common == is_common)
+
+
+def _embedded() -> str:
     def table(kind: str) -> str:
-        rows = [(each.here, each.there + _releases(each.since)) for each in differences if each.kind == kind]
+        rows = [(each.here, each.there + _releases(each.since)) for each in _differences(kind)]
         return _table([("Embedded", "flux-core"), *rows])
 
-    def strict(is_common: bool) -> str:
-        selected = (each for each in differences if each.kind == "strict" and each.is_common == is_common)
-        return "".join(_item("* ", each.here) for each in selected)
-
     return EMBEDDED.format(
-        supported=_supported(),
         undetected=table("undetected"),
         lenient=table("lenient"),
         intended=table("intended"),
@@ -439,8 +517,9 @@ def _embedded() -> str:
                 ("Shell options", ignored.SHELL_OPTIONS),
             )
         ),
-        strict=strict(is_common=True),
-        rarely_strict=strict(is_common=False),
+        strict=_strict(is_common=True),
+        lacking=_names([*ONLY_ERRORS, *(f"flux {name}" for name in LACKING)]),
+        account=_listing({"flux account": _account_commands()}),
     )
 
 
@@ -465,7 +544,12 @@ def _reference() -> str:
     return "\n".join([REFERENCE, *_fixtures(), *_settings(), *_hooks(), _environment()])
 
 
-def _supported() -> str:
+def _account_commands() -> set[str]:
+    [topic] = (each for each in flux_topic().subtopics if each.name == "flux account")
+    return {each.name.split()[-1] for each in topic.subtopics} - {command.name for command in account.REFUSED}
+
+
+def _compatibility() -> str:
     for module in pkgutil.walk_packages(broker.__path__, f"{broker.__name__}."):
         importlib.import_module(module.name)
     common = {"ping", "rusage", "stats-clear", "config-reload", "debug"}
@@ -474,15 +558,8 @@ def _supported() -> str:
         if service.name and service.__module__.startswith(broker.__name__):
             ignored = {"disconnect", "stats-get", *(common if service.is_module else ())}
             services.setdefault(service.name, set()).update(_working_methods(service) - ignored)
-    [topic] = (each for each in flux_topic().subtopics if each.name == "flux account")
-    working = {each.name.split()[-1] for each in topic.subtopics} - {command.name for command in account.REFUSED}
-    services["accounting"] = {name.replace("-", "_") for name in working}
-    return SUPPORTED.format(
-        account=_listing({topic.name: working}),
-        lacking=_names([*ONLY_ERRORS, *(f"flux {name}" for name in LACKING)]),
-        common=_names(common),
-        services=_listing(services),
-    )
+    services["accounting"] = {name.replace("-", "_") for name in _account_commands()}
+    return COMPATIBILITY.format(strict=_strict(is_common=False), common=_names(common), services=_listing(services))
 
 
 def _working_methods(service: type[Service]) -> set[str]:
@@ -547,13 +624,20 @@ def _settings() -> Iterator[str]:
     options = [each for each in OPTIONS.values() if each not in OF_INSTANCE]
     for group, title in GROUPS.items():
         yield _heading(title[0].upper() + title[1:], "~")
-        yield f"These options have a `guide <{GUIDES[group]}>`__.\n"
+        yield f"See {_guide(group)}.\n"
         yield from (_option(each) for each in options if each.group == group)
+
+
+def _guide(name: str) -> str:
+    """A link to the guide for an option or a group of options, with the title of its page."""
+    page = GUIDES[name].partition("#")[0]
+    title = (DOCS / page).read_text(encoding="utf-8").partition("\n")[0]
+    return f"`{title.replace('`', '')} <{GUIDES[name]}>`__"
 
 
 def _option(option: Setting) -> str:
     text = option.help.replace("(default: True)", f"(on unless `{option.key}` is false)")
-    link = f"    See `its guide <{GUIDES[option.option]}>`__.\n" if option.option in GUIDES else ""
+    link = f"    See {_guide(option.option)}.\n" if option.option in GUIDES else ""
     return f"``{option.usage}``\n{_sentence(text)}{link}"
 
 

@@ -133,7 +133,8 @@ def test_the_api_pages_show_nothing_internal() -> None:
 
 def test_only_what_works_is_listed_as_supported() -> None:
     _, _, supported = (DOCS / "embedded.rst").read_text(encoding="utf-8").partition("Supported commands\n")
-    listed = set(re.findall(r"[\w-]+", supported))
+    _, _, services = (MAINTAINING / "compatibility.rst").read_text(encoding="utf-8").partition("Supported services\n")
+    listed = set(re.findall(r"[\w-]+", supported + services))
     assert {"view-user", "view_user", "undrain"} <= listed
     assert listed & {"add-bank", "show-usage", "topo-get", "register-backing"} == set()
 

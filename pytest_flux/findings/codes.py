@@ -88,8 +88,10 @@ CODES = {
     "needs-owner": Code(
         NOTICE,
         "needs owner rights, which users of this site lack",
-        "The test ran on a modelled site with the instance owner's rights, and made a request that the site's "
-        "ordinary users may not make.",
+        "The test had the instance owner's rights, and made a request that a guest may not make, other than through "
+        "``flux_instance.owner``. This is checked on the embedded instances of fixtures, if the site has "
+        "``allow-guest-user = true`` under ``[access]``. Code that depends on ``FLUX_URI``, or on running on rank 0, "
+        "is not detected.",
         GUEST_OPTION,
     ),
     "stand-in-bypassed": Code(
@@ -206,7 +208,7 @@ CODES = {
         "programs that were ended",
         "A program was killed because a stalled test was waiting for it, because it blocked the run after a "
         "stall, or because ``run()`` timed out. The notice also names programs that were killed along with their "
-        "instance: those of an instance that a wide fixture has started with ``pytest_flux.start()``, and daemons "
+        "instance: those of an instance that a wider fixture started with ``pytest_flux.start()``, and daemons "
         "that were started there inside ``follow(processes=True)``. ``--flux-keep-programs`` does not prevent any of "
         "this.",
     ),
@@ -350,7 +352,7 @@ CODES = {
     "internal-error": Code(
         NOTICE,
         "errors in pytest-flux",
-        "We could not watch or examine the test, so other findings may be missing. Please report this.",
+        "pytest-flux could not examine the test, so other findings may be missing. Please report this.",
     ),
     # -- errors
     "job-limit": Code(
@@ -381,7 +383,7 @@ CODES = {
         "Input for a job has been held back, because its pipe is still open and the command lacks ``--unbuffered``."
     ),
     "race-lost": _cause(
-        "A request came too early and `lost a race <proof.rst#races>`_: it failed, or got an outdated answer."
+        "A request came too early and `lost a race <pedantic.rst#races>`_: it failed, or got an outdated answer."
     ),
     "job-failed": _cause("A job of the test has failed."),
     "rejected-submission": _cause("A submission was rejected, and so left no job."),

@@ -67,7 +67,7 @@ def flux_instance(request: pytest.FixtureRequest) -> Generator[FluxInstance]:
 
 @pytest.fixture
 def flux_executor(flux_instance: FluxInstance) -> Generator[Any]:
-    """A ``flux.job.FluxExecutor`` connected to ``flux_instance``. Its jobs are cancelled after the test.
+    """A ``flux.job.FluxExecutor`` connected to ``flux_instance``. Its jobs are canceled after the test.
 
     Skips the test if `flux` cannot be imported.
     """

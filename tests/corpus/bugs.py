@@ -1,4 +1,4 @@
-"""The planted bugs, by kind, and what each setting makes of them. ``docs/proof.rst`` shows the same table."""
+"""The planted bugs, by kind, and what each setting makes of them. ``docs/maintaining/corpus.rst`` shows them."""
 
 from typing import NamedTuple
 

@@ -10,12 +10,12 @@ import pytest
 from pytest_flux.protocol import changes
 from tests.conftest import find_system_flux
 from tests.corpus import running
-from tests.corpus.bugs import BUGS, KINDS
+from tests.corpus.bugs import BUGS, CANNOT_RUN, CAUGHT, KINDS
 from tests.corpus.setups import EXCEPTIONS, RECOMMENDED, SETUPS, expected_outcome
 from tests.sampling import sample
 from tests.verdicts import Session, run_session
 
-PAGE = Path(__file__).parents[2] / "docs" / "proof.rst"
+DOCS = Path(__file__).parents[2] / "docs"
 WITH_FLUX = [pytest.mark.system_flux, pytest.mark.since(changes.FULLY_TESTED)]
 # The ways to a verdict: an assertion, check(), findings in different phases, a leak, and a mere notice.
 FEW_BUGS = ("gpus_forgotten", "copy_fails", "directory_not_created", "module_left_loaded", "fault_after_the_job")
@@ -92,17 +92,31 @@ def test_only_the_right_failure_counts(verdict, failure, exit_code, problem):
     assert [problem in line for line in running.find_problems("flaky", [bug], session)] == ([True] if problem else [])
 
 
-def test_the_manual_shows_the_outcomes():
-    def row_of(kind):
-        [recommended] = {expected_outcome(bug, "no-flux") for bug in kind.bugs}
-        return [kind.title, *(each.replace("missed", "**missed**") for each in (recommended, *kind.row))]
+def table_of(page):
+    """The rows of a page's only table, without its header and without emphasis."""
+    _before, _header, table, _after = re.split(r"(?m)^ +=+(?: +=+)+\n", (DOCS / page).read_text(encoding="utf-8"))
+    return [re.split(r"  +", line.strip().replace("**", "")) for line in table.splitlines()]
 
-    _before, _header, table, _after = re.split(r"(?m)^=+(?: +=+)+\n", PAGE.read_text(encoding="utf-8"))
-    assert [re.split(r"  +", line) for line in table.splitlines()] == list(map(row_of, KINDS))
+
+def recommended_outcome(kind):
+    [outcome] = {expected_outcome(bug, "no-flux") for bug in kind.bugs}
+    return outcome
+
+
+def test_the_guide_for_maintainers_shows_all_outcomes():
+    assert table_of("maintaining/corpus.rst") == [
+        [kind.title, recommended_outcome(kind), *kind.row] for kind in KINDS
+    ]
+
+
+def test_the_manual_shows_the_bugs_that_can_escape():
+    rows = [[kind.title, kind.row.default, recommended_outcome(kind), kind.row.real] for kind in KINDS]
+    assert table_of("proof.rst") == [row for row in rows if set(row[1:]) - {CAUGHT, CANNOT_RUN}]
+    assert f"We planted {len(KINDS)} kinds of bugs" in (DOCS / "proof.rst").read_text(encoding="utf-8")
 
 
 def test_the_manual_recommends_the_settings_of_the_corpus():
-    page = PAGE.read_text(encoding="utf-8")
+    page = (DOCS / "pedantic.rst").read_text(encoding="utf-8")
     # This line stops pytest if the bindings are not installed, so it is not in the block that users copy.
     optional = "flux_bindings = true"
     assert textwrap.indent(RECOMMENDED.replace(optional, ""), "    ") in page

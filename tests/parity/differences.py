@@ -1,7 +1,7 @@
 """The known differences between embedded brokers and flux-core, classified by their effect on a test.
 
-A difference that is not listed here is a bug. ``docs/embedded.rst`` is generated from this table, so keep the texts
-short, and use single backticks for code. ``test_differences.py`` fails when an entry is no longer true.
+A difference that is not listed here is a bug. ``docs/reference.py`` generates pages from this table, so keep the
+texts short, and use single backticks for code. ``test_differences.py`` fails when an entry is no longer true.
 """
 
 from __future__ import annotations
@@ -532,7 +532,7 @@ DIFFERENCES = {
     "bulksubmit accepts more": Difference(
         LENIENT,
         "`--resources-shape` and `--resources-json` work with `flux bulksubmit` and with `--cc`.",
-        "0.88 ignores them in a bulk submission.",
+        "They are ignored in a bulk submission.",
     ),
     "floods of killed tasks are joined": Difference(
         STRICT,
@@ -548,7 +548,7 @@ DIFFERENCES = {
     ),
     "steps without a signal are cancelled": Difference(
         UNDETECTED,
-        "When a batch job is cancelled or gets a signal, its steps of `flux submit` end as CANCELED (after SIGUSR1, "
+        "When a batch job is canceled or gets a signal, its steps of `flux submit` end as CANCELED (after SIGUSR1, "
         "sometimes as FAILED). After SIGINT, so does any step. After the fault `time_out`, a step's status varies.",
         "Such a step ends as FAILED if it has several nodes, or after SIGUSR1. After `time_out`, its status varies.",
         is_common=True,
@@ -556,7 +556,7 @@ DIFFERENCES = {
     "signal handlers of steps get more time": Difference(
         UNDETECTED,
         "After a signal to a batch job, a step's handler has up to 0.8 seconds on nodes other than the first. On a "
-        "virtual clock, the step is cancelled only after 0.6 seconds.",
+        "virtual clock, the step is canceled only after 0.6 seconds.",
         "The handler races the shutdown of the job's brokers, which can take less than a tenth of a second.",
         is_common=True,
     ),
@@ -579,9 +579,10 @@ DIFFERENCES = {
     ),
     "jobs need no flux on PATH": Difference(
         UNDETECTED,
-        "A plain job finds `flux` even if its `PATH` has none. So does a batch job whose `PATH` has `/usr/bin` or "
-        "`/bin`, where a package would install it.",
-        "If the site has installed `flux` elsewhere, the job fails with exit code 127.",
+        "A job whose `PATH` has `/usr/bin` or `/bin`, where a package would install `flux`, finds that command. For "
+        "this, the job gets the instance's `bin` on its `PATH`, and `BASH_ENV`. Jobs also get the bindings on their "
+        "`PYTHONPATH`.",
+        "These variables are unchanged. If the site installed `flux` elsewhere, the job fails with exit code 127.",
         is_common=True,
     ),
     "pending jobs survive a restart with Fluxion": Difference(

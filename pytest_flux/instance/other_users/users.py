@@ -44,7 +44,15 @@ _WINDOW = 256
 class OtherUsers:
     """The other users of the site. Get this object from :attr:`FluxInstance.other_users`.
 
-    Their jobs run no programs, and take their time on the instance's clock.
+    Their jobs run no programs, and take their time on the instance's clock. They appear in ``flux jobs -A`` under
+    numeric user names, and a guest can neither read nor cancel them. The instance's ``jobs``, ``wait_all()`` and
+    ``cancel_all()`` ignore them, and so do faults, unless you pass the job itself.
+
+    The jobs are charged to your default bank, but its limits do not apply to them. So jobs of equal urgency start in
+    order of submission, unless the scheduler backfills.
+
+    Real brokers need ``conf={"exec": {"testexec": {"allow-guests": True}}}``. With ``--flux-uri``, there are no other
+    users.
     """
 
     __module__ = "pytest_flux"
@@ -59,7 +67,8 @@ class OtherUsers:
 
         ``user`` is a number from 1 to 1000. Other keywords are as for :meth:`FluxInstance.submit`. The returned job
         has the rights of the instance owner, so the test can wait for it and cancel it. By default, its time limit
-        covers ``runtime``. Raises FluxError if the site rejects the job.
+        covers ``runtime``. A ``runtime`` that equals the queue's limit is shortened by up to a second, so that the
+        job does not time out. Raises FluxError if the site rejects the job, as it does for a longer one.
         """
         _check_count("submit", "user", user, 1, MAX_USERS)
         seconds, keywords = seconds_of(runtime), {name: value for name, value in how.items() if value is not None}
@@ -86,6 +95,9 @@ class OtherUsers:
         Only the nodes of ``queue`` are filled, if it is given. Sizes and run times are drawn from ``seed``, within
         the limits of each queue. ``runtime`` is one duration, or the shortest and the longest. Raises RuntimeError
         if the scheduler does not start the jobs for the free cores.
+
+        The jobs for the free cores go ahead of waiting ones, but not while their queue is stopped. Nodes in simulated
+        housekeeping are filled too. ``waiting`` can be at most 100,000.
         """
         _check_count("fill", "waiting", waiting, 0, MAX_WAITING)
         _check_count("fill", "users", users, 1, MAX_USERS)

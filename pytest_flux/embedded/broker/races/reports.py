@@ -33,7 +33,7 @@ _RACES = {
     LOSS: ("the node of a dead broker was still up", _AFTER_LOSS),
     GROUPS: ("the latest change of a group was not listed yet", "the change with a streaming groups.get"),
 }
-"""For each race, what the racy request finds, and what correct code waits for, as in docs/proof.rst."""
+"""For each race, what the racy request finds, and what correct code waits for, as in docs/pedantic.rst."""
 
 
 def report_lost(race: str, request: Message, job_id: int = 0, event: str = "") -> None:
