@@ -2,6 +2,9 @@
 
 A job shell distrusts a TMPDIR below a directory that other users can modify. The modes of the directories above
 ``tmp_path`` say nothing about the tested code, and the workspace of a CI job is often writable by everyone.
+
+Only the brokers and programs of a test's instance get the variable. So it also tells an embedded broker to keep jobs
+out of the real ``/tmp``.
 """
 
 from __future__ import annotations

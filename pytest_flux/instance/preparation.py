@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from pytest_flux import _host
-from pytest_flux.environment import command_link, environ_changes, following, python_path, topology
+from pytest_flux.environment import command_link, environ_changes, following, machine_tmpdirs, python_path, topology
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.environment.ownership.rule import STARTED_BY
 from pytest_flux.environment.stand_ins import shell_list
@@ -108,6 +108,7 @@ def prepare(
         python_path.add_bindings(environ)
     if commands is not None:
         environ[command_link.VARIABLE] = commands
+    machine_tmpdirs.add_to(environ, _host.current().facts().base_directory)
     if _host.current().facts().admits_guests:
         spec = spec._replace(admits_guests=True)
     if spec.hosts is not None and find_engine(spec.broker, environ, dry_run=True).lacks(HOST_NAMES, environ):

@@ -1,7 +1,7 @@
 """Make the job shells of real brokers keep a job out of ``/tmp``, even if it has cleared its environment.
 
-``missing-directory.lua`` and ``safe-tmpdir.lua`` do that. Other jobs, including those of nested and attached
-instances, find these scripts through ``FLUX_SHELL_RC_PATH``.
+``missing-directory.lua``, ``private-tmpdir.lua`` and ``safe-tmpdir.lua`` do that. Other jobs, including those of
+nested and attached instances, find these scripts through ``FLUX_SHELL_RC_PATH``.
 """
 
 from __future__ import annotations

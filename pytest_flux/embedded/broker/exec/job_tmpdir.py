@@ -53,7 +53,7 @@ def _make_safely(path: str, environ: dict[str, Any]) -> bool:
     """Create a directory unless it is unsafe, and return whether it can be used. Raises OSError."""
     if path.rstrip("/") == "/tmp":
         return True
-    exempt, danger = machine_tmpdirs.read(environ), None
+    exempt, danger = machine_tmpdirs.read(environ) or machine_tmpdirs.read(os.environ), None
     if not os.path.lexists(path):
         danger = find_danger(os.path.dirname(path.rstrip("/")), exempt)
         if danger is None:
@@ -62,7 +62,7 @@ def _make_safely(path: str, environ: dict[str, Any]) -> bool:
                 os.mkdir(path, 0o700)
     danger = danger or find_danger(path, exempt)
     if danger is not None:
-        explain(f"a job gets TMPDIR=/tmp instead of {path}, because {danger}; use a private directory (mode 700)")
+        explain(f"Flux resets a job's TMPDIR={path} to /tmp, because {danger}; use a private directory (mode 700)")
     return danger is None and os.path.isdir(path)
 
 

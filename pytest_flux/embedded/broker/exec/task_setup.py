@@ -40,7 +40,7 @@ from pytest_flux.embedded.broker.exec.task_command import with_path_stand_in
 from pytest_flux.embedded.broker.resource import discovery
 from pytest_flux.embedded.extraction import make_parents
 from pytest_flux.embedded.stderr_copy import StderrCopy
-from pytest_flux.environment import clock_socket, following, scratch, topology
+from pytest_flux.environment import clock_socket, following, machine_tmpdirs, scratch, topology
 from pytest_flux.environment.clock_socket import with_clock
 from pytest_flux.environment.fake_node import CONDENSED_HOSTS, GPU_VENDOR, node_environ
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
@@ -143,9 +143,7 @@ class TaskSetup:
             self._attributes, self._job_id, self._text, self._jobspec, self._placement, self._tmpdir
         )
         if "TMPDIR" in self._environ and not has_tmpdir:
-            text = f"Unable to create or use TMPDIR={self._environ['TMPDIR']}, resetting TMPDIR=/tmp"
-            self.output.log(WARNING, text, "tmpdir")
-            self._environ["TMPDIR"] = "/tmp"
+            self._reset_tmpdir()
         if self._attributes.has_fake_nodes:
             self._environ |= node_environ(self._host, self._rank, self._environ, adds_hostname=False)
         if self._is_condensed_instance:
@@ -191,16 +189,25 @@ class TaskSetup:
         self.output.log(ERROR, text)
         if self._shell == 0:
             report_lost_directory(self._job_id, self._cwd, os.strerror(number))
-        # flux-core goes to /tmp, where the job could delete the user's files. The message above is flux-core's.
-        private = f"{self._tmpdir}/cwd"
+        self._cwd = self.output.directory = self._replace_tmp("cwd")
+        # make_tmpdir() could not create a relative TMPDIR, because this directory did not exist yet.
+        make_tmpdir(self._jobspec, self._cwd)
+
+    def _reset_tmpdir(self) -> None:
+        text = f"Unable to create or use TMPDIR={self._environ['TMPDIR']}, resetting TMPDIR=/tmp"
+        self.output.log(WARNING, text, "tmpdir")
+        # Outside tests, flux-start does exactly what `flux start` does.
+        self._environ["TMPDIR"] = self._replace_tmp("tmp") if machine_tmpdirs.VARIABLE in os.environ else "/tmp"
+
+    def _replace_tmp(self, name: str) -> str:
+        """Create a directory for a job that flux-core sends to /tmp, where it could delete the user's files."""
+        private = f"{self._tmpdir}/{name}"
         try:
             os.mkdir(private, 0o700)
         except OSError as error:
             raise options.ShellFailure(f"cannot create {private}: {error.strerror}") from None
         self.output.log(NOTICE, f"pytest-flux replaces /tmp with the empty directory {private}")
-        self._cwd = self.output.directory = private
-        # make_tmpdir() could not create a relative TMPDIR, because this directory did not exist yet.
-        make_tmpdir(self._jobspec, private)
+        return private
 
     def _bind(self) -> None:
         ntasks = self._local_size
@@ -332,6 +339,9 @@ def job_environ(
     log_out(environ)
     topology.withdraw(environ)
     environ = topology.variables_in(os.environ) | environ
+    if machine_tmpdirs.VARIABLE in os.environ and starts_instance(jobspec):
+        # A nested instance belongs to the test even if its job has cleared the environment.
+        environ.setdefault(machine_tmpdirs.VARIABLE, os.environ[machine_tmpdirs.VARIABLE])
     if attributes.get("guests.mode") == "enforce":
         # A task that unsets FLUX_URI must find this instance, not the machine's system instance.
         environ[SYSTEM_URI] = attributes.get("local-uri") or ""

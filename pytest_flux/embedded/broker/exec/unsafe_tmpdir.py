@@ -1,7 +1,6 @@
 """Decide whether other users could replace the files in a job's TMPDIR (flux-core's shell/tmpdir.c).
 
-A job with such a TMPDIR gets ``/tmp`` instead, where a script that empties its TMPDIR would delete real files. So the
-rule blames only what would also be unsafe at the site:
+A job with such a TMPDIR gets another one. The rule blames only what would also be unsafe at the site:
 
 * In a user namespace, as on a login node or in a sandbox, root's files seem to belong to another user. They cannot be
   told from those of any other user, so all of them count as root's.

@@ -1,6 +1,6 @@
 -- For flux-core's job shell: the exceptions of embedded/broker/exec/unsafe_tmpdir.py.
--- The shell replaces a TMPDIR that it distrusts with /tmp, where the job could delete the user's files. If only our
--- namespace or this machine is to blame, hide TMPDIR until the shell's own plugin has run.
+-- The shell replaces a TMPDIR that it distrusts. If only our namespace or this machine is to blame, hide TMPDIR until
+-- the shell's own plugin has run.
 local tmpdir = shell.getenv("TMPDIR")
 local has_posix, posix = pcall(require, "posix")
 if not tmpdir or not has_posix then
@@ -67,7 +67,8 @@ end
 local path = tmpdir:sub(1, 1) == "/" and tmpdir or posix.getcwd() .. "/" .. tmpdir
 local is_missing = not sys_stat.lstat(path)
 local existing = is_missing and posix.dirname(path) or path
-local root, exempt = sys_stat.stat("/dev/null").st_uid, shell.getenv("PYTEST_FLUX_TMPDIRS") or ""
+local root = sys_stat.stat("/dev/null").st_uid
+local exempt = shell.getenv("PYTEST_FLUX_TMPDIRS") or os.getenv("PYTEST_FLUX_TMPDIRS") or ""
 if is_safe(existing, 0, "") or not is_safe(existing, root, exempt) then
     return
 end

@@ -431,9 +431,13 @@ def test_the_tmpdir_of_a_job(runner: Runner, tmp_path: Path, place: str) -> None
     (tmp_path / "file").touch()
     tmpdir = str(tmp_path / ("a" if place == "made" else "file/b"))
     ended = runner.run("sh", "-c", "test -d $TMPDIR && echo $TMPDIR", environment={**os.environ, "TMPDIR": tmpdir})
-    assert ended.text() == f"{tmpdir if place == 'made' else '/tmp'}\n"
-    warning = f"Unable to create or use TMPDIR={tmpdir}, resetting TMPDIR=/tmp"
-    assert ended.messages == ([] if place == "made" else [warning])
+    if place == "made":
+        assert (ended.text(), ended.messages) == (f"{tmpdir}\n", [])
+    else:
+        assert ended.messages == [
+            f"Unable to create or use TMPDIR={tmpdir}, resetting TMPDIR=/tmp",
+            f"pytest-flux replaces /tmp with the empty directory {ended.text().strip()}",
+        ]
 
 
 @pytest.mark.slow

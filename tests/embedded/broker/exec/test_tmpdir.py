@@ -1,4 +1,4 @@
-"""A job gets /tmp instead of a TMPDIR that others can modify, but never because of this machine or our namespaces."""
+"""A job loses a TMPDIR that others can modify, but never because of this machine or our namespaces."""
 
 import os
 import re
@@ -10,9 +10,11 @@ import pytest
 import pytest_flux
 from pytest_flux.embedded.broker.exec import unsafe_tmpdir
 from pytest_flux.protocol import changes
+from tests.integration import FLUX_START
 
 pytestmark = [pytest.mark.slow, pytest.mark.flux(findings="ignore:flux-pitfall")]
 
+REPLACEMENT = r"/.*/jobtmp-[^/]+/tmp"
 OLDER_SITE = {"pytest-flux": {"flux-version": "0.88.0"}}
 
 
@@ -42,9 +44,31 @@ def test_only_a_safe_directory_is_kept(engine, places):
     unsafe = ["open", f"{places}/open/private", "open/link", "link-to-open", "open/new", "file", "no/parent"]
     with pytest_flux.start(broker=engine) as flux:
         assert [tmpdir_of_job(flux, each, places) for each in safe] == safe
-        assert [tmpdir_of_job(flux, each, places) for each in unsafe] == ["/tmp"] * len(unsafe)
+        assert all(re.fullmatch(REPLACEMENT, tmpdir_of_job(flux, each, places)) for each in unsafe)
     assert (places / "new").is_dir()
     assert not (places / "open/new").exists()
+
+
+@pytest.mark.parametrize("command", ["flux run", "flux run --env=-*", "flux alloc -n1 flux run"])
+def test_a_job_of_a_test_never_gets_the_real_tmp(engine, places, command):
+    show = ["--env=TMPDIR=no/parent", "/bin/sh", "-c", 'test -d "$TMPDIR" && echo "$TMPDIR"']
+    with pytest_flux.start(broker=engine) as flux:
+        done = flux.run([*command.split(), *show], cwd=places, check=True)
+    assert re.fullmatch(REPLACEMENT, done.stdout.strip())
+    assert "resetting TMPDIR=/tmp" in done.stderr
+    assert done.stderr.count(f"pytest-flux replaces /tmp with the empty directory {done.stdout}") == 1
+    assert not os.path.exists(done.stdout.strip())
+
+
+def test_a_nested_instance_without_an_environment_belongs_to_the_test(places):
+    with pytest_flux.start(broker="embedded") as flux:
+        command = "flux alloc -n1 --env='-*' --env=PATH flux run --env=TMPDIR=open printenv TMPDIR"
+        assert re.fullmatch(REPLACEMENT, flux.run(command, cwd=places, check=True).stdout.strip())
+
+
+def test_flux_start_resets_tmpdir_as_flux_does(places):
+    argv = [*FLUX_START, "--broker=embedded", "-s1", "flux", "run", "--env=TMPDIR=open", "printenv", "TMPDIR"]
+    assert subprocess.run(argv, cwd=places, capture_output=True, text=True, check=True).stdout == "/tmp\n"
 
 
 def test_an_older_site_keeps_any_directory(places):
