@@ -69,6 +69,11 @@ def importable(environ: Mapping[str, str]) -> Iterator[list[str]]:
         stack.callback(bindings_choice.advisers.remove, adviser)
         places = _directories_for(environ)
         stack.callback(_release_path, _extend_path(places))
+        if bindings_choice.loaded_c_version() is not None:
+            from pytest_flux.embedded.bindings.process_list import hide_new_fields
+
+            # A test module may have imported `flux` before our `_flux` was on the path.
+            stack.callback(hide_new_fields().undo)
         if login_node.is_blocked(environ):
             from pytest_flux.clock.patching.c_bindings import CONNECTING, refusing
 

@@ -27,6 +27,8 @@ def _replace_get(module: Any) -> Iterator[Place]:
         yield module.SubprocessListRPC, "get", get_known_fields
 
 
-def hide_new_fields() -> None:
-    """Give ``flux.subprocess``, once it is imported, only the fields that it knows."""
-    Replacements({"flux.subprocess": _replace_get}).apply()
+def hide_new_fields() -> Replacements:
+    """Give ``flux.subprocess``, once it is imported, only the fields that it knows. The result can undo that."""
+    replacements = Replacements({"flux.subprocess": _replace_get}, keeps_patches=True)
+    replacements.apply()
+    return replacements

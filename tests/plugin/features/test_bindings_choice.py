@@ -138,6 +138,23 @@ def test_choice_of_pytest(run, suite):
     run(source, *arguments.split()).assert_outcomes(passed=source.count("def test_"))
 
 
+LIST_PROCESSES = """
+@pytest.mark.flux(broker="embedded")
+def test_it(flux_instance):
+    import flux.subprocess
+    flux_instance.run("flux exec -r0 --bg --label=nap sleep 60", check=True)
+    assert loaded() == "c"
+    assert flux.subprocess.list(flux.Flux()).get_processes()[-1].label == "nap"
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.since(changes.PYPI_BINDINGS)
+@pytest.mark.parametrize("first", ["", IMPORT], ids=["in a test", "at collection"])
+def test_the_c_module_lists_the_processes_of_a_newer_broker(run, first):
+    run(first + LIST_PROCESSES).assert_outcomes(passed=1)
+
+
 @pytest.mark.slow
 def test_an_attached_run_keeps_the_c_module(run, pytester):
     pytester.makeconftest(IMPORT)
