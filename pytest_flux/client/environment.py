@@ -13,6 +13,7 @@ from pytest_flux.environment import child_environment, login_node, python_path, 
 from pytest_flux.environment.clock_socket import with_clock
 from pytest_flux.environment.login_shell import keep_directories, keep_our_flux, kept_directories
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.fluid import is_job_namespace
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.rexec import FLAG_STDOUT
 from pytest_flux.system.package import OWN_COMMANDS
@@ -60,7 +61,7 @@ def enter(
     """
     result = {"PATH": os.defpath, **environ}
     login_node.log_out(result)
-    if environ.get("FLUX_URI") != uri and environ.get("FLUX_KVS_NAMESPACE", "").startswith("job-"):
+    if environ.get("FLUX_URI") != uri and is_job_namespace(environ.get("FLUX_KVS_NAMESPACE", "")):
         # We are in a job of another instance. The instance at `uri` does not have the KVS namespace of that job.
         del result["FLUX_KVS_NAMESPACE"]
     # The directories of a Flux that exists only on another host would hide those of the local one.

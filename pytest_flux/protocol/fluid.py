@@ -20,6 +20,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+_NAMESPACE_PREFIX = "job-"
+
 # The table of job ids in emoji (RFC 19, "FLUID Emoji Encoding").
 
 EMOJI = (
@@ -123,6 +125,16 @@ def kvs_key(fluid: int, name: str = "") -> str:
 @lru_cache(1024)
 def _job_directory(fluid: int) -> str:
     return "job." + dothex(fluid)
+
+
+def kvs_namespace(fluid: int) -> str:
+    """The name of a running job's namespace in the KVS (RFC 16, "Guest KVS Namespace")."""
+    return f"{_NAMESPACE_PREFIX}{fluid}"
+
+
+def is_job_namespace(name: str) -> bool:
+    """Whether a namespace in the KVS is named like that of a job."""
+    return name.startswith(_NAMESPACE_PREFIX)
 
 
 def emoji(fluid: int) -> str:

@@ -34,7 +34,7 @@ from pytest_flux.embedded.bindings.rpc import (
 from pytest_flux.environment import bindings_choice
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.eventlog import decode_event
-from pytest_flux.protocol.fluid import NoWordsError, dothex, encode_fluid, parse_fluid, wants_ascii
+from pytest_flux.protocol.fluid import NoWordsError, dothex, encode_fluid, kvs_namespace, parse_fluid, wants_ascii
 from pytest_flux.protocol.job_state import (
     ACTIVE,
     CANCELED,
@@ -138,7 +138,7 @@ def flux_job_kvs_guest_key(buf: Any, bufsz: int, id: int, key: Any) -> int:
 @function("char *, int, flux_jobid_t -> int")
 def flux_job_kvs_namespace(buf: Any, bufsz: int, id: int) -> int:
     """The KVS namespace of a job: job.h."""
-    return _key(buf, bufsz, f"job-{id}")
+    return _key(buf, bufsz, kvs_namespace(id))
 
 
 # -- states and results

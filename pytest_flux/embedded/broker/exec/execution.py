@@ -76,7 +76,7 @@ from pytest_flux.embedded.broker.exec.shells import Link, Shells, service_name
 from pytest_flux.embedded.broker.exec.terminal import SESSION, terminal_options
 from pytest_flux.embedded.broker.jobs.start import Work
 from pytest_flux.protocol.duration import format_duration
-from pytest_flux.protocol.fluid import f58_for
+from pytest_flux.protocol.fluid import f58_for, kvs_namespace
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.json_value import value_at
@@ -514,7 +514,7 @@ class Execution:
         critical = [shell for shell, rank in enumerate(self._ranks) if rank in self._critical]
         return {
             "implementation": self._method,
-            "ns": f"job-{self._work.job_id}",
+            "ns": kvs_namespace(self._work.job_id),
             "critical_ranks": encode_idset(critical),
             "multiuser": 0,
             "has_namespace": 1,

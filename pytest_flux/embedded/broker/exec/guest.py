@@ -20,7 +20,7 @@ from pytest_flux.embedded.broker.exec.output import cut, event_line, log_line
 from pytest_flux.embedded.broker.kvs import Op
 from pytest_flux.protocol import treeobj
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.fluid import kvs_key
+from pytest_flux.protocol.fluid import kvs_key, kvs_namespace
 from pytest_flux.protocol.json_value import value_at
 
 if TYPE_CHECKING:
@@ -67,7 +67,7 @@ class Guest:
         self.is_of_owner = work.userid == kvs.owner
         self._put = work.callbacks.put
         self._key = kvs_key(work.job_id, "guest")
-        self._namespace = f"job-{work.job_id}"
+        self._namespace = kvs_namespace(work.job_id)
         self._pending: dict[str, list[str]] = {}
         self._pending_size = 0
         can_wait = kvs.content.volatile and not kvs.is_watched

@@ -49,7 +49,7 @@ from pytest_flux.environment.mpi_variables import remove_flagged
 from pytest_flux.environment.stand_ins.shell_list import add_late_stand_ins
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.fluid import f58_for, f58plain, parse_fluid
+from pytest_flux.protocol.fluid import f58_for, f58plain, kvs_namespace, parse_fluid
 from pytest_flux.protocol.hostlist import encode_hostlist
 from pytest_flux.protocol.hwloc import NVIDIA
 from pytest_flux.protocol.json_value import value_at
@@ -348,7 +348,7 @@ def job_environ(
     path = attributes.get("jobid-path") or "/"
     environ |= {
         "FLUX_URI": attributes.get("local-uri") or "",
-        "FLUX_KVS_NAMESPACE": f"job-{job_id}",
+        "FLUX_KVS_NAMESPACE": kvs_namespace(job_id),
         "FLUX_JOB_ID_PATH": f"{'' if path == '/' else path}/{text}",
         "FLUX_JOB_SIZE": str(placement.ntasks),
         "FLUX_JOB_NNODES": str(len(placement.ranks)),

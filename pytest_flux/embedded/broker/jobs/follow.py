@@ -17,7 +17,7 @@ from pytest_flux.environment import site_environ
 from pytest_flux.protocol import changes
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.eventlog import decode_event, decode_eventlog
-from pytest_flux.protocol.fluid import kvs_key
+from pytest_flux.protocol.fluid import kvs_key, kvs_namespace
 from pytest_flux.protocol.job_state import INACTIVE
 from pytest_flux.protocol.jobspec import set_path
 from pytest_flux.protocol.message import encode_json
@@ -221,7 +221,7 @@ class GuestFollower(Follower):
             self._begin()
 
     def _begin(self) -> None:
-        namespace = f"job-{self.job.id}"
+        namespace = kvs_namespace(self.job.id)
         if any(each.name == namespace for each in self._kvs.namespaces()):
             self._follow(namespace, self.path.removeprefix("guest."))
         else:

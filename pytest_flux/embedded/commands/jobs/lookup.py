@@ -12,7 +12,7 @@ from pytest_flux.embedded.commands.command import Command, CommandError, Context
 from pytest_flux.embedded.commands.jobs.common import ANY_USER, parse_id, parse_states, user_option
 from pytest_flux.embedded.text_file import read_stdin
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.fluid import FORMS, encode_fluid, f58, parse_fluid
+from pytest_flux.protocol.fluid import FORMS, encode_fluid, f58, kvs_namespace, parse_fluid
 from pytest_flux.protocol.job_state import ACTIVE, INACTIVE, PENDING, RUN, RUNNING, parse_state
 from pytest_flux.protocol.options import Option
 from pytest_flux.protocol.signed_jobspec import unwrap_none
@@ -176,7 +176,7 @@ def last(options: Options, context: Context) -> int:
 def namespace(options: Options, context: Context) -> int:
     """Print the names of jobs' KVS namespaces."""
     for word in options.arguments or [word for _, word in numbered_lines(read_stdin())]:
-        print(f"job-{parse_id(word)}")
+        print(kvs_namespace(parse_id(word)))
     return 0
 
 

@@ -13,6 +13,7 @@ from pytest_flux.plugin.instances.sharing.reloads import read_loads, request_log
 from pytest_flux.plugin.instances.sharing.service_keys import is_service_directory, is_service_key
 from pytest_flux.plugin.instances.sharing.state import Entries, Facts
 from pytest_flux.protocol.errors import FluxError
+from pytest_flux.protocol.fluid import is_job_namespace
 from pytest_flux.protocol.idset import decode_idset
 from pytest_flux.protocol.job_state import INACTIVE
 from pytest_flux.system.unpatched import time
@@ -193,7 +194,7 @@ def _read(answers: Mapping[str, dict[str, Any]]) -> Facts:
     spaces = answers["kvs.namespace-list"].get("namespaces", ())
     # Ignore the namespaces of jobs, because they are removed with their jobs.
     names = (str(space["namespace"]) for space in spaces)
-    facts.namespaces = frozenset(name for name in names if not name.startswith("job-"))
+    facts.namespaces = frozenset(name for name in names if not is_job_namespace(name))
     for job in answers["job-manager.list"].get("jobs", ()):
         if job["state"] == INACTIVE:
             facts.zombies.append(job["id"])
