@@ -11,9 +11,10 @@ import pytest
 import pytest_flux
 from pytest_flux.instance.rundir_owner import MARKER, identify
 from pytest_flux.plugin.features import sweep
+from pytest_flux.protocol import changes
 from tests.findings.support import recorded
 from tests.integration import FLUX_START
-from tests.stored_data.record import CONFIG, SAMPLES
+from tests.stored_data.record import CONFIG, SAMPLES, WORKLOAD
 
 FORMS = sorted((path.parent.name, path.name) for path in SAMPLES.glob("[0-9a-f]*/*"))
 each_form = pytest.mark.parametrize(("samples", "form"), FORMS, indirect=["samples"])
@@ -82,9 +83,22 @@ def assert_whole(flux):
     assert flux.run(LIST_DRAINED).stdout == DRAINED
 
 
+def restart_settings(stored, tmp_path):
+    """The settings for a restart from a statedir, a kept directory or a dump."""
+    if stored.is_file():
+        return {"statedir": tmp_path / "state", "attrs": {"content.restore": str(stored)}}
+    return {"statedir": stored / "state" if stored.name == "kept" else stored}
+
+
+def assert_pending_jobs_run(flux):
+    held, waiting = (flux.run(f"flux jobs -A --name={name} -no {{id.dec}}").stdout for name in ("held", "waiting"))
+    flux.run(f"flux queue start --queue=debug && flux job urgency {int(held)} default", check=True)
+    assert [flux.job(int(each)).output().stdout for each in (held, waiting)] == [b"released\n", b"started\n"]
+
+
 def test_the_samples_are_present():
     """Without them, the other tests would be skipped."""
-    revisions, forms = ("cd2df29", "5f89c19c", "ae90c7d3"), ("dump.tar.gz", "statedir", "kept")
+    revisions, forms = ("cd2df29", "5f89c19c", "ae90c7d3", "b08d5a92"), ("dump.tar.gz", "statedir", "kept")
     assert {(revision, form) for revision in revisions for form in forms} <= set(FORMS)
     # Later versions cannot write this format.
     assert {("cd2df29", "dump.tar.lz4"), ("5f89c19c", "dump.tar.lz4")} <= set(FORMS)
@@ -137,21 +151,34 @@ def test_recovery_with_flux_start(samples, form, config):
 @pytest.mark.slow
 @each_form
 def test_restart(samples, form, config, tmp_path):
-    if form == "statedir":
-        settings = {"statedir": samples / form}
-    elif form == "kept":
-        settings = {"statedir": samples / form / "state"}
-    else:
-        settings = {"statedir": tmp_path / "state", "attrs": {"content.restore": str(samples / form)}}
+    settings = restart_settings(samples / form, tmp_path)
     with recorded() as found, pytest_flux.start(2, broker="embedded", broker_opts=[config], **settings) as flux:
         assert_whole(flux)
         saved = [int(word) for word in flux.run("flux jobs -A -a -no {id.dec}").stdout.split()]
         job = flux.submit(["echo", "new"])
         assert (job.output().stdout, job.ranks) == (b"new\n", [0])
         assert job.id > max(saved)
+        assert_pending_jobs_run(flux)
     assert "state-damaged" not in [finding.code for finding in found]
     with pytest_flux.open_dump(settings["statedir"]) as dump:
-        assert {job.name: job.status for job in dump.jobs()} == {**STATUSES, "echo": "COMPLETED"}
+        completed = dict.fromkeys(["echo", "held", "waiting"], "COMPLETED")
+        assert {job.name: job.status for job in dump.jobs()} == STATUSES | completed
+
+
+@pytest.mark.slow
+@pytest.mark.system_flux
+@pytest.mark.since(changes.FULLY_TESTED)
+@pytest.mark.parametrize("form", ["statedir", "dump.tar.gz"])
+@pytest.mark.parametrize("writer", ["embedded", "real"])
+def test_each_broker_restarts_from_the_data_of_the_other(system_flux, writer, form, config, tmp_path):
+    first, second = ("embedded", system_flux) if writer == "embedded" else (system_flux, "embedded")
+    stored = tmp_path / form
+    settings = {"statedir": stored} if form == "statedir" else {"attrs": {"content.dump": str(stored)}}
+    with pytest_flux.start(2, broker=first, broker_opts=[config], **settings) as flux:
+        flux.run(["sh", "-ec", WORKLOAD], check=True)
+    with pytest_flux.start(2, broker=second, broker_opts=[config], **restart_settings(stored, tmp_path)) as flux:
+        assert_whole(flux)
+        assert_pending_jobs_run(flux)
 
 
 @pytest.mark.skipif(not identify(os.getpid()).boot, reason="the system has no boot id")
