@@ -119,6 +119,38 @@ def test_a_date_from_run_does_not_make_every_file_new(site, outside):
     assert site.run(script, cwd=outside, check=True).stdout == "./written\n"
 
 
+def test_dates_from_run_follow_its_jumps(outside, tmp_path):
+    script = f"""
+    step() {{ /bin/sleep 0.05; mark=$(date +%s.%N); /bin/sleep 0.05; touch $1 {outside}/$1; }}
+    search() {{ echo $(find "$@" -type f -printf '%f\\n' | sort); }}
+    touch input; step a; first=$mark; flux run sleep 1d; step b; second=$mark; flux run sleep 1d; step c
+    for each in $first $second $mark; do search . -newermt @$each; done
+    search . ! -newermt "$(date -d '1 hour ago')"
+    echo $(find {outside} -type f ! -newermt "$(date -d '1 hour ago')" | sed 's|.*/||' | sort)
+    """
+    with pytest_flux.start(broker="embedded", clock="auto") as flux:
+        done = flux.run(["bash", "-ec", script], cwd=tmp_path, check=True)
+    assert done.stdout.splitlines() == ["a b c", "b c", "c", "a b input", "a b old"]
+
+
+def test_find_leaves_the_words_of_its_commands_alone(site, outside):
+    expected = {
+        r"-name sub -exec find {} -type f -mmin +60 \;": "written",
+        "-type f -exec echo -mmin 1 {} + -mmin +60 | cut -d' ' -f1,2": "-mmin 1",
+        "-type f -exec true {} + -mmin +60 -print": "old written",
+    }
+    search(site, outside, expected, "touch sub/written; sleep 2d")
+
+
+def test_a_directory_in_which_the_test_has_written(site, outside):
+    if site.run("stat -c %W fresh", cwd=outside).stdout == "0\n":
+        pytest.skip("the file system does not record when a file was created")
+    script = """touch sub/new{1..5}; sleep 2d
+    search() { echo $(find sub -type f -mmin +60 | wc -l); }
+    search; echo more >> sub/inner; sleep 2d; search"""
+    assert lines_of(site, script, outside) == ["5", "5"]
+
+
 def run_tool(site, code, cwd):
     """Return the standard error of a Python program that has slept for two days, and the codes of the findings."""
     code = f"import os, pathlib, shutil, time\nos.stat('fresh')\ntime.sleep({2 * DAY})\n{code}"
@@ -144,6 +176,15 @@ def test_python_cannot_remove_a_file_whose_age_it_has_seen(site, outside, code):
     assert codes == ["removal-refused"]
     assert (outside / "fresh").exists()
     assert (outside / "sub/inner").exists()
+
+
+def test_python_cannot_remove_a_link_whose_target_it_has_seen(outside):
+    pytest.importorskip("time_machine")
+    (outside / "latest").symlink_to("fresh")
+    with pytest_flux.start(broker="embedded", clock="manual") as flux:
+        _, codes = run_tool(flux, "os.stat('latest'); os.remove('latest')", outside)
+    assert codes == ["removal-refused"]
+    assert (outside / "latest").is_symlink()
 
 
 @avoids("removal-refused")

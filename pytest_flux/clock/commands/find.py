@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import re
-from itertools import takewhile
 from typing import NoReturn
 
 from pytest_flux.clock.commands.common import run_real_command
 from pytest_flux.clock.commands.converter import SECOND, Converter
 from pytest_flux.clock.commands.date import as_date, parse_date
+from pytest_flux.clock.commands.find_protection import choose, protection_test
 from pytest_flux.clock.commands.marked_times import MARK, mark, run_and_fill_in
 from pytest_flux.clock.following.file_times import YEAR
 from pytest_flux.environment import following
-from pytest_flux.system.unpatched import os, time
+from pytest_flux.system.unpatched import time
 
 _AHEAD = SECOND // 10
 """Files are slightly ahead of the clock. After ``sleep 2d``, they must still be a full two days old."""
@@ -21,7 +21,8 @@ _UNITS = {"min": 60 * SECOND, "time": 86400 * SECOND}
 
 _TIME = r"%(-?\d*(?:\.\d+)?)(%|[act]|[ACT].)"
 _DATE_TEST = "-newer[acm]t"
-_ACTION = "-(f?print[0f]?|f?ls|(exec|ok)(dir)?|delete)"
+_COMMAND = "-(exec|ok)(dir)?"
+_ACTION = f"-(f?print[0f]?|f?ls|delete)|{_COMMAND}"
 _GLOBAL = ("-depth", "-maxdepth", "-mindepth", "-mount", "-xdev")
 _TOUCH = 'true 2>/dev/null >>"$0" || true'
 
@@ -29,13 +30,15 @@ _TOUCH = 'true 2>/dev/null >>"$0" || true'
 def run(arguments: list[str], converter: Converter) -> NoReturn:
     """Run the system's command with tests for the real stamps."""
     words, rest, origin = [], list(arguments), converter.now + _AHEAD
-    protected = _protection_test(arguments, converter)
+    protected = protection_test(arguments, converter)
     while rest:
         word = rest.pop(0)
         match = re.fullmatch("-([acm])(min|time)", word)
         if match and rest and re.fullmatch(r"[-+]?(\d+\.?\d*|\.\d+)", rest[0]):
             virtual = _age_test(match[1], match[2], rest[0], origin, converter)
-            words += _choose(protected, [word, rest.pop(0)], virtual)
+            words += choose(protected, [word, rest.pop(0)], virtual)
+        elif re.fullmatch(_COMMAND, word):
+            words += [word, *_pop_command(rest)]
         elif word == "-daystart":
             # The tests that follow measure ages from the end of today.
             today, seconds = time.localtime(converter.now // SECOND), converter.now // SECOND
@@ -49,8 +52,7 @@ def run(arguments: list[str], converter: Converter) -> NoReturn:
             words += [word, re.sub(_TIME, _mark_time, rest.pop(0))]
         else:
             words.append(word)
-    if "-exec" in words and not any(re.fullmatch(_ACTION, word) for word in arguments):
-        words = _with_default_action(words)
+    words = _with_default_action(words, arguments)
     if not any(MARK in word for word in words):
         run_real_command("find", words)
     run_and_fill_in("find", words, lambda size, code, stamp: _format_time(size, code, converter.to_virtual(stamp)))
@@ -63,39 +65,38 @@ def run_with_real_dates(arguments: list[str]) -> NoReturn:
     """
     from pytest_flux.environment.clock_state import read_date_offsets
 
-    words, real = list(arguments), time.time_ns()
+    words: list[str] = []
+    rest, real, converter = list(arguments), time.time_ns(), Converter()
     first_offset, offset = read_date_offsets()
-    for index, text in enumerate(arguments[1:], 1):
-        if re.fullmatch(_DATE_TEST, arguments[index - 1]):
-            moment = parse_date(text, real)
-            if real + first_offset - YEAR < moment < real + offset + YEAR and _is_literal(text, moment, real):
-                # We do not know which jumps came before the date, so we take the latest time that it may stand for.
-                words[index] = as_date(min(moment - first_offset, max(real, moment - offset)))
-    run_real_command("find", words)
+    while rest:
+        word = rest.pop(0)
+        if re.fullmatch(_COMMAND, word):
+            words += [word, *_pop_command(rest)]
+        elif re.fullmatch(_DATE_TEST, word) and rest:
+            moment = parse_date(text := rest.pop(0), real)
+            if not (real + first_offset - YEAR < moment < real + offset + YEAR and _is_literal(text, moment, real)):
+                words += [word, text]
+                continue
+            test = [word, as_date(converter.to_real_under_run(moment, first_offset, offset))]
+            if offset != first_offset and _ends_with_negation(words):
+                # This looks for old files. After a jump, all of the user's files are older than "an hour ago".
+                test = choose(protection_test(arguments, converter), [word, as_date(moment - offset)], test)
+            words += test
+        else:
+            words.append(word)
+    run_real_command("find", _with_default_action(words, arguments))
 
 
-def _protection_test(arguments: list[str], converter: Converter) -> list[str]:
-    """A test that is true for the protected files; empty if this search cannot reach any."""
-    files = converter.protected_files()
-    options = list(takewhile(re.compile(r"-[HLP]$|-O\d+$").match, arguments))
-    roots = list(takewhile(re.compile(r"(?!-.|[(!]$)").match, arguments[len(options) :])) or ["."]
-    follows_links = "-L" in options or "-follow" in arguments
-    check = ["-exec", *files.check_command("{}", follows_links=follows_links), ";"]
-    # The check takes a process for each file, so avoid it if the starting points tell us where all files lie.
-    if follows_links or not {"-files0-from", "-D", "--"}.isdisjoint(arguments):
-        return check
-    if all(files.is_own(root) and files.is_own(os.path.realpath(root)) for root in roots):
-        return []
-    if any(map(files.overlaps_own, roots)):
-        return check
-    return ["(", "!", "-newerct", as_date(files.start), "-o", *check, ")"]
+def _pop_command(rest: list[str]) -> list[str]:
+    """Remove and return the command of an action such as ``-exec``. Its words are not tests of this find."""
+    command: list[str] = []
+    while rest and command[-1:] != [";"] and command[-2:] != ["{}", "+"]:
+        command.append(rest.pop(0))
+    return command
 
 
-def _choose(protected: list[str], real: list[str], virtual: list[str]) -> list[str]:
-    """The test ``real`` for protected files, and ``virtual`` for others. Files are checked only if the two differ."""
-    if not protected:
-        return virtual
-    return ["(", *virtual, "(", *real, "-o", "!", *protected, ")", "-o", *real, *protected, ")"]
+def _ends_with_negation(words: list[str]) -> bool:
+    return [word for word in words if word != "("][-1:] in (["!"], ["-not"])
 
 
 def _is_literal(text: str, moment: int, now: int) -> bool:
@@ -118,7 +119,7 @@ def _date_test(word: str, text: str, protected: list[str], converter: Converter)
     # A literal date may come from the clock. But one in its distant future would make every protected file old.
     if is_literal and moment < converter.now + YEAR:
         return virtual
-    return _choose(protected, [word, text], virtual)
+    return choose(protected, [word, text], virtual)
 
 
 def _age_test(letter: str, unit: str, value: str, origin: int, converter: Converter) -> list[str]:
@@ -148,8 +149,10 @@ def _newer_test(letter: str, moment: int, converter: Converter) -> list[str]:
     return ["(", name, as_date(stamp), *alternatives, ")"] if alternatives else [name, as_date(stamp)]
 
 
-def _with_default_action(words: list[str]) -> list[str]:
-    """Add the ``-print`` that find leaves out because of our ``-exec``."""
+def _with_default_action(words: list[str], arguments: list[str]) -> list[str]:
+    """Add the ``-print`` that find leaves out if we have added an ``-exec`` to the user's ``arguments``."""
+    if "-exec" not in words or any(re.fullmatch(_ACTION, word) for word in arguments):
+        return words
     # Options such as -maxdepth belong in front of the parenthesis.
     tests = (index for index, word in enumerate(words) if re.fullmatch("[(!]|-[a-z].*", word) and word not in _GLOBAL)
     start = next(tests)

@@ -74,10 +74,18 @@ class RemovalGuard:
         if is_tree:
             if is_seen:
                 self._trees.add(os.path.realpath(name))
-        elif (is_seen or self._is_in_tree(name)) and self._is_protected(name, found):
+        elif (is_seen or self._is_link_to_seen(name) or self._is_in_tree(name)) and self._is_protected(name, found):
             self._report(name)
             reason = f"pytest-flux protects this real file, which the virtual clock has aged; {_REMEDY}"
             raise PermissionError(errno.EPERM, reason, os.fspath(path))
+
+    def _is_link_to_seen(self, path: str) -> bool:
+        """``stat()`` of a link has shown the age of its target."""
+        try:
+            target = os.stat(path)
+        except OSError:
+            return False
+        return (target.st_dev, target.st_ino) in self._seen
 
     def _is_in_tree(self, path: str) -> bool:
         parent = f"{os.path.realpath(os.path.dirname(path))}/" if self._trees else ""
