@@ -172,11 +172,6 @@ VIRTUAL_QUEUES = Change(
     installed="Use the embedded broker",
     site="Virtual queues (``queues.NAME.parent``) are rejected.",
 )
-SDEXEC_KEYS_NEED_SERVICE = Change(
-    "0.90",
-    "``exec.sdexec-properties`` and ``exec.sdexec-constrain-resources`` need ``exec.service``",
-    site="``exec.sdexec-properties`` and ``exec.sdexec-constrain-resources`` are accepted without ``exec.service``.",
-)
 BOUNDED_MEMOS = Change(
     "0.90", "Memos and updates of jobs have limits", site="Memos and updates of jobs may have any size and depth."
 )

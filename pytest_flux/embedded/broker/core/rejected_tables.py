@@ -23,11 +23,8 @@ def check_tables(config: Mapping[str, Any], before: Mapping[str, Any]) -> None:
     if config.get("queues") != before.get("queues") and (found := find_newer_key(config, site_environ.version())):
         key, problem = found
         raise FluxError(errno.EINVAL, f"{'.'.join(key)}: {problem}")
-    if config.get("exec") != before.get("exec") and site_environ.has(changes.SDEXEC_KEYS_NEED_SERVICE):
+    if config.get("exec") != before.get("exec") and site_environ.has(changes.SDEXEC_NEEDS_SERVICE):
         _check_sdexec(config)
-    execution = config.get("exec")
-    if isinstance(execution, dict) and execution != before.get("exec"):
-        _check_exec(execution)
     entries = value_at(config, "resource", "config")
     if entries and entries != value_at(before, "resource", "config"):
         _check_resources(entries)
@@ -55,15 +52,6 @@ def _check_sdexec(config: Mapping[str, Any]) -> None:
     keys = [key for key in is_set if is_set[key]]
     if keys and service != "sdexec":
         raise FluxError(errno.EINVAL, f'exec.{keys[0]} requires exec.service="sdexec", got exec.service="{service}"')
-
-
-def _check_exec(table: Mapping[str, object]) -> None:
-    service = table.get("service", "rexec")
-    if service == "sdexec" or not site_environ.has(changes.SDEXEC_NEEDS_SERVICE):
-        return
-    for key in ("sdexec-properties", "sdexec-constrain-resources"):
-        if table.get(key, False) is not False:
-            raise FluxError(errno.EINVAL, f'exec.{key} requires exec.service="sdexec", got exec.service="{service}"')
 
 
 def _check_resources(entries: object) -> None:
