@@ -153,6 +153,11 @@ SDEXEC_NEEDS_SERVICE = Change(
     "Constraints and properties of sdexec need ``exec.service``",
     site="``exec.sdexec-properties`` and ``exec.sdexec-constrain-resources`` do not need ``exec.service``.",
 )
+JOBS_END_WITH_EXECUTION = Change(
+    "0.90",
+    "Removing ``job-exec`` fails the running jobs",
+    site="If ``job-exec`` is removed, running jobs fail only when it is loaded again.",
+)
 GPU_ENV = Change(
     "0.92",
     "``ROCR_VISIBLE_DEVICES`` for AMD GPUs, and the shell option ``gpu-env``",

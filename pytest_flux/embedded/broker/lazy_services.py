@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker.core.service import LazyService
 from pytest_flux.embedded.broker.modules.table import FLUXION, decode_arguments
 from pytest_flux.protocol.errors import FluxError
@@ -92,17 +91,11 @@ class LazyServices:
                 lazy.enable()
         self._subsystems.connect()
 
-    def _has_unrecoverable_jobs(self) -> bool:
-        executor = self._subsystems.existing.executor
-        if executor is None or not executor.is_busy:
-            return False
-        jobs = executor.stats().values()
-        return any(job["implementation"] == "bulkexec" for job in jobs)
-
     def remove(self, name: str) -> None:
         """Remove a module. FluxError ENOENT if it is not loaded, EPERM if it cannot be removed."""
-        if name == "job-exec" and self._has_unrecoverable_jobs():
-            pedantic.check("jobs do not notice that job-exec is gone")
+        executor = self._subsystems.existing.executor
+        if name == "job-exec" and name in self._modules and executor is not None:
+            executor.unload()
         self._modules.remove(name)
         if name == RESOURCE:
             # Fluxion's other modules exit when this one does.

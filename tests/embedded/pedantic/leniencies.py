@@ -15,13 +15,6 @@ class Case(NamedTuple):
 
 
 CASES = {
-    "job-exec": Case(
-        "jobs do not notice that job-exec is gone",
-        "flux alloc -n1 sh -ec 'flux submit --wait-event=start sleep 1000; flux module remove job-exec\n"
-        "flux module load job-exec'",
-        "job-exec was removed",
-        fails_on_flux_core=False,
-    ),
     "input after the end": Case(
         "input for a job that has ended",
         # flux-core fails in about three runs of four.

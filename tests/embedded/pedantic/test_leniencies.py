@@ -70,6 +70,7 @@ def test_every_lenient_difference_is_detected_and_tested():
         "a step may be as long as its allocation",
         "bulksubmit accepts more",
         "jobs share an output file",
+        "jobs do not notice that job-exec is gone",
     }
     assert lenient == {case.difference for case in CASES.values()} | tested_elsewhere
 

@@ -201,6 +201,11 @@ class Execution:
         return self.is_being_killed and self._ladder.is_slow
 
     @property
+    def needs_module(self) -> bool:
+        """Whether the job's shells cannot outlive the module job-exec."""
+        return self._method != "bgexec" and self._state is not State.OVER
+
+    @property
     def is_recoverable(self) -> bool:
         """Whether the job goes on if the module job-exec is loaded again (RFC 50)."""
         return self._method == "bgexec" and not self._not_running
@@ -555,6 +560,13 @@ class Execution:
             self._command(Destroy(int(signum)))
             return
         self._ladder.start(signum)
+
+    def destroy(self, note: str) -> None:
+        """Fail the job with exit code 1, and kill its shells and tasks without a grace period."""
+        if self._exception_status is None:
+            self._exception_status = 1 << 8
+        self._fail(note)
+        self._command(Destroy())
 
     def expiration(self, expiration: float) -> None:
         """Called when the time limit has changed."""

@@ -10,6 +10,7 @@ from functools import cached_property
 from math import inf
 from typing import TYPE_CHECKING, Any
 
+from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.broker.core import owner_rights
 from pytest_flux.embedded.broker.exec.ending import is_time_limit, time_limit_signal
 from pytest_flux.embedded.broker.exec.execution import Execution, method_of
@@ -19,7 +20,9 @@ from pytest_flux.embedded.broker.exec.jobspec_types import mistakes_for_exec
 from pytest_flux.embedded.broker.exec.shared_files import SharedFiles
 from pytest_flux.embedded.broker.exec.shells import signal_for
 from pytest_flux.embedded.broker.jobs.start import Work, full_jobspec, signed_environment
+from pytest_flux.environment import site_environ
 from pytest_flux.findings.pitfalls import explain
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.fluid import f58_for, kvs_key
@@ -284,6 +287,15 @@ class JobExec:
     def configure(self, config: Mapping[str, Any]) -> None:
         """Apply new settings to the next jobs, because the module job-exec was loaded again."""
         self._config = config
+
+    def unload(self) -> None:
+        """Fail the jobs that cannot outlive the module job-exec, because it is about to be removed."""
+        executions = [execution for execution in self._real.values() if execution.needs_module]
+        if site_environ.has(changes.JOBS_END_WITH_EXECUTION):
+            for execution in executions:
+                execution.destroy("job-exec unloading: bulk-exec execution cannot be reattached")
+        elif executions:
+            pedantic.check("jobs do not notice that job-exec is gone")
 
     def _reattach(self, job: Job, callbacks: Callbacks) -> None:
         """Continue a job after a restart of the instance or of job-exec. If that is impossible, end the job."""

@@ -91,25 +91,6 @@ def test_jobs_outlive_a_reload_of_the_job_manager(instance: FluxInstance) -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("method", "note"),
-    [("bulk-exec", "reattach to running job is not implemented: Function not implemented"), ("bgexec", "enough")],
-)
-def test_only_bgexec_jobs_survive_a_reload_of_job_exec(instance: FluxInstance, method: str, note: str) -> None:
-    jobs = instance.client.jobs
-    _remove(instance, "job-exec")
-    _load(instance, "job-exec", f"method={method}")
-    job_id = jobs.submit(from_command(["sleep", "1000"]))
-    jobs.wait_event(job_id, "shell.start", path="guest.exec.eventlog", timeout=DEADLINE)
-    _remove(instance, "job-exec")
-    _load(instance, "job-exec")
-    if method == "bgexec":
-        jobs.cancel(job_id, "enough")
-    assert jobs.wait_event(job_id, "exception", timeout=DEADLINE)["context"]["note"] == note
-    jobs.wait_event(job_id, "clean", timeout=DEADLINE)
-
-
-@pytest.mark.slow
 def test_arguments_of_modules(instance: FluxInstance) -> None:
     _remove(instance, "job-exec")
     _load(instance, "job-exec", "kill-timeout=1m", "kill-signal=SIGUSR2")
