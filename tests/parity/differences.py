@@ -330,7 +330,10 @@ DIFFERENCES = {
         since=changes.PMI_GROUPS,
     ),
     "jobs do not notice that job-exec is gone": Difference(
-        LENIENT, "Running jobs continue if the broker module job-exec is unloaded.", "They are lost."
+        LENIENT,
+        "If the site declares an older release, running jobs continue when the broker module job-exec is unloaded.",
+        "They are lost.",
+        before=changes.JOBS_END_WITH_EXECUTION,
     ),
     "ISO dates are rejected": Difference(
         STRICT,
