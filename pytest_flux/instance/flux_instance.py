@@ -784,7 +784,10 @@ class FluxInstance(Hinting):
         try:
             return despite_pauses(wait) if timeout is None else wait()
         except TimeoutError:
-            raise JobTimeout(arrival.describe_timeout(history, seconds)) from None
+            text = arrival.describe_timeout(history, seconds)
+            if (allocation := self._allocation) is not None:
+                text += f"\nto wait for a step of the allocation {allocation.job}, call job.wait_job({job!r})"
+            raise JobTimeout(text) from None
 
     def cancel_all(self, note: str | None = None) -> None:
         """Cancel all :attr:`jobs` that have not finished. Like :meth:`Job.cancel`, wait until they have stopped."""

@@ -217,6 +217,15 @@ def test_wait_all_would_wait_for_the_allocation():
         assert site.wait_all() == [job]
 
 
+def test_wait_for_a_step_in_the_wrong_place():
+    with start_site() as site:
+        with site.allocation(), pytest.raises(JobTimeout, match=r"job\.wait_job\('solver'\)"):
+            site.wait_job("solver", timeout=0)
+        with pytest.raises(JobTimeout) as outside:
+            site.wait_job("solver", timeout=0)
+        assert "job.wait_job" not in str(outside.value)
+
+
 def test_job_that_cannot_start():
     with start_site() as site:
         before = dict(os.environ)
@@ -227,6 +236,13 @@ def test_job_that_cannot_start():
             pass
         assert site.jobs[-1].status == "CANCELED"
         assert dict(os.environ) == before
+
+
+def test_job_that_fails_at_its_start_need_not_finish_its_epilog():
+    with start_site({"epilog": "5m"}) as site:
+        with pytest.raises(JobLookupError, match="flux: No such file"), site.allocation(environment={}):
+            pass
+        assert site.jobs[0].state == "CLEANUP"
 
 
 def test_job_that_does_not_start_in_real_time(engine):

@@ -300,7 +300,13 @@ class NestedJobs(JobSource):
         """Wait for the instance to start. Raises TimeoutError, and LookupError if the job finishes without one."""
 
         def starts_instance(flux: Flux) -> bool:
-            return any(nested_uri([event]) for event in flux.jobs.watch(self._jobid, timeout=timeout))
+            for event in flux.jobs.watch(self._jobid, timeout=timeout):
+                if nested_uri([event]):
+                    return True
+                # The rest of the log may have to wait for an epilog, and so for a manual clock.
+                if event["name"] == "finish":
+                    break
+            return False
 
         if self._uri is None and not self._parent.ask(self._jobid, starts_instance):
             raise LookupError("it has finished without starting an instance")
