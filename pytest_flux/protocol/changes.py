@@ -187,7 +187,9 @@ QUEUE_HOSTS = Change(
     site="``queues.NAME.hosts`` is rejected.",
 )
 REPEATED_DEPENDENCIES = Change(
-    "0.91", "A dependency may be repeated", site="A job that names the same ``after*`` dependency twice cannot run."
+    "0.91",
+    "A dependency may be repeated, unless it is the last one that the job waits for",
+    site="A job that names the same ``after*`` dependency twice cannot run.",
 )
 # flux-sched and flux-accounting are released with flux-core each month, so its version stands for theirs.
 HELD_JOBS_BY_PRIORITY = Change(

@@ -59,6 +59,13 @@ status=0; timeout 2 head -n1 <&4 || status=$?
 exec 3>&-; wait; exit $status
 """
 _REPEATED = "flux submit --dependency=afterok:$id --dependency=afterok:$id true"
+_REPEATED_BEFORE_ANOTHER = """
+id=$(flux submit --urgency=0 true)
+last=$(flux submit --dependency=afterok:$id true)
+job=$(flux submit --dependency=afterok:$id --dependency=afterok:$id --dependency=afterany:$last true)
+flux job urgency $id 16
+flux job status $job
+"""
 _SCRIPT = r"printf '#!/bin/sh\n' >'my job'; chmod +x 'my job'; flux alloc -n1 " + '"$PWD/my job"'
 _BATCH = """printf '#!/bin/sh\\ntest "$1" = input\\n' >job.sh; flux job status $(flux batch -n1 -- job.sh input)"""
 _MARKED = r"printf '\357\273\277[a]\nb=1\n' >a.toml"
@@ -136,6 +143,10 @@ MISTAKES = {
     ),
     "required host": ("flux start -s2 --test-hosts='a[0-1]' flux run --requires=host:a1 true", "unsatisfiable"),
     "host as property": ("flux run --requires=$(flux hostlist -n0 instance) true", "as a property"),
+    "repeated last dependency": (
+        f"id=$(flux submit --urgency=0 true); job=$({_REPEATED}); flux job urgency $id 16; flux job status $job",
+        "remove the duplicate",
+    ),
     "cores listed twice": (f"{_TWICE}; flux start -c a.toml true", "more than once"),
     "cores listed twice later": (f"{_TWICE}; flux config load a.toml", "more than once"),
     "J": (
@@ -159,7 +170,7 @@ OF_OLDER_RELEASES = {
     ),
     "repeated dependency": (
         changes.REPEATED_DEPENDENCIES,
-        f"id=$(flux submit --urgency=0 true); job=$({_REPEATED}); flux job urgency $id 16; flux job status $job",
+        _REPEATED_BEFORE_ANOTHER,
         "remove the duplicate",
     ),
     "repeated past dependency": (

@@ -61,7 +61,7 @@ def _reject(text: str) -> FluxError:
 
 
 def _explain_repetition(description: str) -> None:
-    """An older flux-core adds a repeated dependency once, and fails when it removes it for the second time."""
+    """flux-core adds a repeated dependency once, and fails when it tries to remove it for the second time."""
     explain(f"a job names the dependency {description} more than once, so it cannot run; remove the duplicate")
 
 
@@ -133,7 +133,8 @@ class Dependencies:
         description = f"{kind}={value}"
         is_repeated = description in seen
         seen.add(description)
-        if is_repeated and site_environ.has(changes.REPEATED_DEPENDENCIES):
+        is_over = target.state == INACTIVE or (kind == _START and target.was_started)
+        if is_repeated and is_over and site_environ.has(changes.REPEATED_DEPENDENCIES):
             return
         if target.state == INACTIVE:
             self._check_inactive(target, kind, str(value))
@@ -141,7 +142,7 @@ class Dependencies:
                 raise _reject(f"rejected by job-manager dependency plugin: {description} is repeated")
         # As flux-core does, add the dependency even if it is already fulfilled, so that the log shows it.
         self._add(job, description)
-        if target.state == INACTIVE or (kind == _START and target.was_started):
+        if is_over:
             self._remove(job, description)
         else:
             self._waiting.setdefault(target_id, []).append(_After(job, kind, description, is_repeated))
@@ -167,6 +168,9 @@ class Dependencies:
                 self._fulfill(after)
 
     def _fulfill(self, after: _After) -> None:
+        if after.is_repeated and after.job.dependencies and site_environ.has(changes.REPEATED_DEPENDENCIES):
+            # A second removal is harmless only while another dependency keeps the job in the state DEPEND.
+            return
         if after.is_repeated and not after.job.is_readonly:
             _explain_repetition(after.description)
             text = f"Failed to remove dependency {after.description}"

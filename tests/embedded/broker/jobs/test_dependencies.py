@@ -143,8 +143,8 @@ def test_alone_repeated_dependencies_count_once(waiting: _Waiting) -> None:
     waiting.end(past)
     entries = [("afterok", str(past.id)), ("afterok", str(future.id)), ("begin-time", "1060"), ("singleton", "")]
     job = waiting.submit(*entries, *entries, name="one")
-    waiting.pass_time(60)
     waiting.end(future)
+    waiting.pass_time(60)
     names = [event["name"] for event in job.eventlog]
     assert (job.state, names.count("dependency-add"), names.count("dependency-remove")) == (SCHED, 4, 4)
 
