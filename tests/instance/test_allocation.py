@@ -12,7 +12,7 @@ from datetime import timedelta
 import pytest
 
 import pytest_flux
-from pytest_flux import FluxError, JobFailed, JobLookupError, JobTimeout
+from pytest_flux import FluxError, InstanceError, JobFailed, JobLookupError, JobTimeout
 from pytest_flux.faults import kill, lose, preempt
 from tests.capabilities import require
 
@@ -200,6 +200,29 @@ def test_python_processes_follow_the_clock():
         with site.clock.follow(processes=True), site.allocation(time_limit="1h") as job:
             assert int(site.run([sys.executable, "-c", script], check=True).stdout) == pytest.approx(3000, abs=30)
         job.check()
+
+
+def test_allocation_goes_on_after_processes_have_followed_the_clock():
+    python = [sys.executable, "-c", "pass"]
+    with start_site({"epilog": "5m"}) as site:
+        with site.allocation(nodes=1, time_limit="1h") as job:
+            with site.clock.follow(processes=True):
+                flux("run", *python)
+            site.clock.advance("10m")
+            site.run(python, check=True)
+            site.run(["flux", "run", *python], check=True)
+            flux("run", "flux", "run", *python)
+        job.check()
+
+
+def test_step_must_not_outlive_the_block_in_which_it_follows_the_clock():
+    site = start_site()
+    with pytest.raises(InstanceError, match="has outlived"), site, site.allocation() as job:  # noqa: PT012 - stop() raises
+        with site.clock.follow(processes=True):
+            step = flux("submit", "--urgency=hold", sys.executable, "-c", "import time; time.sleep(600)")
+        site.clock.advance("10m")
+        flux("job", "urgency", step, "default")
+        job.wait_event("exception")
 
 
 def test_allocations_nest_and_follow_each_other():

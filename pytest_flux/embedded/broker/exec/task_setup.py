@@ -333,6 +333,7 @@ def job_environ(
     """The environment for all tasks of a shell: that of the jobspec, and the variables of flux-environment(7)."""
     given = jobspec["attributes"].get("system", {}).get("environment")
     environ = {name: _value_of(name, value) for name, value in given.items()} if isinstance(given, dict) else {}
+    is_submitter_invited = following.VARIABLE in environ
     environ = with_clock(with_our_flux(environ, attributes.get("rundir") or ""), os.environ)
     environ.pop("FLUX_PROXY_REMOTE", None)
     remove_flagged(environ)
@@ -358,7 +359,12 @@ def job_environ(
     }
     if clock := environ.get(clock_socket.VARIABLE):
         environ[following.JOB_PATH] = "/".join(["", *attributes.enclosing_jobs(), text])
-        if following.has_outlived(environ, directory := following.directory_of(clock)):
+        directory = following.directory_of(clock)
+        is_allocation = "jobid" in attributes and "broker.rc2_none" in attributes
+        if is_allocation and not is_submitter_invited and not os.path.isdir(directory):
+            # An allocation has no program that could outlive a block, and this step is not the work of a block.
+            following.uninvite(environ)
+        elif following.has_outlived(environ, directory):
             following.invite(environ, directory)
     if "HOSTNAME" in environ:
         environ["HOSTNAME"] = attributes.get("hostname") or ""
