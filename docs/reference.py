@@ -246,8 +246,8 @@ These are listed even if the test passes.
 Errors
 ------
 
-These mistakes fail a test that would otherwise pass. Where a correct test looks the same, the finding is marked as
-*a guess*, and is only a notice. ``error:CODE`` makes guesses fail too.
+These mistakes fail a test that would otherwise pass. Where a correct test looks the same, the finding is only a
+notice, unless you pass the filter ``error:CODE``.
 
 {mistake}
 These limits also fail the test:

@@ -43,7 +43,7 @@ class NewerFluxPythonWarning(UserWarning):
 
 
 def directory() -> str:
-    """The directory with our ``_flux``, for PYTHONPATH."""
+    """The directory with the replacement for ``_flux``, for PYTHONPATH."""
     return python_path.REPLACEMENT
 
 
@@ -195,7 +195,9 @@ def _warn_of(version: str) -> None:
 
 
 def enable() -> None:
-    """Put our ``_flux`` on the path of this Python, so that ``import flux`` works. The path is not restored later.
+    """Put the replacement for ``_flux`` on the path of this Python, so that ``import flux`` works.
+
+    The path is not restored later.
 
     If Flux's C module can be loaded, ``import flux`` still uses it unless the process needs the replacement. Raises
     ImportError, as :func:`check` does, and leaves the path unchanged in that case.

@@ -52,7 +52,7 @@ class InstanceClock:
 
     Methods that move time return once everything that became due has happened, on all ranks and with all its
     consequences, so the test does not have to wait afterwards. However, after ``run_until()`` or ``wait_all()``, a
-    job script that just woke up may still be running its next commands. ``advance(0)`` waits for those.
+    job's script that just woke up may still be running its next commands. ``advance(0)`` waits for those.
 
     Calls such as ``job.wait()`` and ``run()`` move a manual clock only inside ``follow()``. Elsewhere, if they wait
     for a later virtual time, they raise ClockError after the instance's timeout, unless the call has its own

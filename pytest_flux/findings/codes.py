@@ -58,14 +58,14 @@ def _cause(meaning: str) -> Code:
 CODES = {
     # -- notices and mistakes, in the order of the terminal summary
     "not-portable": _leniency(
-        "The embedded broker has accepted something that flux-core rejects or handles differently.",
+        "The embedded broker accepted something that flux-core rejects or handles differently.",
     ),
     "step-too-long": _leniency(
-        "A step has requested all but a fraction of a second of the time that its batch job or allocation has left. "
+        "A step requested all but a fraction of a second of the time that its batch job or allocation has left. "
         "flux-core may reject the step, because some of that time passes before the request arrives.",
     ),
     "job-not-portable": _leniency(
-        "A bulk submission has used ``--resources-shape`` or ``--resources-json``, which flux-core ignores there.",
+        "A bulk submission used ``--resources-shape`` or ``--resources-json``, which flux-core ignores there.",
     ),
     "output-file-shared": Code(
         NOTICE,
@@ -98,13 +98,13 @@ CODES = {
         MISTAKE,
         "stand-ins that may have been bypassed",
         "The command of a job or step was the real program, and its stand-in was never called. Create a stand-in "
-        "for the path, or give the code the stand-in's ``path``. This is a guess if a script only names the real "
-        "program or puts it on ``PATH``, or if the job is older than the stand-in.",
+        "for the path, or give the code the stand-in's ``path``. This is only a notice if a script merely names the "
+        "real program or puts it on ``PATH``, or if the job is older than the stand-in.",
     ),
     "stand-in-missed": Code(
         NOTICE,
         "stand-ins that came too late",
-        "The command of a job names a stand-in, but the job has finished without calling it, so the real program may "
+        "The command of a job names a stand-in, but the job finished without calling it, so the real program may "
         "have run. Submit the job after ``program()``, with the environment of the instance.",
     ),
     "job-without-path": Code(
@@ -116,7 +116,7 @@ CODES = {
     "leaked-state": Code(
         NOTICE,
         "state leaked by tests (restored)",
-        "The test has left jobs or other changes in an instance that later tests reuse.",
+        "The test left jobs or other changes in an instance that later tests reuse.",
     ),
     "fixture-state-lost": Code(
         NOTICE,
@@ -128,45 +128,45 @@ CODES = {
     "fixture-faults-ended": Code(
         NOTICE,
         "state that fixtures have prepared and lost",
-        "A class, module, package or session fixture has added faults or ``always()`` conditions to a reused "
-        "instance. They have ended with an earlier test, so this test ran without them.",
+        "A class, module, package or session fixture added faults or ``always()`` conditions to a reused "
+        "instance. They ended with an earlier test, so this test ran without them.",
     ),
     "fixture-jobs-omitted": Code(
         NOTICE,
         "empty job lists that omit the jobs of a fixture",
         "``jobs`` or ``wait_all()`` was empty, although a class, module, package or session fixture has a failed or "
-        "unfinished job. These lists contain only the test's own jobs, so a loop over them has checked nothing.",
+        "unfinished job. These lists contain only the test's own jobs, so a loop over them checked nothing.",
     ),
     "state-damaged": Code(
         NOTICE,
         "saved state that is damaged",
-        "The instance has started from an empty or incomplete dump or database, so jobs and keys may be missing. "
+        "The instance started from an empty or incomplete dump or database, so jobs and keys may be missing. "
         "That usually needs `allow_damaged=True <recovery.rst#damaged-state>`_.",
     ),
     "marker-without-instance": Code(
         MISTAKE,
         "markers that had no effect",
         "A test function's own ``flux`` marker has settings for an instance, but the test requests none. The marker "
-        "alone starts nothing, so any job has gone to another Flux.",
+        "alone starts nothing, so any job went to another Flux.",
     ),
     "marker-ignored": Code(
         MISTAKE,
         "markers that had no effect",
         "None of the test's instances has a value that its ``flux`` marker sets. A test's markers do not apply if a "
-        "class, module, package or session fixture calls ``flux_instance_factory``. This is a guess for the marker "
-        "of a class or module, which may be meant for other tests.",
+        "class, module, package or session fixture calls ``flux_instance_factory``. This is only a notice for the "
+        "marker of a class or module, which may be meant for other tests.",
     ),
     "fresh-ignored": Code(
         NOTICE,
         "markers that had no effect",
-        "A test with ``fresh=True`` has received the instance of ``--flux-uri`` or ``--flux-attach``, not a private "
+        "A test with ``fresh=True`` received the instance of ``--flux-uri`` or ``--flux-attach``, not a private "
         "one. As an error, this stops the test before its function runs.",
     ),
     "missed-fault": Code(
         MISTAKE,
         "planned faults that never happened",
-        "A planned fault never happened, so the test has not exercised it. This is a guess if the fault comes from "
-        "the marker of a class or module, and the test requests no fixture of ours.",
+        "A planned fault never happened, so the test did not exercise it. This is only a notice if the fault comes "
+        "from the marker of a class or module, and the test requests no fixture of pytest-flux.",
     ),
     "clock-jumped": Code(
         NOTICE,
@@ -186,15 +186,15 @@ CODES = {
     "waits-stretched": Code(
         NOTICE,
         "waits that were stretched",
-        "``follow(stretch=...)`` has lengthened at least one wait. A tool that gives up after a number of polls or "
+        "``follow(stretch=...)`` lengthened at least one wait. A tool that gives up after a number of polls or "
         "retries may have passed only for that reason. See `tools that poll often "
         "<clock.rst#tools-that-poll-often>`_.",
     ),
     "output-omitted": Code(
         NOTICE,
         "streams of output() that are always empty",
-        "The test has read a stream of ``output()`` that went to ``/dev/null``, or a ``stderr`` that went to the "
-        "file of ``stdout``. An assertion that such a stream lacks some text has checked nothing.",
+        "The test read a stream of ``output()`` that went to ``/dev/null``, or a ``stderr`` that went to the "
+        "file of ``stdout``. An assertion that such a stream lacks some text checked nothing.",
     ),
     "program-ended": Code(
         NOTICE,
@@ -222,31 +222,31 @@ CODES = {
     "stderr-unchecked": Code(
         NOTICE,
         "check() could not read all of a job's stderr",
-        "``check()`` has passed, but may have missed errors in the job's stderr. This happens if the job's "
+        "``check()`` passed, but may have missed errors in the job's stderr. This happens if the job's "
         "output file was moved or deleted, although embedded brokers keep a copy of its first 8 MiB.",
     ),
     "stderr-ambiguous": Code(
         NOTICE,
         "check() could not interpret a job's stderr",
-        "``check()`` has passed, but may have missed errors in the job's stderr. Either csh or zsh ran in a language "
+        "``check()`` passed, but may have missed errors in the job's stderr. Either csh or zsh ran in a language "
         "other than English, or an error on real brokers is in a file that several jobs share.",
     ),
     "endless-here-document": Code(
         MISTAKE,
         "here-documents that never ended",
-        "``check()`` has found that bash did not see the end marker of a here-document. So bash took the rest of "
+        "``check()`` found that bash did not see the end marker of a here-document. So bash took the rest of "
         "the script for the document's text.",
     ),
     "exec-not-started": Code(
         NOTICE,
         "programs that flux exec could not start",
-        "``check()`` has passed, but the job's stderr shows that ``flux exec`` could not find or execute a program. "
+        "``check()`` passed, but the job's stderr shows that ``flux exec`` could not find or execute a program. "
         "This is harmless if the script handles the error.",
     ),
     "shell-unwatched": Code(
         NOTICE,
         "shells that check(strict=True) could not watch",
-        "``check(strict=True)`` has passed, but the job ran commands with ``bash -c``, or gave them to bash as its "
+        "``check(strict=True)`` passed, but the job ran commands with ``bash -c``, or gave them to bash as its "
         "input. A failure among these commands counts only if it becomes the exit status of that bash. "
         "The notice also names a script that may set its own ERR trap through a helper function, and an EXIT "
         "trap with a bare ``exit``.",
@@ -254,8 +254,8 @@ CODES = {
     "real-time-shown": Code(
         NOTICE,
         "scripts whose timers did not follow the virtual clock",
-        "``check()`` has passed, but a script uses ``$SECONDS`` or a similar variable that shows real time, although "
-        "the clock has jumped. If the script also compared the value, ``check()`` would fail.",
+        "``check()`` passed, but a script uses ``$SECONDS`` or a similar variable that shows real time, although "
+        "the clock jumped. If the script also compared the value, ``check()`` would fail.",
     ),
     "unsupported-flux": Code(
         NOTICE,
@@ -276,7 +276,7 @@ CODES = {
     "job-never-ran": Code(
         NOTICE,
         "jobs that real brokers could not run",
-        "An installed Flux has failed a job only because its nodes are fake, so the test has not exercised the job's "
+        "An installed Flux failed a job only because its nodes are fake, so the test did not exercise the job's "
         "program. See `Which broker runs <instances.rst#which-broker-runs>`_.",
     ),
     "block-left-open": Code(
@@ -289,21 +289,21 @@ CODES = {
     "unused-instance": Code(
         MISTAKE,
         "instances that were never used",
-        "A call such as ``flux_instance(size=4)`` returns another instance, and the test has not used that object. "
-        "This is a guess unless the test discards the result, runs no plain command, and then uses the instance that "
-        "it had before.",
+        "A call such as ``flux_instance(size=4)`` returns another instance, and the test did not use that object. "
+        "This is only a notice unless the test discards the result, runs no plain command, and then uses the instance "
+        "that it had before.",
     ),
     "jobs-not-awaited": Code(
         MISTAKE,
         "jobs that a loop has missed",
-        "The test has looped over an empty result of ``wait_all()``. A job was submitted later and failed, and the "
+        "The test looped over an empty result of ``wait_all()``. A job was submitted later and failed, and the "
         "test never got it from the instance.",
     ),
     "unread-jobs": Code(
         MISTAKE,
         "jobs in an instance that the test does not examine",
-        "Plain commands have submitted jobs to the instance that the test started last, but the test reads only the "
-        "jobs or rejections of an instance that it has left.",
+        "Plain commands submitted jobs to the instance that the test started last, but the test reads only the "
+        "jobs or rejections of an earlier instance.",
     ),
     "ran-in-tmp": Code(
         MISTAKE,
@@ -316,14 +316,14 @@ CODES = {
     "write-refused": Code(
         NOTICE,
         "writes that the sandbox refused",
-        "``check()`` has passed, although the sandbox kept a command of the job from changing a file.",
+        "``check()`` passed, although the sandbox kept a command of the job from changing a file.",
     ),
     "not-examined": Code(
         MISTAKE,
         "checks that could not read their evidence",
         "An ``error:`` filter, a condition or ``check(strict=True)`` `lacked its evidence "
         "<failures.rst#what-filters-see>`_, as after ``kill()``, so the test could have passed wrongly. This "
-        "is a guess for a bad day, for the job of an earlier test, and for a call of a condition in the "
+        "is only a notice for a bad day, for the job of an earlier test, and for a call of a condition in the "
         "background.",
     ),
     "rejections-not-recorded": Code(
@@ -335,7 +335,7 @@ CODES = {
     "fixture-job-failed": Code(
         NOTICE,
         "failed jobs of fixtures",
-        "A test with ``error:job-failed`` has requested a class, module, package or session fixture whose job has "
+        "A test with ``error:job-failed`` requested a class, module, package or session fixture whose job "
         "failed or timed out. The filter covers only the test's own jobs.",
     ),
     "fault-not-undone": Code(
@@ -358,7 +358,7 @@ CODES = {
     "job-limit": Code(
         ERROR,
         "limit exceeded",
-        "A limit of pytest-flux has ended a job that Flux would have run. For an instance from ``start()``, "
+        "A limit of pytest-flux ended a job that Flux would have run. For an instance from ``start()``, "
         "``stop()`` raises ``InstanceError`` instead.",
     ),
     "system-limit": Code(
@@ -372,71 +372,69 @@ CODES = {
         "A job's output file lies in a directory that the sandbox protects, such as the project."
     ),
     "flux-pitfall": _cause(
-        "A command or broker has behaved as flux-core does, in a way that often surprises. For example, ``--`` "
+        "A command or broker behaved as flux-core does, in a way that often surprises. For example, ``--`` "
         "before the script of ``flux batch`` shifts the script's arguments."
     ),
     "wait-cut-short": _cause(
-        "A command such as ``flux submit --wait`` has lost its broker. As on flux-core, it has `exited with 0 "
+        "A command such as ``flux submit --wait`` lost its broker. As on flux-core, it `exited with 0 "
         "<faults.rst#commands-that-lose-their-broker>`_, as if its jobs had finished."
     ),
     "input-not-buffered": _cause(
-        "Input for a job has been held back, because its pipe is still open and the command lacks ``--unbuffered``."
+        "Input for a job was held back, because its pipe is still open and the command lacks ``--unbuffered``."
     ),
     "race-lost": _cause(
         "A request came too early and `lost a race <pedantic.rst#races>`_: it failed, or got an outdated answer."
     ),
-    "job-failed": _cause("A job of the test has failed."),
+    "job-failed": _cause("A job of the test failed."),
     "rejected-submission": _cause("A submission was rejected, and so left no job."),
     "shell-error": _cause(
         "A shell could not run a line of a job's script, or ``check()`` found a command whose failure "
         "nothing handled."
     ),
-    "missing-program": _cause("A job has failed because it lacks a program or stand-in."),
+    "missing-program": _cause("A job failed because it lacked a program or stand-in."),
     "step-failed": _cause("A job inside a batch job or allocation did not complete."),
     "worker-without-instance": _cause(
         "Inside an instance, a task went to a process pool whose workers were started outside any instance, or "
         "before its restart."
     ),
     "timeout-expired": _cause(
-        "A ``timeout`` command has expired in virtual time. To guard against hangs, use ``/usr/bin/timeout``."
+        "A ``timeout`` command expired in virtual time. To guard against hangs, use ``/usr/bin/timeout``."
     ),
     "unsatisfiable": _cause(
-        "A job has requested more than the instance has. By default, there is one node per broker, with your "
+        "A job requested more than the instance has. By default, there is one node per broker, with your "
         "machine's cores and GPUs; ``cores=`` and ``gpus=`` set other counts."
     ),
-    "time-limit": _cause("A job has exceeded its time limit."),
+    "time-limit": _cause("A job exceeded its time limit."),
     "dependency-failed": _cause(
         "A job cannot start, because the job that it depends on did not have the required result, such as "
         "success for ``afterok``."
     ),
     "mpi-mismatch": _cause("A job's Open MPI cannot use the PMI that the instance offers."),
     "outside-environ": _cause(
-        "Code has used ``flux`` or ``FLUX_URI`` without the environment of the test's instance. It has replaced that "
+        "Code used ``flux`` or ``FLUX_URI`` without the environment of the test's instance. It replaced that "
         "environment, or runs `outside the instance <instances.rst#finding-the-instance>`_, as a fixture of wider "
         "scope does."
     ),
-    "no-flux-uri": _cause("A guest's code has read ``FLUX_URI``, which is not set on a login node."),
-    "stale-handle": _cause(
-        "The test has used a ``flux.Flux`` handle that is connected to an earlier test's instance."
-    ),
-    "no-bindings": _cause("``import flux`` has failed. See `Python bindings <python.rst>`_."),
-    "blocked-bindings": _cause("A guest's program has imported the bindings of an installed Flux."),
+    "no-flux-uri": _cause("A guest's code read ``FLUX_URI``, which is not set on a login node."),
+    "stale-handle": _cause("The test used a ``flux.Flux`` handle that is connected to an earlier test's instance."),
+    "no-bindings": _cause("``import flux`` failed. See `Python bindings <python.rst>`_."),
+    "blocked-bindings": _cause("A guest's program imported the bindings of an installed Flux."),
     "unsplit-command": _cause("A whole command line was taken as the name of a program."),
-    "thread-died": _cause("A thread of the test, or of a Python program that it waits for, has raised an exception."),
-    "program-crashed": _cause("A Python program under ``follow(processes=True)`` has died of an exception."),
-    "exception-logged": _cause("Code in the test's process has caught and logged an exception."),
+    "thread-died": _cause("A thread of the test, or of a Python program that it waits for, raised an exception."),
+    "program-crashed": _cause("A Python program under ``follow(processes=True)`` died of an exception."),
+    "exception-logged": _cause("Code in the test's process caught and logged an exception."),
     "step-starved": _cause("A batch job timed out while a step was waiting for another one's resources."),
     "future-failed": _cause(
-        "A future or asyncio task has raised an exception, and the code that is waiting holds a reference to it."
+        "A future or asyncio task raised an exception, and the code that is waiting holds a reference to it."
     ),
-    "program-failed": _cause("A program of the test has exited with an error."),
+    "program-failed": _cause("A program of the test exited with an error."),
     "deadlock": _cause("Every thread of the test is waiting for another one, without a timeout."),
     "no-response": _cause("Rank 0 is suspended, or does not respond."),
     "unread-pipe": _cause("A program cannot write, because its parent does not read the pipe."),
     "awaiting-input": _cause("A job or program is reading its standard input, which stays open."),
     "process-blocked": _cause("A process is suspended, or is waiting for a file lock or the other end of a FIFO."),
     "background-process": _cause(
-        "A job's command has exited, but left a process running. As in flux-core, the job waits for that process."
+        "A job's command exited, but left a process running. As in flux-core, the job waits for that process."
     ),
     "job-held": _cause("A job has the urgency or priority 0."),
     "queue-stopped": _cause("A job's queue is stopped. As in flux-core, named queues must be started."),
@@ -451,7 +449,7 @@ CODES = {
         "A mock job, stand-in, ``sleep`` or begin time needs real time, because the instance has no virtual clock."
     ),
     "resources-busy": _cause("A job is waiting for resources that other jobs use."),
-    "virtual-timeout": _cause("A timeout of the tested code has expired in virtual time."),
+    "virtual-timeout": _cause("A timeout of the tested code expired in virtual time."),
     "job-canceled": _cause("A job was canceled."),
     "job-running": _cause(
         "A job is still running. A report uses a more precise code if one applies, such as ``awaiting-input``, but "
@@ -463,15 +461,13 @@ CODES = {
     ),
     "thread-finished": _cause("A thread has already finished, and the code that is waiting holds a reference to it."),
     "no-job-services": _cause("The instance's ``personality`` setting leaves out the services that run jobs."),
-    "no-jobs": _cause("No job has reached any of the test's instances."),
+    "no-jobs": _cause("No job reached any of the test's instances."),
     "python-off-clock": _cause("A job runs Python outside ``follow(processes=True)``, so it sees real time."),
-    "command-failed": _cause("A ``flux`` command has failed with an error message during the test."),
-    "request-failed": _cause("A request through the Python bindings has failed during the test."),
+    "command-failed": _cause("A ``flux`` command failed with an error message during the test."),
+    "request-failed": _cause("A request through the Python bindings failed during the test."),
     "stand-in-unused": _cause(
         "A stand-in was never called. Make this an error to catch every stand-in that is bypassed entirely."
     ),
-    "all-jobs-completed": _cause(
-        "Every job has succeeded. The finding names the last job's directory and new files."
-    ),
-    "retried": _cause("A job has failed or was rejected, and its command was submitted again."),
+    "all-jobs-completed": _cause("Every job succeeded. The finding names the last job's directory and new files."),
+    "retried": _cause("A job failed or was rejected, and its command was submitted again."),
 }

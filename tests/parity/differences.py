@@ -434,7 +434,8 @@ DIFFERENCES = {
     ),
     "the site's scripts are dropped": Difference(
         LENIENT,
-        "A site's prolog, epilog and housekeeping are dropped, unless `conf=` gives their commands.",
+        "A site's prolog, epilog and housekeeping are dropped, unless `conf=` gives their commands, or the table "
+        "`[pytest-flux]` their durations.",
         "They delay each job, post events and hold its nodes.",
     ),
     "wrappers get Python": Difference(

@@ -1,4 +1,4 @@
-"""The page "Testing a job script", its example, and what reports say about a script."""
+"""The page "Testing a batch script", its example, and what reports say about a script."""
 
 import shutil
 import textwrap
