@@ -328,7 +328,7 @@ class Connection:
     def dispatch(self, timeout: Timeout | None = 0) -> None:
         """Send and receive without waiting, then call the callbacks that were set with ``Rpc.then``.
 
-        If there is nothing to do yet, wait up to ``timeout`` seconds (None: for ever). Raises ConnectionError if the
+        If there is nothing to do yet, wait up to ``timeout`` seconds (None: forever). Raises ConnectionError if the
         broker is gone and no callback is left to call.
         """
         try:
@@ -542,7 +542,7 @@ class Rpc(Call):
                 return
 
     def __contains__(self, response: object) -> bool:
-        # Python would compare a key with whole responses, and read the only response of a plain request for ever.
+        # Python would compare a key with whole responses, and read the only response of a plain request forever.
         if isinstance(response, (str, bytes)):
             raise TypeError(f"{response!r} in an Rpc: read the response first, as in {response!r} in rpc.get()")
         return response in (iter(self) if self.streaming else [self.get()])

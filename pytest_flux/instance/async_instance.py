@@ -1,6 +1,6 @@
 """An instance for tests that are coroutines, in an event loop of asyncio or trio, or of anyio on top of either.
 
-Waits for jobs and services use a connection in the test's own event loop. So they can be cancelled, and do not block
+Waits for jobs and services use a connection in the test's own event loop. So they can be canceled, and do not block
 other tasks. For everything else, :meth:`AsyncFluxInstance.call` runs methods of the instance in a thread.
 """
 
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 
 _THREAD_WAIT = 1.0
-"""The longest wait in a thread, in seconds. A thread cannot be cancelled, and the end of the loop waits for it."""
+"""The longest wait in a thread, in seconds. A thread cannot be canceled, and the end of the loop waits for it."""
 
 
 async def _within_default[T](seconds: float, wait: Callable[[], Awaitable[T]]) -> T:
@@ -68,7 +68,7 @@ async def _last_look[T](look: Awaitable[T], seconds: float) -> T:
 class AsyncJob(Hinting):
     """The async counterpart of :class:`Job`. Properties are awaitable too: ``await job.state``.
 
-    Waits can be cancelled. They raise JobTimeout after ``timeout`` on the clock of the event loop, or by default
+    Waits can be canceled. They raise JobTimeout after ``timeout`` on the clock of the event loop, or by default
     after the instance's ``timeout`` in real seconds.
     """
 

@@ -141,7 +141,7 @@ class Replay:
             _write_table(file, self.jobs)
 
     def write_html(self, path: Path) -> None:
-        """Write a self-contained HTML page that plots the utilisation, the queue length and the schedule."""
+        """Write a self-contained HTML page that plots the utilization, the queue length and the schedule."""
         from pytest_flux.embedded.traces.page import write_page
 
         check_destination("path", path, self._trace_path)

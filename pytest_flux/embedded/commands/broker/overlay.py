@@ -415,7 +415,7 @@ def disconnect(options: Options, context: Context) -> int:
 
 
 def trace_messages(options: Options, context: Context) -> int:
-    """Print the messages between this broker and its neighbours."""
+    """Print the messages between this broker and its neighbors."""
     request = {"topic_glob": (options.arguments or ["*"])[0], "nodeid": options.integer("rank", -1)}
     return trace("overlay.trace", request, options, context)
 
@@ -430,7 +430,7 @@ COMMANDS = (
                 trace_messages,
                 nargs=(0, 1),
                 usage="[OPTIONS] [topic-glob]",
-                summary="Print messages between this broker and its neighbours",
+                summary="Print messages between this broker and its neighbors",
                 options=(
                     Option("rank", "r", "NODEID", usage="Show only messages to and from this rank"),
                     *TRACE_OPTIONS,
