@@ -290,8 +290,8 @@ CODES = {
         MISTAKE,
         "instances that were never used",
         "A call such as ``flux_instance(size=4)`` returns another instance, and the test did not use that object. "
-        "This is only a notice unless the test discards the result, runs no plain command, and then uses the instance "
-        "that it had before.",
+        "This is only a notice unless the test discards the result, runs no plain command, and then uses the "
+        "instance that it had before.",
     ),
     "jobs-not-awaited": Code(
         MISTAKE,
