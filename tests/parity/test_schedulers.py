@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 from collections.abc import Iterator
 from typing import Any
 
@@ -11,6 +12,7 @@ import pytest
 import pytest_flux
 from pytest_flux import FluxInstance, Job
 from pytest_flux.client.jobspec import from_command
+from pytest_flux.protocol import changes
 from tests.parity.instances import Engine, eventually
 
 DEADLINE = 60.0
@@ -248,3 +250,19 @@ def test_there_is_one_scheduler_at_a_time(instance: FluxInstance, path: str) -> 
         instance.rpc("resource.acquire")
     assert caught.value.errnum == errno.EBUSY
     assert _submit(instance).result().exit_code == 0
+
+
+@pytest.mark.system_flux
+@pytest.mark.slow
+@pytest.mark.since(changes.PYTHON_MODULES)
+def test_scheduler_works_after_loading_a_c_plugin(
+    system_flux: str, monkeypatch: pytest.MonkeyPatch, path: str
+) -> None:
+    monkeypatch.setenv("PATH", f"{os.path.dirname(system_flux)}:{os.defpath}")
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.rpc("module.remove", {"name": "sched-simple"})
+        _load(flux, path)
+        flux.rpc("job-manager.jobtap", {"load": "alloc-bypass.so"}, timeout=DEADLINE)
+        job = flux.submit(["true"])
+        assert job.result(timeout=DEADLINE).success
+        assert ["alloc", job.id, 16] in flux.rpc("recorder.told")["told"]

@@ -119,7 +119,9 @@ class Broker:
         self.state_machine.check_modules = self.subsystems.check_queue_hosts
         self._saved_state = SavedState(reactor, self.router, attributes, config, log, self.subsystems)
         loader = ModuleLoader(self.router, attributes, config, log, self.subsystems, self._saved_state)
-        self._lazy = LazyServices(reactor, self.router, attributes, log, self.subsystems, loader)
+        self._lazy = LazyServices(
+            reactor, self.router, attributes, log, self.subsystems, loader, lambda: self._module_processes
+        )
         self._step_wait = StepWait(reactor, self.router, self._waiting_pids, lambda: self.subsystems.existing.manager)
         self._departure: Departure | None = None
         self._add_services()

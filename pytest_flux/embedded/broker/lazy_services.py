@@ -6,7 +6,7 @@ to rank 0. The state behind the services is in subsystems.py.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker.core.service import LazyService
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Service
     from pytest_flux.embedded.broker.module_loader import ModuleLoader
+    from pytest_flux.embedded.broker.modules.process import ModuleProcess
     from pytest_flux.embedded.broker.subsystems import Subsystems
     from pytest_flux.protocol.message import Message
     from pytest_flux.reactor.reactor import Reactor
@@ -36,6 +37,7 @@ class LazyServices:
         log: BrokerLog,
         subsystems: Subsystems,
         loader: ModuleLoader,
+        list_processes: Callable[[], Iterable[ModuleProcess]],
     ) -> None:
         self._reactor = reactor
         self._router = router
@@ -43,6 +45,7 @@ class LazyServices:
         self._log = log
         self._subsystems = subsystems
         self._loader = loader
+        self._list_processes = list_processes
         self._modules = subsystems.modules
         makers = self._makers_of_rank_0() if router.rank == 0 else self._makers_of_others()
         if subsystems.fluxion is not None:
@@ -232,7 +235,7 @@ class LazyServices:
         def load_library(plugin: str, request: Message) -> None:
             from pytest_flux.embedded.broker.modules.takeover import take_over
 
-            take_over(self._router, self._modules, plugin, request)
+            take_over(self._router, self._modules, self._list_processes(), plugin, request)
 
         return JobManagerService(
             self._router, self._log, self._subsystems.run_jobs(), self._reactor.call_soon, load_library

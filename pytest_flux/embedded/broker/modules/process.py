@@ -132,6 +132,7 @@ class ModuleProcess:
         self.path = path
         self.status = INIT
         self.load: Request | None = load
+        self.load_payload = load.json()
         self.removals: list[Request] = []
         self.is_unwanted = False
         self.errnum = 0

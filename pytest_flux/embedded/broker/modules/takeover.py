@@ -3,14 +3,15 @@
 Such a plugin calls functions of flux-core's job manager, so it can only be loaded there. If flux-core is installed,
 its modules can run next to this broker (process.py). The modules that deal with jobs must all be replaced
 together: ours call one another directly, but flux-core's send messages (RFC 27 and 32). Ended jobs are not lost:
-flux-core's modules find them in the KVS.
+flux-core's modules find them in the KVS. A scheduler in its own process is loaded again, because it greets a job
+manager only once.
 """
 
 from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.embedded.broker.modules.process import find_flux, find_module
@@ -20,6 +21,7 @@ from pytest_flux.protocol.schedulers import QMANAGER
 
 if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
+    from pytest_flux.embedded.broker.modules.process import ModuleProcess
     from pytest_flux.embedded.broker.modules.table import Modules
     from pytest_flux.protocol.message import Message
 
@@ -27,11 +29,13 @@ _Step = tuple[str, "dict[str, Any]"]
 """A request to load or remove a module: topic and payload."""
 
 
-def take_over(router: Router, modules: Modules, plugin: str, request: Message) -> None:
+def take_over(
+    router: Router, modules: Modules, processes: Iterable[ModuleProcess], plugin: str, request: Message
+) -> None:
     """Replace the job modules, then forward the request to load ``plugin``. FluxError ENOSYS without flux-core.
 
-    ``modules`` are the loaded modules with their arguments. If one of them cannot be replaced, all changes are
-    undone.
+    ``modules`` are the loaded built-in modules with their arguments, and ``processes`` are the others. If one of them
+    cannot be replaced, all changes are undone.
     """
     if QMANAGER in modules:
         text = 'C plugins do not work with the embedded scheduler="fluxion": use an installed Flux with Fluxion'
@@ -57,6 +61,10 @@ def take_over(router: Router, modules: Modules, plugin: str, request: Message) -
 
     changes = [(remove(name), load(name, name)) for name in reversed(loaded)]
     changes += [(load(name, files[name]), remove(name)) for name in loaded]
+    for process in processes:
+        if "sched" in process.services:
+            stop, start = remove(process.name), ("module.load", process.load_payload)
+            changes = [(stop, start), *changes, (start, stop)]
 
     def done(count: int, failure: str) -> None:
         if not failure:
