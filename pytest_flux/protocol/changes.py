@@ -177,6 +177,7 @@ VIRTUAL_QUEUES = Change(
     installed="Use the embedded broker",
     site="Virtual queues (``queues.NAME.parent``) are rejected.",
 )
+NO_LOCAL_PROPERTIES = Change("0.89", "The R of a job omits properties that start with ``+``")
 BOUNDED_MEMOS = Change(
     "0.90", "Memos and updates of jobs have limits", site="Memos and updates of jobs may have any size and depth."
 )

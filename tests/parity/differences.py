@@ -140,8 +140,8 @@ DIFFERENCES = {
         STRICT,
         "Jobtap plugins in C need an installed flux-core. That includes those that ship with it, such as "
         "`alloc-bypass.so` and `submit-hold.so`, but not `perilog.so`. So do its schedulers `sched-backfill` and "
-        "`sched-fifo`.",
-        lost="t2290 28-31; t2800 96-98",
+        "`sched-fifo`. Such plugins cannot be loaded at startup, or while a job is active.",
+        lost="t2270 42-43; t2290 29-32; t2800 101-103",
         is_common=True,
     ),
     "one backing store": Difference(
@@ -179,15 +179,19 @@ DIFFERENCES = {
     "no hwloc": Difference(
         STRICT,
         "`resource.topo-get` fails, because cores are counted without hwloc.",
-        lost="t2310 17,19-21,23,26; t2619 2,4-5,7; t2712 32",
+        lost="t2310 17,19-21,23,26; t2619 2,5-9,11; t2712 32",
     ),
     "no hooks for tests": Difference(
         STRICT,
         "flux-core's internal test hooks are missing or ignored.",
-        lost="t0017 29,33,35; t0025 50-51; t1001 39,41-46; t1005 11,31-32; t2209 6; t2292 10; t2712 31",
+        lost="t0017 29,33,35; t0025 50-51; t1000 155-156; t1001 39,41-46; t1005 11,31; t2209 6; t2292 10; "
+        "t2418 14; t2712 31",
     ),
     "no libpmi": Difference(
-        STRICT, "Only jobs that appear to use Open MPI get `FLUX_PMI_LIBRARY_PATH`.", lost="t3002 2-4", is_common=True
+        STRICT,
+        "Only jobs that appear to use Open MPI get `FLUX_PMI_LIBRARY_PATH`.",
+        lost="t3002 2-4,46,59-60",
+        is_common=True,
     ),
     "no rc1 unless it is named": Difference(
         STRICT,
@@ -250,10 +254,11 @@ DIFFERENCES = {
     ),
     "no plugins of shells and brokers": Difference(
         STRICT,
-        "The shell options `initrc`, `userrc` and `hwloc.xmlfile` fail the job.",
-        lost="t2406 25-26,28; t2603 1-5,7-13,15-27; t2606 51; t2608 "
-        "2-45,48-52,55-59,62-66,69-73,76-80,83-87,92,94-97; t2609 3; t2614 13-14; t2616 25; t2624 2-25,27-30;"
-        " t3001 1-2,5-7",
+        "The shell options `initrc`, `userrc` and `hwloc.xmlfile` fail the job, and the attribute "
+        "`conf.shell_initrc` has no default.",
+        lost="t2406 25-26,28; t2418 9-10,15; t2602 51-54,56; t2603 1-3,5-8,10-16,18-30; "
+        "t2604 29-32,34,36-40,42-56,58-59; t2606 51; t2608 2-45,48-52,55-59,62-66,69-73,76-80,83-87,92,94-97; "
+        "t2609 3; t2614 13-14; t2616 25; t2624 2-25,27-31; t2719 11-12,14; t3001 1-2,6-8",
         is_common=True,
     ),
     "a step may be as long as its allocation": Difference(
@@ -270,6 +275,13 @@ DIFFERENCES = {
         "A job or `flux exec` that cannot enter its directory gets an empty one, which is removed when it ends.",
         "It runs in `/tmp`. In a test, jobs on real brokers also get an empty directory.",
         is_common=True,
+    ),
+    "user namespaces do not make TMPDIR unsafe": Difference(
+        UNDETECTED,
+        "In a user namespace, a job keeps a `TMPDIR` below directories that seem to belong to `nobody`.",
+        "Outside pytest-flux, the job's `TMPDIR` is reset to `/tmp`.",
+        lost="t2626 18",
+        since=changes.SAFE_TMPDIR,
     ),
     "directories in /tmp have random names": Difference(
         COSMETIC, "`FLUX_JOB_TMPDIR` has a random name when it is outside the rundir."
@@ -359,7 +371,7 @@ DIFFERENCES = {
     "words of a few complaints": Difference(
         COSMETIC,
         "A few errors are worded differently, and `flux update` shows a different number of digits.",
-        lost="t0001 113; t0036 42",
+        lost="t0001 116; t0036 42",
     ),
     "who refuses a configuration": Difference(
         COSMETIC, "If several modules reject a configuration, `flux config load` always names job-manager."
@@ -401,6 +413,13 @@ DIFFERENCES = {
         STRICT,
         'With `personality="job"`, reloading the `resource` module discards changes to the key `resource.R`.',
         "The module reads that key again.",
+    ),
+    "rank 0 verifies all nodes": Difference(
+        STRICT,
+        "Reloading the `resource` module on rank 0 drains every node that differs from `resource.R`, unless you pass "
+        "`noverify`.",
+        "Only the brokers that reload the module check their nodes.",
+        lost="t2247 29-30",
     ),
     "resources are known during rc1": Difference(
         UNDETECTED,
@@ -474,7 +493,7 @@ DIFFERENCES = {
         STRICT, "Jobs fail if `exec.job-shell` is not flux-shell.", lost="t2417 9,12,17,22-23,27-30"
     ),
     "J cannot be replaced": Difference(
-        STRICT, "A job's signed jobspec (the KVS key `J`) cannot be overwritten.", lost="t2602 3"
+        STRICT, "A job's signed jobspec (the KVS key `J`) cannot be overwritten.", lost="t2602 4"
     ),
     "shells have their logs at once": Difference(
         RACE, "`guest.output` can be watched as soon as a job starts.", "ENOENT before `shell.init`."
@@ -602,7 +621,8 @@ DIFFERENCES = {
     "jobs lack the properties of queues": Difference(
         COSMETIC,
         "The R of a job omits properties that start with `+`, as RFC 20 specifies.",
-        "flux-core 0.88 keeps them.",
+        "Older releases keep them.",
+        before=changes.NO_LOCAL_PROPERTIES,
     ),
     "a kill loses no jobs": Difference(
         INTENDED,

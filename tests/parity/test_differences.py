@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -22,7 +23,9 @@ from pytest_flux.embedded.broker.resource.config import decode_config
 from pytest_flux.instance.flux_instance import FluxInstance
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import kvs_key
+from tests.capabilities import require
 from tests.embedded.postmortem.instances import shell
+from tests.integration import FLUX_START
 from tests.parity.differences import DIFFERENCES, differs
 
 DEADLINE = 60.0
@@ -161,12 +164,25 @@ def _drain_in_rc1(_: FluxInstance, directory: Path) -> None:
             assert instance.run("flux resource drain -no {ranks}").stdout == "1\n"
 
 
+@_shows("rank 0 verifies all nodes")
+def _verification_after_reload() -> None:
+    script = """set -e
+        flux module remove sched-simple
+        flux R encode -r 0-1 -H other[0-1] -c 0 | flux kvs put -r resource.R=-
+        flux module reload resource
+        flux resource drain -no {ranks}
+    """
+    with pytest_flux.start(2, broker="embedded") as fresh:
+        assert fresh.run(script, check=True).stdout == "0-1\n"
+
+
 @_shows("no plugins of shells and brokers")
 def _shell_plugins(instance: FluxInstance) -> None:
     jobspec = from_command(["true"])
     jobspec["attributes"]["system"].setdefault("shell", {}).setdefault("options", {})["userrc"] = "x.lua"
     jobs = instance.client.jobs
     assert jobs.result(jobs.submit(jobspec), timeout=DEADLINE).exit_code != 0
+    assert _refusal(instance, "attr.get", {"name": "conf.shell_initrc"})[0] == errno.ENOENT
 
 
 def _status(instance: FluxInstance, jobspec: dict[str, Any]) -> int | None:
@@ -184,6 +200,16 @@ def _statistics_for_all(instance: FluxInstance) -> None:
 @_shows("a killed broker leaves no statedir")
 def _statedir(instance: FluxInstance) -> None:
     assert instance.getattr("statedir").startswith(instance.getattr("rundir"))
+
+
+@_shows("user namespaces do not make TMPDIR unsafe")
+def _tmpdir_in_a_namespace(_: FluxInstance, tmp_path: Path) -> None:
+    require("user namespaces")
+    # Unless root runs the tests, the parents of this directory seem to belong to nobody.
+    job = ["flux", "run", f"--env=TMPDIR={tmp_path}", "printenv", "TMPDIR"]
+    command = ["unshare", "--user", "--map-current-user", *FLUX_START, "--broker=embedded", *job]
+    done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=DEADLINE)
+    assert done.stdout == f"{tmp_path}\n"
 
 
 @_shows("mapped files are copied")
@@ -370,7 +396,7 @@ def test_difference_is_there(instance: FluxInstance, tmp_path: Path, name: str) 
 
 def test_every_lost_test_has_one_cause() -> None:
     lost = [test for difference in DIFFERENCES.values() for test in difference.lost_tests()]
-    assert len(lost) == len(set(lost)) == 284
+    assert len(lost) == len(set(lost)) == 338
 
 
 def test_each_check_belongs_to_a_listed_difference() -> None:
