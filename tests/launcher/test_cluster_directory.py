@@ -83,9 +83,9 @@ def test_notes_reach_the_log(site, engine):
 
 
 def test_limits_of_a_later_release(site):
-    queues = [{"queue": "q", "max_nodes": "unlimited", "max_cores": 64, "colour": "red"}]
+    queues = [{"queue": "q", "max_memory": "unlimited", "max_gpus": 64, "colour": "red"}]
     (site / "banks.json").write_text(f"{json.dumps([BANK])}\n{json.dumps(queues)}")
-    assert notes() == ("./banks.json:2: the limit max_cores=64 of the queue q is not modelled",)
+    assert notes() == ("./banks.json:2: the limit max_gpus=64 of the queue q is not modelled",)
     (site / "banks.json").write_text(json.dumps([{**BANK, "max_node": 4}]))
     with pytest.raises(LaunchError, match="did you mean 'max_nodes'"):
         notes()

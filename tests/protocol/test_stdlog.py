@@ -36,7 +36,9 @@ def test_names() -> None:
 def test_numbers_are_those_of_the_c_library() -> None:
     assert len(SEVERITY_NAMES) == 8
     for number, name in enumerate(SEVERITY_NAMES):
-        assert getattr(stdlog, f"LOG_{name.upper()}") == getattr(syslog, f"LOG_{name.upper()}") == number
+        assert getattr(syslog, f"LOG_{name.upper()}") == number
+    ours = {name: value for name, value in vars(stdlog).items() if name.startswith("LOG_")}
+    assert ours == {name: getattr(syslog, name) for name in ours}
 
 
 ENTRY = LogEntry(LOG_INFO, 0, "2026-11-22T11:45:39.104527Z", "0", "broker", "4711", "online: vm (ranks 0)")

@@ -51,7 +51,7 @@ class RemovalGuard:
         self._directory = directory
         self._times = times
         self._seen: set[tuple[int, int]] = set()
-        # The directories among them that rmtree() has been asked to remove. It starts with their contents.
+        # The directories among them that rmtree has been asked to remove. It starts with their contents.
         self._trees: set[str] = set()
         self._has_reported = False
 

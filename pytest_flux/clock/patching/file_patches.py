@@ -43,7 +43,7 @@ def _guard_removal(event: str, arguments: tuple[Any, ...]) -> None:
     if event in ("os.remove", "os.rmdir", "shutil.rmtree") and followers:
         guard = followers[0].removal_guard
         if guard is not None:
-            # The event of rmtree() has no descriptor in Python 3.10, and the others have -1 for none.
+            # The event of rmtree has no descriptor in Python 3.10, and the others have -1 for none.
             descriptor = arguments[1] if arguments[1:] and arguments[1] != -1 else None
             with waiting.real_time:
                 guard.check(arguments[0], descriptor, is_tree=event == "shutil.rmtree")

@@ -57,10 +57,15 @@ def test_ways_to_name_a_job():
         assert [job.returncode for job in jobs] == [137, 137, 137, 0, 137, 137, 0]
 
 
-@pytest.mark.parametrize("job", [0, -1, "0", "", 1 << 64, 1.0, True, None, [1]], ids=repr)
+@pytest.mark.parametrize("job", [0, -1, "0", "", 1 << 64, 1.0, True, [1]], ids=repr)
 def test_jobs_that_can_never_match(job):
     with pytest.raises((TypeError, ValueError), match="expected a Job, a job id, a job name, or a job number"):
         kill(job=job)
+
+
+def test_a_fault_of_a_job_needs_a_job_or_a_step():
+    with pytest.raises((TypeError, ValueError), match="expected job=, step= or both"):
+        kill(job=None)
 
 
 def test_job_numbers_survive_a_purge():

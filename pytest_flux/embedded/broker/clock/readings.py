@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import contextlib
 import os
-import time
 from typing import TYPE_CHECKING
 
 from pytest_flux.environment import following
+from pytest_flux.reactor.clock import Clock
 from pytest_flux.reactor.virtual_clock import MICROSECONDS
 
 if TYPE_CHECKING:
@@ -57,8 +57,9 @@ class TimeFiles:
         self._stands_at = None if clock.is_running else now
         # The next reading shows the present time, unless the earlier ones have run ahead of it.
         self._reading_base = max(self._reading_base, now - (os.fstat(readings_file).st_size + 1) * _READING)
+        real = round(Clock().time() * MICROSECONDS)
         # These are the fields of ClockState in environment/clock_state.py.
-        state = f"{now} {time.time_ns() // 1000} {clock.is_running:d} {self._jumped} {self._reading_base}"
+        state = f"{now} {real} {clock.is_running:d} {self._jumped} {self._reading_base}"
         seconds, fraction = divmod(now, MICROSECONDS)
         try:
             for descriptor, text in ((seconds_file, str(seconds)), (state_file, state)):

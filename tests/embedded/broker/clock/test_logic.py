@@ -41,6 +41,9 @@ PID = 1 << 30
 class Attributes(dict):
     set = correct = dict.__setitem__
 
+    def enclosing_jobs(self):
+        return []
+
 
 def request(topic="", /, **fields):
     made = mock.Mock(topic=topic, **{"json.return_value": fields})
@@ -635,7 +638,7 @@ def test_auto_ends_the_job_of_a_process_off_the_clock_after_a_while(broker, bloc
     if mode == "canceled":
         broker.change(live_jobs=[])
         # The clock is running, so the time file needs a timer.
-        assert broker.real.pending_timers() == [broker.keeper.socket._time_file._tick]
+        assert broker.real.pending_timers() == [broker.keeper.socket._time_files._tick]
     else:
         broker.keeper.set_mode(mode)
     broker.run(1)

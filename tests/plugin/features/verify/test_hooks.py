@@ -187,9 +187,7 @@ def test_a_run_that_checked_nothing_fails_if_a_real_flux_is_required(verify, sou
 @pytest.mark.slow
 def test_an_old_flux_checks_nothing(verify):
     source = module("flux submit true")
-    source += (
-        "from pytest_flux.plugin.features.verify import judge; judge.VERIFY = type(judge.VERIFY)('9.0.0', '')"
-    )
+    source += "from pytest_flux.plugin.features.verify import judge; judge.VERIFY = type(judge.VERIFY)('9.0.0', '')"
     result = verify(source, "--flux-require=system")
     assert result.ret == 1
     result.stdout.fnmatch_lines(["  1 not checked: *needs flux-core 9.0.0 or newer*"])
