@@ -252,7 +252,9 @@ def test_children_of_a_killed_test_return_to_real_time(tmp_path):
         import os, subprocess, sys, time, pytest_flux
         flux = pytest_flux.start(broker="embedded", clock="manual")
         with flux.clock.follow(processes=True):
-            subprocess.Popen([sys.executable, "-c", "import time; time.sleep(3600.2); print('woken')"])
+            # A program with this variable belongs to the instance, and would be killed with it.
+            env = {name: value for name, value in os.environ.items() if name != "FLUX_START_URI"}
+            subprocess.Popen([sys.executable, "-c", "import time; time.sleep(3600.2); print('woken')"], env=env)
             time.sleep(3600)
             os.kill(os.getpid(), 9)
     """

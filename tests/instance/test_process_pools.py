@@ -85,8 +85,9 @@ def test_reused_workers_are_reported_when_they_get_a_task(run):
     from pytest_flux.instance import process_pools
     process_pools.SYSTEM_URI = "local:///no/system/instance"
     fork = get_context("fork")
-    # Without a `with` block, the script does not enter this instance.
-    second = start(broker="embedded")
+    # The script does not enter an instance that another thread starts.
+    with ThreadPool(1) as starter:
+        second = starter.apply(start, kwds={"broker": "embedded"})
     with fork.Pool(1) as early, ThreadPool(1) as threads:
         with start(broker="embedded") as first:
             uri, executor = first.uri, ProcessPoolExecutor(1, get_context("spawn"))

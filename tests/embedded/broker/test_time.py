@@ -18,6 +18,7 @@ IN_INSTANCE_TIME = {
     "embedded.broker.jobs.housekeeping": "release-after",
     "embedded.broker.jobs.perilog": "timeouts of prolog and epilog",
     "embedded.broker.jobs.purge": "ages",
+    "embedded.broker.jobs.queue_wait": "the time that a site keeps jobs in SCHED",
     "embedded.broker.jobs.start": "time limits of jobs",
     "embedded.broker.kvs.kvs": "checkpoint-period",
     "embedded.broker.core.local": "slow answers, a fault that tests cause",

@@ -171,7 +171,7 @@ def test_background(uri: str) -> None:
     assert ours(uri, "exec", "--bg", "--waitable", "--label=clitest", "-r1", "sh", "-c", script).code == 0
     assert ours(uri, "sproc", "ps", "-r1", "-n", "-o", "{label} {cmd} {rank}").out == "clitest sh 1\n"
     assert ours(uri, "exec", "--attach", "-n", "-r1", "clitest").code == 5
-    assert ours(uri, "sproc", "ps", "-r1").out == "      PID ST LABEL        COMMAND\n"
+    assert ours(uri, "sproc", "ps", "-r1").out.split() == ["PID", "ST", "FLAGS", "LABEL", "COMMAND"]
 
 
 @pytest.mark.since(changes.WAITABLE_PROCESSES)
