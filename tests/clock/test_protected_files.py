@@ -133,6 +133,22 @@ def test_dates_from_run_follow_its_jumps(outside, tmp_path):
     assert done.stdout.splitlines() == ["a b c", "b c", "c", "a b input", "a b old"]
 
 
+def test_files_that_touch_dates_from_run(outside, tmp_path):
+    script = f"""
+    search() {{ echo $(find {outside} -type f "$@" -printf '%f\\n' | sort); }}
+    /bin/sleep 1.1; start=$(date); touch -d "$start" early; touch {outside}/written; search -newer early
+    flux run sleep 2d
+    touch -d "$start" late; search -newer late
+    for age in '1 hour' '2 days 1 hour' '4 days'; do
+        touch -t $(date -d "$(sed 's/[0-9]/-&/g' <<<$age)" +%Y%m%d%H%M) limit; search ! -newer limit
+    done
+    touch -d '2020-02-02 UTC' fixed; stat -c %Y fixed
+    """
+    with pytest_flux.start(broker="embedded", clock="auto") as flux:
+        done = flux.run(["bash", "-ec", script], cwd=tmp_path, check=True)
+    assert done.stdout.splitlines() == ["written", "written", "old", "old", "", "1580601600"]
+
+
 def test_find_leaves_the_words_of_its_commands_alone(site, outside):
     expected = {
         r"-name sub -exec find {} -type f -mmin +60 \;": "written",

@@ -35,15 +35,10 @@ class Converter:
         """See FileTimes."""
         return self._times.to_real(moment, self.now, self._real)
 
-    def to_real_under_run(self, moment: int, first_offset: int, offset: int) -> int:
-        """The real time at which ``date`` has shown or skipped ``moment``. See ``environment/clock_state.py``."""
-        stamp = moment - offset
-        for end, left in reversed(self._times.moments):
-            if stamp >= end:
-                break
-            # Take back the jumps since the clock showed `left`, but none from before the program started.
-            stamp = min(end, moment - max(first_offset, offset - (self.now - left)))
-        return stamp
+    @property
+    def moments(self) -> list[tuple[int, int]]:
+        """See FileTimes."""
+        return self._times.moments
 
     @property
     def last_virtual_stamp(self) -> int | None:

@@ -10,6 +10,7 @@ from typing import NoReturn
 
 from pytest_flux.clock.commands.common import find_real_command, other_options, run_real_command
 from pytest_flux.clock.commands.converter import SECOND, Converter
+from pytest_flux.clock.following.file_times import YEAR
 from pytest_flux.environment.clock_socket import PLAIN, read_clock
 from pytest_flux.system.unpatched import open, os, subprocess, time
 
@@ -142,6 +143,11 @@ def _complete_date(text: str, now: int, *, is_utc: bool) -> str:
         if _run_date("-d", candidate).returncode == 0:
             return candidate
     return text
+
+
+def is_literal(text: str, moment: int, now: int) -> bool:
+    """Whether ``text``, which means ``moment`` at the time ``now``, means the same at any other time."""
+    return parse_date(text, now + 2 * YEAR) == moment
 
 
 def run(arguments: list[str], reading: str, *, is_under_run: bool) -> NoReturn:

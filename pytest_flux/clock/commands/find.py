@@ -7,7 +7,7 @@ from typing import NoReturn
 
 from pytest_flux.clock.commands.common import run_real_command
 from pytest_flux.clock.commands.converter import SECOND, Converter
-from pytest_flux.clock.commands.date import as_date, parse_date
+from pytest_flux.clock.commands.date import as_date, is_literal, parse_date
 from pytest_flux.clock.commands.find_protection import choose, protection_test
 from pytest_flux.clock.commands.marked_times import MARK, mark, run_and_fill_in
 from pytest_flux.clock.following.file_times import YEAR
@@ -59,28 +59,25 @@ def run(arguments: list[str], converter: Converter) -> NoReturn:
 
 
 def run_with_real_dates(arguments: list[str]) -> NoReturn:
-    """Run the system's command under ``FluxInstance.run()``, where files have real times but ``date`` does not.
-
-    Every file is newer than a date of the clock, so ``-newermt "$(date)" -delete`` would remove them all.
-    """
-    from pytest_flux.environment.clock_state import read_date_offsets
+    """Run the system's command under ``FluxInstance.run()``, where files have real times but ``date`` does not."""
+    from pytest_flux.clock.commands.dates_under_run import DatesUnderRun
 
     words: list[str] = []
-    rest, real, converter = list(arguments), time.time_ns(), Converter()
-    first_offset, offset = read_date_offsets()
+    rest, dates = list(arguments), DatesUnderRun()
     while rest:
         word = rest.pop(0)
         if re.fullmatch(_COMMAND, word):
             words += [word, *_pop_command(rest)]
         elif re.fullmatch(_DATE_TEST, word) and rest:
-            moment = parse_date(text := rest.pop(0), real)
-            if not (real + first_offset - YEAR < moment < real + offset + YEAR and _is_literal(text, moment, real)):
+            moment = dates.parse(text := rest.pop(0))
+            if moment is None:
                 words += [word, text]
                 continue
-            test = [word, as_date(converter.to_real_under_run(moment, first_offset, offset))]
-            if offset != first_offset and _ends_with_negation(words):
+            test = [word, as_date(dates.when_passed(moment))]
+            if dates.has_jumped and _ends_with_negation(words):
                 # This looks for old files. After a jump, all of the user's files are older than "an hour ago".
-                test = choose(protection_test(arguments, converter), [word, as_date(moment - offset)], test)
+                protected = protection_test(arguments, dates.converter)
+                test = choose(protected, [word, as_date(dates.with_same_age(moment))], test)
             words += test
         else:
             words.append(word)
@@ -99,25 +96,20 @@ def _ends_with_negation(words: list[str]) -> bool:
     return [word for word in words if word != "("][-1:] in (["!"], ["-not"])
 
 
-def _is_literal(text: str, moment: int, now: int) -> bool:
-    """Whether ``text``, which means ``moment`` at the time ``now``, means the same at any other time."""
-    return parse_date(text, now + 2 * YEAR) == moment
-
-
 def _date_test(word: str, text: str, protected: list[str], converter: Converter) -> list[str]:
     """The equivalent of a test such as ``-newermt yesterday``. Raises ValueError."""
     moment = parse_date(text, converter.now)
-    is_literal = _is_literal(text, moment, converter.now)
-    if is_literal and converter.is_real_date(moment):
+    is_fixed = is_literal(text, moment, converter.now)
+    if is_fixed and converter.is_real_date(moment):
         return [word, text]
-    if is_literal and 0 <= moment - converter.now < _AHEAD:
+    if is_fixed and 0 <= moment - converter.now < _AHEAD:
         # A script notes the time, writes files, and looks for the newer ones, all while the clock stands still. So
         # these files are newer than the present time if it is spelled out, but not newer than "now". With a fraction,
         # `date` is slightly ahead of the clock.
         moment = converter.now - 1
     virtual = _newer_test(word[-2], moment, converter)
     # A literal date may come from the clock. But one in its distant future would make every protected file old.
-    if is_literal and moment < converter.now + YEAR:
+    if is_fixed and moment < converter.now + YEAR:
         return virtual
     return choose(protected, [word, text], virtual)
 

@@ -13,6 +13,7 @@ from pytest_flux.clock.commands.converter import Converter
 from pytest_flux.system.unpatched import os
 
 _FILE_COMMANDS = {"stat": stat.run, "find": find.run, "touch": touch.run}
+_UNDER_RUN = {"find": find.run_with_real_dates, "touch": touch.run_with_real_dates}
 
 
 def main(name: str, mode: str, now: str, arguments: list[str]) -> NoReturn:
@@ -32,5 +33,5 @@ def main(name: str, mode: str, now: str, arguments: list[str]) -> NoReturn:
         elif sys.platform != "darwin" and mode == "clock":
             _FILE_COMMANDS[name](arguments, Converter())
         elif sys.platform != "darwin" and mode == "run":
-            find.run_with_real_dates(arguments)
+            _UNDER_RUN[name](arguments)
     run_real_command(name, arguments)

@@ -16,16 +16,37 @@ _TIMES = ("-d", "--date", "-r", "--reference", "-t")
 
 def run(arguments: list[str], converter: Converter) -> NoReturn:
     """Run the system's command with the stamp for the given date."""
+    given, options, paths = _parse(arguments, converter.now)
+    now = converter.to_virtual(os.stat(given["r"]).st_mtime_ns) if "r" in given else converter.now
+    _touch(options, converter.make_stamp(parse_date(given["d"], now), paths), paths)
+
+
+def run_with_real_dates(arguments: list[str]) -> NoReturn:
+    """Run the system's command under ``FluxInstance.run()``, where files have real times but ``date`` does not."""
+    from pytest_flux.clock.commands.dates_under_run import DatesUnderRun
+
+    dates = DatesUnderRun()
+    given, options, paths = _parse(arguments, dates.now)
+    moment = dates.parse(given["d"])
+    if moment is None or "r" in given:
+        run_real_command("touch", arguments)
+    # A script has either noted the time, to find the files that it writes later, or computed an age.
+    _touch(options, dates.when_passed(moment) if dates.was_shown(moment) else dates.with_same_age(moment), paths)
+
+
+def _parse(arguments: list[str], now: int) -> tuple[dict[str, str], list[str], list[str]]:
+    """Return the date ("d") and any reference ("r"), the other options, and the paths. Without a date, run touch."""
     flags = ["date=", "no-create", "no-dereference", "reference=", "time="]
     pairs, paths = getopt.gnu_getopt(arguments, "acd:fhmr:t:", flags)
     given = {name[:3].lstrip("-"): value for name, value in pairs if name in _TIMES}
     if "t" in given:
-        given["d"] = _date_of_digits(given["t"], converter.now)
+        given["d"] = _date_of_digits(given["t"], now)
     if "d" not in given or {"r", "t"} <= given.keys():
         run_real_command("touch", arguments)
-    now = converter.to_virtual(os.stat(given["r"]).st_mtime_ns) if "r" in given else converter.now
-    stamp = converter.make_stamp(parse_date(given["d"], now), paths)
-    options = other_options(pairs, _TIMES)
+    return given, other_options(pairs, _TIMES), paths
+
+
+def _touch(options: list[str], stamp: int, paths: list[str]) -> NoReturn:
     run_real_command("touch", [*options, "-d", as_date(stamp), "--", *paths])
 
 
