@@ -1,4 +1,4 @@
-"""The changes between releases of flux-core that pytest-flux knows about: one row for each.
+"""The changes between releases of flux-core that pytest-flux knows about: one row for each, the oldest first.
 
 Code and tests name a row, never a release, and ask :meth:`Change.is_in` about the release that they mean:
 
@@ -7,6 +7,8 @@ Code and tests name a row, never a release, and ask :meth:`Change.is_in` about t
   ``client/releases.py:version_without`` afterwards.
 
 If a broker's answers show the difference, prefer to look at them, as ``client/releases.py`` does.
+
+flux-sched and flux-accounting are released with flux-core each month, so its version stands for theirs.
 """
 
 from __future__ import annotations
@@ -35,7 +37,6 @@ class Change:
 
 RESOURCE_EVENTS = Change("0.62", "The resource eventlog has its present form")
 SUPPORT = Change("0.63", "Support by pytest-flux")
-
 PROCESS_MATCHTAGS = Change("0.64", "``rexec.write`` finds a process by its matchtag instead of its pid")
 KEPT_RUNDIR = Change("0.64", "A broker keeps a ``rundir`` that it has created on request")
 SINGLE_EVENT_TRACES = Change("0.65", "``overlay.trace`` reports each event once")
@@ -136,8 +137,35 @@ SAME_ANSWERS = Change(
     installed="``--flux-verify`` reports such differences as not checked",
 )
 FULLY_TESTED = Change("0.88", "The oldest release on which our longer tests are checked")
-
-# Jobs and their shells.
+PYPI_DEFAULT = Change("0.88", "The ``flux-python`` that ``flux-start --install-bindings`` installs by default")
+VIRTUAL_QUEUES = Change(
+    "0.89",
+    'Virtual queues (``queues.NAME.parent``), ``exec.method = "bgexec"``',
+    installed="Use the embedded broker",
+    site="Virtual queues (``queues.NAME.parent``) are rejected.",
+)
+NO_LOCAL_PROPERTIES = Change("0.89", "The R of a job omits properties that start with ``+``")
+HELD_JOBS_BY_PRIORITY = Change(
+    "0.89",
+    "flux-accounting releases held jobs by priority",
+    site="Jobs that wait for a bank's limits are released in the order of submission.",
+)
+QUEUE_NODES_COUNT_SCHEDULED = Change(
+    "0.89",
+    "flux-accounting's ``max_nodes_per_assoc`` counts jobs in the state SCHED",
+    site="``max_nodes_per_assoc`` counts only running jobs.",
+)
+QUEUE_TOTAL_COLUMNS = Change("0.89", "``flux account list-queues`` has the columns ``max_nodes`` and ``max_cores``")
+FOLLOWED_EVENTLOGS_END = Change(
+    "0.89",
+    "``flux job eventlog --follow`` ends normally on any eventlog",
+    site="``flux job eventlog --follow -p exec`` exits with 1.",
+)
+PMI_VERSION_CHECK = Change(
+    "0.89",
+    "PMI refuses a client that needs a newer version",
+    site="A PMI client that asks for a newer version gets 1.1 instead of an error.",
+)
 TIME_LIMIT_SIGNAL = Change(
     "0.90",
     "``--signal=SIG@0`` and ``exec.timelimit_signal`` replace SIGALRM",
@@ -158,28 +186,33 @@ JOBS_END_WITH_EXECUTION = Change(
     "Removing ``job-exec`` fails the running jobs",
     site="If ``job-exec`` is removed, running jobs fail only when it is loaded again.",
 )
-GPU_ENV = Change(
-    "0.92",
-    "``ROCR_VISIBLE_DEVICES`` for AMD GPUs, and the shell option ``gpu-env``",
-    site="Tasks always get ``CUDA_VISIBLE_DEVICES``, and ``-o gpu-env`` has no effect.",
-)
-SAFE_TMPDIR = Change(
-    "0.92",
-    "``FLUX_JOB_TMPDIR`` has a random suffix, and a job does not get an unsafe ``TMPDIR``",
-    site="``FLUX_JOB_TMPDIR`` has no random suffix, and a job keeps a ``TMPDIR`` that others can modify.",
-)
-SAFE_FILE_PATHS = Change("0.92", "The files of archives and jobspecs cannot leave their target directory")
-
-# Queues, resources and the job manager.
-VIRTUAL_QUEUES = Change(
-    "0.89",
-    'Virtual queues (``queues.NAME.parent``), ``exec.method = "bgexec"``',
-    installed="Use the embedded broker",
-    site="Virtual queues (``queues.NAME.parent``) are rejected.",
-)
-NO_LOCAL_PROPERTIES = Change("0.89", "The R of a job omits properties that start with ``+``")
 BOUNDED_MEMOS = Change(
     "0.90", "Memos and updates of jobs have limits", site="Memos and updates of jobs may have any size and depth."
+)
+RUNNING_JOBS_COUNT_AS_SCHEDULED = Change(
+    "0.90",
+    "flux-accounting's ``max_sched_nodes_per_assoc`` and ``max_sched_cores_per_assoc`` count running jobs",
+    site="``max_sched_nodes_per_assoc`` and ``max_sched_cores_per_assoc`` count only jobs in the state SCHED.",
+)
+HELD_JOBS_FOLLOW_UPDATES = Change(
+    "0.90",
+    "flux-accounting applies the limits of a held job's new queue or bank",
+    site="A held job keeps waiting for the limits of its queue or bank after ``flux update`` has changed them.",
+)
+PROCESS_FLAGS = Change(
+    "0.90",
+    "``rexec.list`` reports ``bg``, ``waitable`` and ``attached``",
+    site="``flux sproc ps`` lacks ``{flags}``, ``{statex}`` and ``{attached}``.",
+)
+INSTANCE_NAME = Change(
+    "0.90",
+    "``jobid-path`` begins with the instance's name (``--test-instance-name``)",
+    installed="The option has no effect, and a warning says so",
+    site="``jobid-path`` and ``FLUX_JOB_ID_PATH`` have only job ids, and ``flux start`` lacks "
+    "``--test-instance-name``.",
+)
+CONSTRAINED_RESOURCES = Change(
+    "0.90", "The attribute ``constrained-resources``", site="There is no attribute ``constrained-resources``."
 )
 QUEUE_HOSTS = Change(
     "0.91",
@@ -192,28 +225,6 @@ REPEATED_DEPENDENCIES = Change(
     "A dependency may be repeated, unless it is the last one that the job waits for",
     site="A job that names the same ``after*`` dependency twice cannot run.",
 )
-# flux-sched and flux-accounting are released with flux-core each month, so its version stands for theirs.
-HELD_JOBS_BY_PRIORITY = Change(
-    "0.89",
-    "flux-accounting releases held jobs by priority",
-    site="Jobs that wait for a bank's limits are released in the order of submission.",
-)
-QUEUE_NODES_COUNT_SCHEDULED = Change(
-    "0.89",
-    "flux-accounting's ``max_nodes_per_assoc`` counts jobs in the state SCHED",
-    site="``max_nodes_per_assoc`` counts only running jobs.",
-)
-QUEUE_TOTAL_COLUMNS = Change("0.89", "``flux account list-queues`` has the columns ``max_nodes`` and ``max_cores``")
-RUNNING_JOBS_COUNT_AS_SCHEDULED = Change(
-    "0.90",
-    "flux-accounting's ``max_sched_nodes_per_assoc`` and ``max_sched_cores_per_assoc`` count running jobs",
-    site="``max_sched_nodes_per_assoc`` and ``max_sched_cores_per_assoc`` count only jobs in the state SCHED.",
-)
-HELD_JOBS_FOLLOW_UPDATES = Change(
-    "0.90",
-    "flux-accounting applies the limits of a held job's new queue or bank",
-    site="A held job keeps waiting for the limits of its queue or bank after ``flux update`` has changed them.",
-)
 ONE_QUEUE_NODE_LIMIT = Change(
     "0.91",
     "flux-accounting's ``max_sched_nodes_per_assoc`` replaces ``max_nodes_per_assoc``",
@@ -222,6 +233,25 @@ ONE_QUEUE_NODE_LIMIT = Change(
 BANKS_HOLD_NO_JOB = Change(
     "0.91", "flux-accounting's lowest priority is 1", site="A bank may give a job the priority 0, which holds it."
 )
+BASIC_DATES = Change(
+    "0.91", "Eight digits are a date", site="``--since=20300131`` is a timestamp, and ``--begin-time`` rejects it."
+)
+PMI_GROUPS = Change(
+    "0.91",
+    "PMI 1.2, with group barriers",
+    site="Jobs get PMI 1.1, without group barriers and ``-o pmi-simple.version``.",
+)
+GPU_ENV = Change(
+    "0.92",
+    "``ROCR_VISIBLE_DEVICES`` for AMD GPUs, and the shell option ``gpu-env``",
+    site="Tasks always get ``CUDA_VISIBLE_DEVICES``, and ``-o gpu-env`` has no effect.",
+)
+SAFE_TMPDIR = Change(
+    "0.92",
+    "``FLUX_JOB_TMPDIR`` has a random suffix, and a job does not get an unsafe ``TMPDIR``",
+    site="``FLUX_JOB_TMPDIR`` has no random suffix, and a job keeps a ``TMPDIR`` that others can modify.",
+)
+SAFE_FILE_PATHS = Change("0.92", "The files of archives and jobspecs cannot leave their target directory")
 FEWER_QUEUE_COLUMNS = Change(
     "0.92",
     "``flux account list-queues`` omits the columns that have no effect",
@@ -231,22 +261,6 @@ FLUXION_UNBLOCKS_ALL_QUEUES = Change(
     "0.92",
     "Fluxion reconsiders the blocked jobs of all queues when a job frees resources",
     site="If Fluxion backfills, a job may stay pending although a job of another queue has freed its nodes.",
-)
-
-# Commands and bindings.
-PYPI_DEFAULT = Change("0.88", "The ``flux-python`` that ``flux-start --install-bindings`` installs by default")
-FOLLOWED_EVENTLOGS_END = Change(
-    "0.89",
-    "``flux job eventlog --follow`` ends normally on any eventlog",
-    site="``flux job eventlog --follow -p exec`` exits with 1.",
-)
-PROCESS_FLAGS = Change(
-    "0.90",
-    "``rexec.list`` reports ``bg``, ``waitable`` and ``attached``",
-    site="``flux sproc ps`` lacks ``{flags}``, ``{statex}`` and ``{attached}``.",
-)
-BASIC_DATES = Change(
-    "0.91", "Eight digits are a date", site="``--since=20300131`` is a timestamp, and ``--begin-time`` rejects it."
 )
 UNORDERED_IDSETS = Change(
     "0.92",
@@ -259,33 +273,10 @@ CHECKED_SHELL_SERVICE = Change("0.92", "``job-info`` checks the service that ``s
 INFINITE_HOURS = Change(
     "0.92", "The conversion ``!H`` handles infinity", site="``{limits.timelimit!H}`` fails without a limit."
 )
-
-# Starting and connecting.
-PMI_VERSION_CHECK = Change(
-    "0.89",
-    "PMI refuses a client that needs a newer version",
-    site="A PMI client that asks for a newer version gets 1.1 instead of an error.",
-)
-INSTANCE_NAME = Change(
-    "0.90",
-    "``jobid-path`` begins with the instance's name (``--test-instance-name``)",
-    installed="The option has no effect, and a warning says so",
-    site="``jobid-path`` and ``FLUX_JOB_ID_PATH`` have only job ids, and ``flux start`` lacks "
-    "``--test-instance-name``.",
-)
-CONSTRAINED_RESOURCES = Change(
-    "0.90", "The attribute ``constrained-resources``", site="There is no attribute ``constrained-resources``."
-)
-PMI_GROUPS = Change(
-    "0.91",
-    "PMI 1.2, with group barriers",
-    site="Jobs get PMI 1.1, without group barriers and ``-o pmi-simple.version``.",
-)
 TEST_TMPDIR = Change("0.92", "``flux start --test-tmpdir``", site="``flux start`` lacks ``--test-tmpdir``.")
 SSH_CHARACTERS = Change(
     "0.92", "An ``ssh://`` URI may have only plain characters", site="An ``ssh://`` URI may end with a newline."
 )
-
 NEWEST = Change(FOLLOWED, "The wording and layout that embedded brokers and commands imitate")
 
 COMMAND_LINE = {

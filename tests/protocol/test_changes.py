@@ -67,6 +67,10 @@ def test_each_row_is_used():
     assert [name for name, row in ROWS.items() if name not in words and not row.installed] == []
 
 
+def test_the_rows_are_ordered_by_release():
+    assert list(ROWS) == sorted(ROWS, key=lambda name: parse_release(ROWS[name].since))
+
+
 def test_the_followed_release_has_every_change():
     rows = [*ROWS.values(), *changes.COMMAND_LINE.values()]
     assert [row.title for row in rows if not row.is_in(parse_release(FOLLOWED))] == []
