@@ -130,7 +130,7 @@ class DumpJob:
     def output(self) -> DumpOutput:
         """The output of the job's tasks, in order; empty if the job was running when the dump was made.
 
-        Raises ProtocolError for a damaged log.
+        A dump lacks output that went to a file, as that of a batch job does. Raises ProtocolError for a damaged log.
         """
         events = self.log("guest.output")
         return DumpOutput(decode_io(event.get("context")) for event in events if event["name"] == "data")
