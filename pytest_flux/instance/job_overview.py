@@ -45,7 +45,9 @@ def list_submitted(instance: FluxInstance, *, is_verbose: bool) -> list[str]:
             parts = _describe(job, jobs[0]._current().t_submit)
             lines.append("; ".join(_shorten(part, stand_ins) for part in parts))
         if next(remaining, None) is not None:
-            lines.append(f"and more (jobs in total: {len(jobs)}; -v shows up to {_MAX_JOBS_IF_VERBOSE} lines)")
+            lines.append(
+                f"and more (jobs, not counting steps: {len(jobs)}; -v shows up to {_MAX_JOBS_IF_VERBOSE} lines)"
+            )
     return lines
 
 
