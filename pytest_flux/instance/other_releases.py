@@ -19,7 +19,7 @@ from pytest_flux.launcher.engine import find_engine, installed_release
 from pytest_flux.launcher.recovery.old_broker import find_reused_database
 from pytest_flux.launcher.recovery.recovery_risk import find_recovery_risk
 from pytest_flux.protocol.changes import SUPPORT
-from pytest_flux.protocol.release import FOLLOWED, describe_newer, parse_release
+from pytest_flux.protocol.release import FOLLOWED, describe_newer, format_release, parse_release
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
@@ -36,7 +36,7 @@ def report_imitated_release(variables: Mapping[str, str]) -> None:
         return
     _show(describe_newer("the installed Flux", installed))
     if not declared and installed[:2] < parse_release(FOLLOWED)[:2]:
-        version = ".".join(map(str, installed))
+        version = format_release(installed)
         _show(
             f"embedded brokers imitate flux-core {FOLLOWED}, but {version} is installed; if your cluster has that "
             f'release, set flux-version = "{version}" in the table [pytest-flux] of conf= or a site file'

@@ -22,9 +22,14 @@ def parse_release(version: str) -> Release:
     return int(numbers[0]), int(numbers[1]), int((numbers[2] if len(numbers) > 2 else "") or 0)
 
 
+def format_release(release: Release) -> str:
+    """Write a release as a version, such as ``1.2.0``."""
+    return ".".join(map(str, release))
+
+
 def describe_newer(subject: str, release: Release) -> str:
     """Say that ``subject``, such as "the site", has a newer release than we follow; return '' if it does not."""
     if release[:2] <= parse_release(FOLLOWED)[:2]:
         return ""
-    version = ".".join(map(str, release))
+    version = format_release(release)
     return f"{subject} has flux-core {version}, but pytest-flux follows {FOLLOWED}; upgrade pytest-flux"

@@ -10,7 +10,7 @@ from pytest_flux.plugin.features.verify.judge import ALLOCATED, REJECTED, Answer
 from pytest_flux.plugin.features.verify.site import Site
 from pytest_flux.plugin.features.verify.submissions import Submission
 from pytest_flux.protocol.changes import SAME_ANSWERS, SIMPLE_GPUS
-from pytest_flux.protocol.release import Release, parse_release
+from pytest_flux.protocol.release import Release, format_release, parse_release
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.site_model import TABLE
 
@@ -54,7 +54,7 @@ class Comparison(NamedTuple):
         if parse_release(imitated)[:2] != release[:2]:
             lines.append(
                 f"the embedded broker imitates flux-core {imitated}; if your site has the installed release, "
-                f'set {TABLE}.flux-version = "{".".join(map(str, release))}"'
+                f'set {TABLE}.flux-version = "{format_release(release)}"'
             )
         return Verdict("\n".join(f"  {line}" for line in lines), is_compared=True)
 
