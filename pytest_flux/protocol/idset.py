@@ -41,8 +41,10 @@ def decode_ranges(text: str, release: Release | None = None) -> list[tuple[int, 
         raise ProtocolError("mismatched or nested brackets")
     if not text:
         return []
-    allows_empty = release is None or not UNORDERED_IDSETS.is_in(release)
-    allows_any_order = release is None or UNORDERED_IDSETS.is_in(release)
+    allows_empty = allows_any_order = True
+    if release is not None:
+        allows_any_order = UNORDERED_IDSETS.is_in(release)
+        allows_empty = not allows_any_order
     ranges: list[tuple[int, int]] = []
     for element in text.split(","):
         if not element:
