@@ -20,8 +20,9 @@ SYSTEM_STATEDIR = "/var/lib/flux"
 KEPT_STATE = "state"
 """The name of the statedir inside a directory that ``--flux-keep`` has kept."""
 
-# The longest TMPDIR that leaves room for the names of sockets. pytest's tmp_path can be longer.
+# A file system with fewer free bytes or inodes counts as full.
 _LEAST_SPACE, _LEAST_FILES = 1 << 20, 32
+# The longest TMPDIR that leaves room for the names of sockets. pytest's tmp_path can be longer.
 _LONGEST_PARENT = 60
 _ATTEMPTS = 100
 _OPEN = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
