@@ -136,8 +136,8 @@ def _newer_test(letter: str, moment: int, converter: Converter) -> list[str]:
     if (last := converter.last_virtual_stamp) is not None and moment < last < stamp:
         alternatives += ["-o", name, as_date(moment), "!", name, as_date(last)]
     if converter.is_ambiguous(second):
-        mark = ["-exec", "/bin/sh", "-c", _TOUCH, following.guessed_stamps(converter.directory), ";"]
-        alternatives += ["-o", name, as_date(second - 1), "!", name, as_date(second), *mark]
+        note_guess = ["-exec", "/bin/sh", "-c", _TOUCH, following.guessed_stamps(converter.directory), ";"]
+        alternatives += ["-o", name, as_date(second - 1), "!", name, as_date(second), *note_guess]
     return ["(", name, as_date(stamp), *alternatives, ")"] if alternatives else [name, as_date(stamp)]
 
 

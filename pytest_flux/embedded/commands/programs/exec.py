@@ -27,7 +27,6 @@ from pytest_flux.environment import site_environ
 from pytest_flux.environment.fake_node import node_environ
 from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol import changes
-from pytest_flux.protocol.changes import STDIN_CREDITS
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.ioencode import decode_io
@@ -72,7 +71,7 @@ class ExecSession:
         self._name = options.arguments[0]
         # Like flux-core, use flow control for stdin by default, except with the service sdexec.
         flow = options.get("stdin-flow", "off" if service == "sdexec" else "on")
-        self._flow_control = flow == "on" and not version_without(self._flux, STDIN_CREDITS)
+        self._flow_control = flow == "on" and not version_without(self._flux, changes.STDIN_CREDITS)
         self._stdin: Stdin | None = None if options.has("noinput") else Stdin(self._reactor, self._forward)
 
     def start(self, ranks: list[int], commands: dict[int, dict[str, Any]], target: int | str | None) -> None:
