@@ -88,7 +88,7 @@ def passed_on(monkeypatch, tmp_path):
     clock.protected_files = lambda: own_files
     real = mock.Mock(side_effect=SystemExit)
     monkeypatch.setattr(main, "Converter", lambda: clock)
-    for module in (find, touch):
+    for module in (date, find, touch):
         monkeypatch.setattr(module, "parse_date", lambda text, now: now + 5 * SECOND)
     for module in (find, main, stat, touch):
         monkeypatch.setattr(module, "run_real_command", real)
