@@ -149,6 +149,21 @@ def test_files_that_touch_dates_from_run(outside, tmp_path):
     assert done.stdout.splitlines() == ["written", "written", "old", "old", "", "1580601600"]
 
 
+def test_touch_under_run_starts_python_only_for_a_date_with_a_year(site, tmp_path):
+    expected = {
+        "-r input out-2024": False,
+        "-d '3 days ago' out-2024": False,
+        "-m --date yesterday out-2024": False,
+        "-d @5 out": True,
+        "-cd 01/01/00 out": True,
+        "'--date=Jan 1 00' out": True,
+        "out -t200001010000": True,
+    }
+    script = "".join(f"PYTEST_FLUX_PYTHON=/bin/false touch {words}; echo $?\n" for words in expected)
+    codes = site.run(script, cwd=tmp_path).stdout.split()
+    assert {words: code == "1" for words, code in zip(expected, codes, strict=True)} == expected
+
+
 def test_find_leaves_the_words_of_its_commands_alone(site, outside):
     expected = {
         r"-name sub -exec find {} -type f -mmin +60 \;": "written",
