@@ -247,7 +247,7 @@ Errors
 ------
 
 These mistakes fail a test that would otherwise pass. Where a correct test looks the same, the finding is only a
-notice, unless you pass the filter ``error:CODE``.
+notice with the label ``uncertain``, unless you pass the filter ``error:CODE``.
 
 {mistake}
 These limits also fail the test:

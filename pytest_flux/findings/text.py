@@ -173,7 +173,7 @@ def _by_text(findings: list[Finding], most: int | None) -> Iterator[str]:
 
 
 def _label(finding: Finding) -> str:
-    return f"{finding.code}, a guess" if finding.is_guess and is_notice(finding) else finding.code
+    return f"{finding.code}, uncertain" if finding.is_guess and is_notice(finding) else finding.code
 
 
 def _codes(findings: list[Finding]) -> str:

@@ -123,5 +123,5 @@ def test_all_reports_show_the_same_findings(pytester):
             "true was never called",
         ):
             assert words in place
-        assert "a guess" not in place
+        assert ", uncertain]" not in place
     assert "test_broken_watch: pytest-flux could not examine" in summary

@@ -102,12 +102,12 @@ def test_a_guess_is_a_notice(run):
     result = run(HEADER + GUESSES)
     result.assert_outcomes(passed=5)
     for code in ("stand-in-bypassed", "marker-ignored", "missed-fault", "unused-instance"):
-        assert f"[{code}, a guess]" in result.outlines
+        assert f"[{code}, uncertain]" in result.outlines
 
 
 def test_filters_without_a_code_apply_to_guesses(run):
     run(HEADER + GUESSES, "--flux-findings=error").assert_outcomes(failed=5)
-    assert "a guess" not in run(HEADER + GUESSES, "--flux-findings=ignore").stdout.str()
+    assert ", uncertain]" not in run(HEADER + GUESSES, "--flux-findings=ignore").stdout.str()
 
 
 def test_a_test_that_ends_early_keeps_its_outcome(run):
