@@ -38,6 +38,7 @@ if TYPE_CHECKING:
 
 REJECTED, DENIED, ALLOCATED = "rejected", "accepted, but denied by the scheduler", "allocated"
 _MANY = 100
+_CANCEL_TIMEOUT = 1.0
 # Words of sched-simple's reasons, the same whether it denies a job or answers the validator "feasibility".
 _NO_GPUS, _TOO_LARGE = "resource type 'gpu'", "unsatisfiable"
 _REMOVED = ("job-exec", "job-list", QMANAGER, FEASIBILITY, RESOURCE, "sched-simple", "resource")
@@ -217,7 +218,7 @@ class Judge:
     def _answer(self, submission: Submission, jobid: int) -> Answer:
         entry = self._wait(jobid, "alloc", "exception")
         # An older job manager learns that job-exec is gone only when a start request fails, and a
-        # job that is canceled before then never ends. After this round trip, that failure is ahead of our request.
+        # job that is canceled before then hangs. After this round trip, that failure is nearly always ahead.
         self._flux.rpc("job-manager.getinfo").get()
         system = system_attributes(self._remove(jobid))
         defaults = {name: value for name, value in system.items() if submission.system.get(name) != value}
@@ -228,14 +229,20 @@ class Judge:
 
     def _remove(self, jobid: int) -> dict[str, Any]:
         """Cancel a job unless it has ended, wait until it holds no resources, and return its completed jobspec."""
-        self._flux.post("job-manager.raise", {"id": jobid, "type": "cancel", "severity": 0})
-        self._wait(jobid, "clean")
+        cancel = {"id": jobid, "type": "cancel", "severity": 0}
+        self._flux.post("job-manager.raise", cancel)
+        try:
+            self._wait(jobid, "clean", timeout=_CANCEL_TIMEOUT)
+        except TimeoutError:
+            # If the cancellation has overtaken the failure of a start request, only another event ends the job.
+            self._flux.post("job-manager.raise", cancel)
+            self._wait(jobid, "clean")
         return self._jobspecs.pop(jobid)
 
-    def _wait(self, jobid: int, *names: str) -> dict[str, Any]:
+    def _wait(self, jobid: int, *names: str, timeout: float | None = None) -> dict[str, Any]:
         """Return the entry of the journal that has one of these events of a job."""
         while True:
-            entry = self._journal.get()
+            entry = self._journal.get(timeout)
             if "jobspec" in entry:
                 self._jobspecs[entry["id"]] = entry["jobspec"]
             if entry["id"] == jobid and any(event["name"] in names for event in entry["events"]):

@@ -456,6 +456,36 @@ def test_a_job_manager_that_has_missed_the_removal_of_job_exec(system_flux, run,
 
 
 @pytest.mark.slow
+@pytest.mark.system_flux
+def test_a_cancellation_that_overtakes_the_failed_start_request(system_flux, run, monkeypatch):
+    monkeypatch.setenv("PATH", str(Path(system_flux).parent), prepend=":")
+    source = """
+        import errno
+        from pytest_flux.plugin.features.verify.judge import Judge
+
+        def release(judge, *arguments, original=Judge._release):
+            if judge._broker != "embedded":
+                judge._flux.service_add("late")
+                judge.is_late = True
+                judge._flux.rpc("job-manager.exec-hello", {"service": "late"}).get()
+            return original(judge, *arguments)
+
+        def wait(judge, jobid, *names, original=Judge._wait, **keywords):
+            if names == ("clean",) and vars(judge).pop("is_late", False):
+                # The start request fails only now, after the cancellation.
+                judge._flux.respond_error(judge._flux.request_recv(), errno.ENOSYS)
+            return original(judge, jobid, *names, **keywords)
+
+        Judge._release, Judge._wait = release, wait
+
+        def test_it(flux_instance):
+            flux_instance.run("flux submit --urgency=0 true", check=True)
+    """
+    result = run(source, "--flux-verify")
+    result.stdout.fnmatch_lines(["1 request of 1 test agree* with *; 0 not checked"])
+
+
+@pytest.mark.slow
 def test_the_teardown_of_a_wide_fixture_is_checked(verify, tmp_path_factory):
     rundir = tmp_path_factory.mktemp("r")
     result = verify(f"""
