@@ -84,9 +84,11 @@ class FluxInstance(Hinting):
     Elsewhere, use it as a context manager, or call :meth:`start` and :meth:`stop`. The instance is killed if the
     process that started it exits.
 
-    Internal: with ``keep``, the rundir, state and log are kept after shutdown, at :attr:`kept_at`. If ``keep`` is
-    later set to False, they are kept only after an error. ``durable`` stores the state on disk so that it survives
-    the death of rank 0, and ``trace`` adds PMI traffic to the log. ``output`` and ``lifeline`` are for the plugin.
+    ``FluxInstance(Settings(size=2), keep=True)`` keeps the rundir, state and log after shutdown, at :attr:`kept_at`.
+    If you later set :attr:`keep` to False, they are kept only after an error. ``durable=True`` stores the state on
+    disk so that it survives the death of rank 0, and ``trace=True`` adds PMI traffic to the log.
+
+    Internal: ``output`` and ``lifeline`` are for the plugin.
     """
 
     _others = OTHER_NAMES
