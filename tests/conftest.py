@@ -174,7 +174,9 @@ def system_version() -> str:
     """The version of the real Flux."""
     flux = find_system_flux().path
     assert flux is not None
-    return subprocess.run([flux, "version"], capture_output=True, text=True, check=True).stdout.split()[1]
+    # The command would also ask the broker at this address, which may be that of a stopped instance.
+    environ = {name: value for name, value in os.environ.items() if name != "FLUX_URI"}
+    return subprocess.check_output([flux, "version"], env=environ, text=True).split()[1]
 
 
 @pytest.fixture(scope="session")

@@ -49,7 +49,7 @@ def test_a_healthy_instance(engine):
 @pytest.mark.usefixtures("flux_python")
 def test_a_core_that_two_jobs_hold(engine, tmp_path):
     (tmp_path / "double.py").write_text(DOUBLE_BOOKING)
-    with pytest_flux.start(broker=engine) as instance:
+    with pytest_flux.start(broker=engine, scheduler="simple") as instance:
         instance.run("flux module remove sched-simple && flux module load ./double.py", cwd=tmp_path, check=True)
         jobs = [instance.submit(["sleep", "600"]) for _ in range(2)]
         for job in jobs:
