@@ -474,7 +474,9 @@ DIFFERENCES = {
         is_common=True,
     ),
     "queues keep their order": Difference(
-        COSMETIC, "`flux queue status` lists queues in the order of the configuration.", "In that of a hash table."
+        COSMETIC,
+        "`flux queue list`, `flux queue status` and `flux.queue` list queues in the order of the configuration.",
+        "In that of a hash table.",
     ),
     "a guest's jobs know the launcher": Difference(
         COSMETIC, "`FLUX_START_URI` is set for a guest, so that leaked processes are found.", "It is unset."

@@ -80,7 +80,7 @@ flux kvs put --sync bad=1
 
 LOOK = """
 flux jobs -Aano '{id} {queue} {status} {ranks} {nodelist} {returncode}'
-flux queue status | sort; flux queue list
+flux queue status | sort; flux queue list | sort
 flux resource list -s all -no '{queue} {ranks} {nodelist}' | sort
 flux resource drain -no '{ranks} {nodelist} {reason}'
 flux getattr size; flux getattr hostlist; flux kvs get bad
