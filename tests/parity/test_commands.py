@@ -82,6 +82,8 @@ _VARYING = (
     # `flux uptime` shows the time of day, and a run time that may be whole, too.
     (re.compile(r"^ \d\d:\d\d:\d\d run (N|\d+[sm]),"), " TIME run N,"),
     (re.compile(r"ƒ\w{6,}|\bf[1-9A-HJ-NP-Za-km-z]{9,}\b"), "ID"),
+    # The name of a job's directory ends with random characters.
+    (re.compile(r"(/jobtmp-\d+-ID)-\w{6}"), r"\1"),
     # Each command that cannot enter its directory gets a new one in the rundir.
     (re.compile(r"(/flux-\w{6})/flux-\w{6}$", re.MULTILINE), r"\1/PRIVATE"),
     (re.compile(r"^usage: .*?(?=^[\w-]+: (?:error|ERROR)|\Z)", re.MULTILINE | re.DOTALL | re.IGNORECASE), "USAGE"),
