@@ -122,8 +122,11 @@ def run_suite(directory, *options, prefix=()):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_tmp_path_in_a_workspace_that_everyone_can_modify(engine, places):
-    run_suite(places, f"--flux-broker={engine}", "--basetemp=open/base")
+def test_tmp_path_in_a_workspace_that_everyone_can_modify(engine, short_path):
+    # A nested instance of flux-core has its sockets in TMPDIR.
+    (short_path / "open").mkdir()
+    (short_path / "open").chmod(0o777)
+    run_suite(short_path, f"--flux-broker={engine}", "--basetemp=open/base")
 
 
 @pytest.mark.needs("bubblewrap")
