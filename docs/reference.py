@@ -277,8 +277,8 @@ forgiving than flux-core, and *strict* if it is less so.
 Compatible test suites
 ----------------------
 
-In 53 files of flux-core 0.92's own suite that are new or have changed since 0.88, flux-core passes 2,682 tests and
-fails none, and **the embedded broker passes 2,517 of those 2,682**.
+In a selection of 172 files from flux-core 0.92's own suite, flux-core passes 6,160 tests and fails one, and
+**the embedded broker passes 5,824 of those 6,160**.
 
 The guide for maintainers has the `details, and the results of other projects' suites
 <maintaining/compatibility.rst>`_.

@@ -34,8 +34,8 @@ class Difference(NamedTuple):
     ``system_only`` matches lines that only real brokers print on stderr, and ``varying`` the parts of a tool's output
     that differ. ``lost`` lists, by file and number, the tests of flux-core's suite that fail for this reason; a test
     that fails because an earlier one did is listed with that one. The tests of ``t4000`` are numbered differently in
-    each run, so they are listed as test 1 of the script in ``t/issues/`` that they run: ``t4182``, ``t4379`` and
-    ``t4583``. If only some releases of flux-core differ, they are those ``since`` or ``before`` a
+    each run, so they are listed as test 1 of the script in ``t/issues/`` that they run: ``t4182``, ``t4379``,
+    ``t4583`` and ``t7884``. If only some releases of flux-core differ, they are those ``since`` or ``before`` a
     change. The manual lists a difference first if it ``is_common``, so that an ordinary test may meet it.
     """
 
@@ -143,6 +143,12 @@ DIFFERENCES = {
         "`sched-fifo`. Such plugins cannot be loaded at startup, or while a job is active.",
         lost="t2270 42-43; t2290 29-32; t2800 101-103",
         is_common=True,
+    ),
+    "modules send no requests to the KVS": Difference(
+        STRICT,
+        "Built-in modules read the KVS directly, so a program that provides the service `kvs` gets no requests from "
+        "them.",
+        lost="t7884 1",  # run by t4000
     ),
     "one backing store": Difference(
         STRICT,

@@ -57,6 +57,18 @@ def _no_lines_of_modules(instance: FluxInstance) -> None:
     assert "rmmod" not in instance.run(["flux", "dmesg"]).stdout
 
 
+@_shows("modules send no requests to the KVS")
+def _no_lookups_of_modules() -> None:
+    with pytest_flux.start(broker="embedded", attrs={"broker.rc1_path": "", "broker.rc3_path": ""}) as bare:
+        bare.client.service_add("kvs")
+        bare.run("flux module load job-info")
+        # On flux-core, the answer would wait for ours.
+        _refusal(bare, "job-info.lookup", {"id": 1234, "keys": ["jobspec"], "flags": 0})
+        with pytest.raises(TimeoutError):
+            bare.client.request_recv(0)
+        bare.run("flux module remove -f job-info")
+
+
 @_shows("service errors have texts")
 def _texts_of_errors(instance: FluxInstance) -> None:
     errnum, text = _refusal(instance, "kvs.lookup", {})
@@ -396,7 +408,7 @@ def test_difference_is_there(instance: FluxInstance, tmp_path: Path, name: str) 
 
 def test_every_lost_test_has_one_cause() -> None:
     lost = [test for difference in DIFFERENCES.values() for test in difference.lost_tests()]
-    assert len(lost) == len(set(lost)) == 338
+    assert len(lost) == len(set(lost)) == 339
 
 
 def test_each_check_belongs_to_a_listed_difference() -> None:
