@@ -10,6 +10,7 @@ import errno
 import os
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 from tests.lanes.support import ROOT, SYSTEM_PATH, Missing, find
@@ -42,6 +43,13 @@ def compile_restrictions(directory: Path) -> Path:
     return library
 
 
+def directories_of_links(path: Path) -> Iterator[Path]:
+    """The directories through which a link leads. The Python of a virtual environment may be a link to a link."""
+    while path.is_symlink():
+        yield path.parent
+        path = path.parent / path.readlink()
+
+
 def harden(directory: Path, python: list[str]) -> list[str]:
     """Return the command that runs ``python``, the command of an ordinary user, on such a machine."""
     unshare = [find("unshare"), "--mount", "--pid", "--fork", "--kill-child", "--propagation=private"]
@@ -50,7 +58,8 @@ def harden(directory: Path, python: list[str]) -> list[str]:
         unshare.append("--map-root-user")
         user = ["unshare", f"--map-user={os.geteuid()}", f"--map-group={os.getegid()}"]
     (directory / "tmp").mkdir()
-    needed = {os.path.realpath(place) for place in (directory, ROOT, sys.prefix, sys.base_prefix)}
+    places = (directory, ROOT, sys.prefix, sys.base_prefix, *directories_of_links(Path(program)))
+    needed = {os.path.realpath(place) for place in places}
     visible = sorted(place for place in needed if place.startswith("/tmp/"))
     machine = [*unshare, "setsid", "sh", "-ec", MACHINE, "sh", f"{directory}/tmp", *visible, "--"]
     if (tried := subprocess.run([*machine, "true"], stderr=subprocess.PIPE, text=True)).returncode:
