@@ -46,7 +46,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from pytest_flux.embedded.broker import races
-from pytest_flux.embedded.broker.overlay.parent_link import IPC, ParentLink, remove_secret, secret_path, write_secret
+from pytest_flux.embedded.broker.overlay.parent_link import IPC, ParentLink
 from pytest_flux.embedded.broker.overlay.peers import (
     DISCONNECT,
     FULL,
@@ -62,6 +62,7 @@ from pytest_flux.embedded.broker.overlay.peers import (
     check_hello,
     subtree_status,
 )
+from pytest_flux.embedded.broker.overlay.secret_file import remove_secret, secret_path, write_secret
 from pytest_flux.protocol.duration import format_duration
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.limits import UNREAD_OF_PEER

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from pytest_flux.embedded.broker.core.flow import HIGH, LOW
 from pytest_flux.embedded.broker.overlay.peers import DISCONNECT, HEARTBEAT, STATUS_CHANGE, Peer
+from pytest_flux.embedded.broker.overlay.secret_file import read_secret, secret_path
 from pytest_flux.protocol.errors import FluxError, ProtocolError
 from pytest_flux.protocol.limits import UNREAD_OF_PEER
 from pytest_flux.protocol.message import (
@@ -33,50 +34,6 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.overlay.peers import Tracers
     from pytest_flux.reactor.reactor import Reactor
-
-# A secret that a parent writes for its children into a file next to its socket, if brokers boot without PMI.
-
-_SIZE = 16
-
-
-def secret_path(socket_path: str) -> str:
-    """The path of the file with the secret, for the socket at ``socket_path``."""
-    return f"{socket_path}.secret"
-
-
-def write_secret(path: str) -> str:
-    """Create a secret, and write it to a new file with mode 0600. Raises OSError."""
-    secret = os.urandom(_SIZE).hex()
-    remove_secret(path)
-    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-    try:
-        os.write(fd, secret.encode())
-    finally:
-        os.close(fd)
-    return secret
-
-
-def read_secret(path: str) -> str:
-    """Read the secret from a file; "" if that is not possible."""
-    try:
-        fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC)
-    except OSError:
-        return ""
-    try:
-        return os.read(fd, 4 * _SIZE).decode("ascii", "replace")
-    except OSError:
-        return ""
-    finally:
-        os.close(fd)
-
-
-def remove_secret(path: str) -> None:
-    """Remove the file with the secret, if it exists."""
-    try:
-        os.unlink(path)
-    except OSError:
-        return
-
 
 IPC = "ipc://"
 _RETRY = 0.05
