@@ -68,7 +68,7 @@ class LateUse:
         return (yield)
 
     def pytest_flux_before_setup(self) -> None:
-        """Fail each test: pytest looks for a reason to stop only after a test, and older xdist workers never do."""
+        """Fail the test, because pytest looks for a reason to stop only after a test."""
         if self._is_used:
             self._stop()
 

@@ -16,7 +16,6 @@ from pytest_flux.plugin.instances import run
 from pytest_flux.plugin.instances.sharing.baseline import Baseline
 from pytest_flux.plugin.instances.sharing.late_fixtures import is_late
 from pytest_flux.plugin.session import current
-from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
@@ -102,11 +101,9 @@ def _work_of(request: pytest.FixtureRequest, pooled: PooledInstance) -> Work:
     return by_instance[pooled]
 
 
-def pytest_fixture_post_finalizer(fixturedef: pytest.FixtureDef[object], request: pytest.FixtureRequest) -> None:
-    """Forget a fixture. If its parameter changes, older releases of pytest pass the next ``request``."""
-    fixtures, definitions = by_fixture(request.config), state_of(request.config).definitions
-    for ended in [each for each in fixtures if definitions.get(each) is fixturedef]:
-        del fixtures[ended]
+def pytest_fixture_post_finalizer(request: pytest.FixtureRequest) -> None:
+    """Forget a fixture that has been torn down."""
+    by_fixture(request.config).pop(request, None)
 
 
 def _watched(config: pytest.Config) -> list[PooledInstance]:
