@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 import pytest_flux
+from pytest_flux.plugin.host import SessionHost
 from tests.embedded.pedantic.printed import find_reports
 
 CAPTURE = """commands:\t\t0.88.0
@@ -29,7 +30,9 @@ def test_ascii_only_applies_to_the_whole_site_and_to_nothing_else(tmp_path, monk
 
 
 @pytest.mark.parametrize("version", ["0.89.0", "0.100.0-3-gabc"])
-def test_later_releases_have_virtual_queues_and_follow_logs_to_their_end(version):
+def test_later_releases_have_virtual_queues_and_follow_logs_to_their_end(version, monkeypatch):
+    # Keep the line about a newer release out of the summary of our own run.
+    monkeypatch.setattr(SessionHost, "show_other_release", lambda host, line: True)
     conf = {"queues": {"batch": {}, "quick": {"parent": "batch"}}, "pytest-flux": {"flux-version": version}}
     with pytest_flux.start(broker="embedded", conf=conf) as site:
         site.start_queue()
