@@ -94,9 +94,10 @@ class SessionHost(_host.Host):
         self._config.hook.pytest_flux_block_ended(lifecycle=lifecycle)
 
     def no_jobs_listed(self, lifecycle: Lifecycle) -> None:
+        from pytest_flux.plugin.instances.member_kinds import LISTING_JOBS
         from pytest_flux.plugin.instances.member_uses import used_member
 
-        if used_member() in ("jobs", "wait_all"):
+        if used_member() in LISTING_JOBS:
             self._config.hook.pytest_flux_no_jobs_listed(config=self._config, lifecycle=lifecycle)
 
     def looped_over_no_jobs(self, lifecycle: Lifecycle) -> None:

@@ -13,6 +13,7 @@ import pytest
 from pytest_flux import findings
 from pytest_flux.client import waiting
 from pytest_flux.plugin.instances import used_instances
+from pytest_flux.plugin.instances.member_kinds import RETURNING_JOBS
 from pytest_flux.plugin.instances.member_uses import MemberUses
 from pytest_flux.plugin.session.current import current_item
 
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
     from pytest_flux.plugin.instances.sharing.pooled_instance import PooledInstance
     from pytest_flux.plugin.verdict.phase import Phase
 
-_RETURNING_JOBS = frozenset({"jobs", "wait_all", "wait_job", "job", "submit", "submit_mock", "allocation"})
 _REMEDY = "first wait for the job with flux_instance.wait_job(1), or wait_job(NAME)"
 
 
@@ -36,7 +36,7 @@ class _Loop:
 
     def is_read(self) -> bool:
         """Whether the test has got jobs from the instance since."""
-        return not self._uses.members().isdisjoint(_RETURNING_JOBS)
+        return not self._uses.members().isdisjoint(RETURNING_JOBS)
 
     def forget_uses(self) -> None:
         """Called when the list is still empty, so that the test cannot have read a job yet."""

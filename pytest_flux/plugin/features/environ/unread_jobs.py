@@ -15,6 +15,7 @@ import pytest
 
 from pytest_flux import findings
 from pytest_flux.instance.settings import describe
+from pytest_flux.plugin.instances.member_kinds import CONNECTING, LISTING, WITH_JOBS
 from pytest_flux.plugin.instances.member_uses import MemberUses, highest_jobid
 from pytest_flux.plugin.session.current import current_item
 from pytest_flux.system.unpatched import os
@@ -22,22 +23,6 @@ from pytest_flux.system.unpatched import os
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
     from pytest_flux.plugin.verdict.phase import Phase
-
-_LISTING = frozenset({"jobs", "wait_all", "rejections"})
-"""The members whose result is silently empty for the wrong instance."""
-_WITH_JOBS = _LISTING | {
-    "job",
-    "wait_job",
-    "allocation",
-    "submit",
-    "submit_mock",
-    "cancel_all",
-    "other_users",
-    "faults",
-    "dump",
-}
-_CONNECTING = frozenset({"env", "environ", "client", "rpc", "events", "handle"})
-"""Through these members, the test can submit or read jobs without our noticing."""
 
 _REMEDY = (
     "read them from the result of the call that starts the instance; to configure the fixture itself, use "
@@ -66,14 +51,14 @@ class _Move:
         """The members of ``instance`` that would show what plain commands have submitted."""
 
     def _is_read(self) -> bool:
-        return not self._uses.members().isdisjoint(_WITH_JOBS | _CONNECTING)
+        return not self._uses.members().isdisjoint(WITH_JOBS | CONNECTING)
 
     def look_for_jobs(self) -> None:
         """Ask the instance while it still runs."""
-        if self.revealed_by == _LISTING or self._is_read():
+        if self.revealed_by == LISTING or self._is_read():
             return
         if self._highest < highest_jobid(self.instance) < math.inf:
-            self.revealed_by |= _LISTING
+            self.revealed_by |= LISTING
         elif self._rejections < _count_rejections(self.instance):
             self.revealed_by.add("rejections")
 
