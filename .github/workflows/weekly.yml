@@ -64,6 +64,7 @@ jobs:
     env:
       PYTEST_FLUX_SYSTEM: /usr/bin/flux
       ENDINGS_SEED: ${{ github.run_id }}
+      GENERATED_SEED: ${{ github.run_id }}
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - name: Packages and user namespaces

@@ -1,0 +1,1 @@
+"""Generated inputs, which embedded and real brokers must answer alike."""
