@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux import _host, findings
 from pytest_flux.client.timeouts import to_seconds
-from pytest_flux.environment import child_environment, following, machine_tmpdirs
+from pytest_flux.environment import child_environment, machine_tmpdirs
 from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.environment.login_node import SYSTEM_URI, log_out
 from pytest_flux.environment.ownership.rule import STARTED_BY
@@ -31,6 +31,7 @@ from pytest_flux.instance import leftover_programs, peers, restart
 from pytest_flux.instance.broker_run import BrokerRun
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
+from pytest_flux.instance.file_protection import protect_files
 from pytest_flux.instance.history.epochs import Epoch
 from pytest_flux.instance.job_history import History
 from pytest_flux.instance.log import InstanceLog, tail
@@ -239,22 +240,8 @@ class Lifecycle:
                 report_real_release(self.client)
         if skip_existing:
             self.history.skip_existing(has_own_time=self.settings.clock is not None)
-        self.protect_files()
+        protect_files(self.run)
         _host.current().history_started(self)
-
-    def protect_files(self) -> None:
-        """Keep a virtual clock from making the test that starts now delete the files that already exist."""
-        directory = following.directory_of(f"{self.rundir}/clock") if self.engine() == "embedded" else None
-        if directory is None or not os.path.exists(following.time_file(directory)):
-            return
-        from pytest_flux.clock.following.protected_files import record_test
-        from pytest_flux.sandbox.policy import Policy
-
-        private: tuple[str, ...] = ()
-        if self.run.preparation is not None and self.run.preparation.spec.sandbox:
-            policy = Policy(*self.run.preparation.spec.sandbox)
-            private = policy.private + policy.copied
-        record_test(directory, _host.current().directories()[1], private)
 
     # -- stopping
 
