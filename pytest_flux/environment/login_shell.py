@@ -54,6 +54,22 @@ def keep_directories(environ: MutableMapping[str, str], directories: Sequence[st
         environ.update({"BASH_ENV": SCRIPT, _DIRECTORIES: os.pathsep.join(directories)})
 
 
+def users_script(environ: Mapping[str, str]) -> str | None:
+    """The user's own value of BASH_ENV."""
+    if is_in_any_installation(environ.get("BASH_ENV", ""), SCRIPT):
+        return environ.get(_USERS_SCRIPT)
+    return environ.get("BASH_ENV")
+
+
+def set_users_script(environ: MutableMapping[str, str], script: str | None) -> None:
+    """Change the result of :func:`users_script`."""
+    if script != users_script(environ):
+        environ.pop("BASH_ENV", None)
+        if script is not None:
+            environ["BASH_ENV"] = script
+        keep_directories(environ, kept_directories(environ))
+
+
 def keep_our_flux(environ: MutableMapping[str, str]) -> None:
     """As :func:`keep_our_commands`, for the `flux` that is first on PATH."""
     places = environ.get("PATH", "").split(os.pathsep)

@@ -183,6 +183,16 @@ SCRIPTS = {
         child = "import os, pytest_flux; assert pytest_flux.start(broker='embedded').uri == os.environ['FLUX_URI']"
         subprocess.run([sys.executable, "-c", child], check=True)
     """,
+    "variables that the script assigns stay": """
+        flux = start()
+        os.environ.update(BASH_ENV="/my/functions", FLUX_START_URI="mine")
+        flux.stop()
+        assert os.environ == BEFORE | {"BASH_ENV": "/my/functions", "FLUX_START_URI": "mine"}
+        with start() as flux:
+            os.environ["BASH_ENV"] = "/other/functions"
+            flux.program("solver")
+        assert os.environ == BEFORE | {"BASH_ENV": "/other/functions", "FLUX_START_URI": "mine"}
+    """,
     "a guest": """
         flux = start(role="guest")
         assert uri() is None and subprocess.run(["flux", "jobs"]).returncode == 0

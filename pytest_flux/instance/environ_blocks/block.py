@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from pytest_flux import _host
 from pytest_flux.environment import environ_changes, uri_author
-from pytest_flux.environment.login_shell import keep_directories, kept_directories
+from pytest_flux.environment.login_shell import keep_directories, kept_directories, set_users_script, users_script
 from pytest_flux.environment.site_environ import HOSTS_FILE
 from pytest_flux.instance.programs.offering import add_programs, remove_programs
 from pytest_flux.system.unpatched import os
@@ -37,6 +37,11 @@ class Block(environ_changes.Change):
         self._lifecycles = set() if lifecycle is None else {lifecycle}
         self._programs = {program for each in self._lifecycles for program in each.injected.programs}
 
+    @property
+    def _is_of_script(self) -> bool:
+        """Whether ``pytest_flux.start()`` has entered the block, outside pytest."""
+        return self.is_implicit and uri_author.VARIABLE in self.inside
+
     def must_not_see(self, uri: str | None) -> bool:
         """Whether the block is abandoned, and this FLUX_URI could lead its remaining code to the user's own Flux."""
         is_own = uri and uri == self.inside.get("FLUX_URI")
@@ -46,17 +51,19 @@ class Block(environ_changes.Change):
         """The value that a variable gets when the block ends, given its present ``value``.
 
         This is normally the original one. The user has not asked for an implicit block, so that only removes its own
-        entries from a search path, and keeps those that the user has added.
+        entries from a search path, and keeps those that the user has added. A script also keeps what it has assigned
+        to other variables; for FLUX_URI, see :meth:`keep_uri_of_script`.
         """
         if self.is_implicit and name.endswith("PATH"):
+            return self.undone(name, value)
+        if self._is_of_script and name != "FLUX_URI" and not name.startswith("PYTEST_FLUX_"):
             return self.undone(name, value)
         return self.original[name]
 
     def keep_uri_of_script(self, environ: Mapping[str, str | None]) -> None:
         """If a script has assigned the FLUX_URI of ``environ`` inside this block, leave it in place at the end."""
-        is_of_script = self.is_implicit and uri_author.VARIABLE in self.inside
         uri, author = environ.get("FLUX_URI"), environ.get(uri_author.VARIABLE)
-        if is_of_script and author != uri_author.BLOCK and uri and uri != self.original.get("FLUX_URI"):
+        if self._is_of_script and author != uri_author.BLOCK and uri and uri != self.original.get("FLUX_URI"):
             for name in ("FLUX_URI", uri_author.VARIABLE):
                 self.original.pop(name, None)
                 self.assigned.pop(name, None)
@@ -79,8 +86,11 @@ class Block(environ_changes.Change):
 
     def restore(self, values: Mapping[str, str | None]) -> None:
         """Undo the changes to ``os.environ``."""
+        script = users_script(os.environ)
         for name, value in values.items():
             environ_changes.assign(name, value)
+        if self._is_of_script:
+            set_users_script(os.environ, script)
         if not kept_directories(os.environ):
             # A stand-in may have moved a BASH_ENV that was set inside the block to a variable of ours.
             keep_directories(os.environ, [])
