@@ -41,6 +41,10 @@ class NoJobs(JobList):
             self._on_loop()
         return super().__iter__()
 
+    def __reduce__(self) -> tuple[type[JobList], tuple[list[Job]]]:
+        # ``on_loop`` refers to the instance, which can be neither copied nor pickled.
+        return JobList, (list(self),)
+
 
 def active_states(flux: Flux, jobs: Sequence[Job]) -> dict[int, int]:
     """The state of each unfinished job among ``jobs``, by id. Other jobs may be included."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import copy
 import os
+import pickle
 import signal
 import time
 from datetime import timedelta
@@ -93,3 +95,11 @@ def test_waits_end_although_rank_0_does_not_respond(wait):
         finally:
             os.kill(pid, signal.SIGCONT)
         assert (time.monotonic() - started < 60, flux.client.timeout) == (True, 100)
+
+
+@pytest.mark.slow
+def test_empty_result_can_be_copied():
+    with pytest_flux.start(broker="embedded") as flux:
+        jobs = flux.wait_all()
+        for each in (copy.copy(jobs), copy.deepcopy(jobs), pickle.loads(pickle.dumps(jobs))):
+            assert (type(each), each) == (pytest_flux.JobList, [])
