@@ -219,6 +219,11 @@ DIFFERENCES = {
     "signals are heard from the start": Difference(
         INTENDED, "A broker exits if it receives a signal during startup.", "The signal is ignored."
     ),
+    "pipelines are not hung up": Difference(
+        INTENDED,
+        "At a prompt, `flux-start COMMAND | sort` prints its result.",
+        "The exiting broker sends SIGHUP to the whole pipeline.",
+    ),
     "stopped programs": Difference(INTENDED, "^Z in a terminal suspends the instance.", "The instance hangs."),
     "unkillable tasks are killed": Difference(
         INTENDED,

@@ -32,6 +32,7 @@ from pytest_flux.embedded.broker.core.findings import record
 from pytest_flux.embedded.broker.core.leniency_reports import Reporter
 from pytest_flux.embedded.broker.core.log import BrokerLog
 from pytest_flux.embedded.broker.lazy_services import preload
+from pytest_flux.embedded.broker.lifecycle.hangup import hang_up_group
 from pytest_flux.embedded.broker.lifecycle.runat import extra_scripts, load_crontabs
 from pytest_flux.embedded.broker.modules.table import Modules
 from pytest_flux.embedded.broker.pedantic_setup import attach, checked_initial_program
@@ -392,9 +393,7 @@ def _run(broker: Broker, verbose: int, early: list[int]) -> int:
     if verbose > 1:
         broker.log.write(LOG_INFO, "exited event loop")
         broker.log.write(LOG_INFO, "cleaning up")
-    if os.getpgrp() == os.getpid():
-        # End background processes of the initial program, which are in our process group (see Runat).
-        os.kill(0, signal.SIGHUP)
+    hang_up_group(broker.attributes)
     return broker.state_machine.exit_code
 
 
