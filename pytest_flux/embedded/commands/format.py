@@ -21,6 +21,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Se
 from string import Formatter
 
 from pytest_flux.embedded.commands.command import explain
+from pytest_flux.embedded.commands.field_values import MISSING
 from pytest_flux.environment import site_environ
 from pytest_flux.protocol import changes
 from pytest_flux.protocol.duration import short_duration
@@ -310,8 +311,10 @@ class Format:
 
 
 def sort_value(value: object) -> tuple[int, float, str]:
-    """Return a sort key: unset values come first, then numbers (also if they are text), then other text."""
+    """Return a sort key: unset values come first, then numbers (also as text), then missing ones and other text."""
     text = str(value)
+    if value is MISSING:
+        return (2, 0.0, "")
     if value is None or text in ("", "-"):
         return (0, 0.0, "")
     if isinstance(value, (int, float)):

@@ -6,6 +6,7 @@ import json
 import pwd
 from collections.abc import Callable, Iterable
 
+from pytest_flux.embedded.commands.field_values import MISSING, Composite
 from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import encode_fluid
@@ -108,7 +109,9 @@ class JobRecord:
         if first in ("annotations", "sched", "user"):
             return _shown(self.annotation(name if first != "annotations" else rest))
         if first == "instance":
-            return "" if self.instance is None else self.instance.field(rest)
+            if self.instance is not None:
+                return self.instance.field(rest)
+            return MISSING if rest.startswith(("stats", "resources")) else ""
         if name == "uri.local":
             from pytest_flux.client.uri import local_uri
 
@@ -253,9 +256,11 @@ class JobRecord:
 
 
 def _shown(value: Any) -> Any:  # noqa: ANN401
-    if value is None or value == {}:
-        return ""
-    return json.dumps(value) if isinstance(value, dict) else value
+    if value is None:
+        return MISSING
+    if isinstance(value, dict):
+        return Composite(json.dumps(value) if value else "")
+    return value
 
 
 def _describe_dependency(text: str) -> str:
@@ -309,7 +314,7 @@ _COMPUTED: dict[str, Callable[[JobRecord], Any]] = {
     "runtime": lambda record: record.runtime,
     "returncode": lambda record: record.returncode,
     "t_remaining": lambda record: record.remaining,
-    "dependencies": lambda record: record.dependencies,
+    "dependencies": lambda record: Composite(record.dependencies),
     "contextual_info": lambda record: record.information,
     "contextual_time": lambda record: (
         record.values["duration"] if record.values["state"] & PENDING else record.runtime

@@ -6,7 +6,7 @@ import json
 import os
 import re
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from string import Formatter
 
 from pytest_flux.client import Flux
@@ -14,8 +14,9 @@ from pytest_flux.embedded.commands.argument_values import color_is_on, integer, 
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError, print_error, reason
 from pytest_flux.embedded.commands.format import Format, find_format
+from pytest_flux.embedded.commands.jobs.instance_record import add_instances
 from pytest_flux.embedded.commands.jobs.job_record import JobRecord
-from pytest_flux.embedded.commands.jobs.query import FILTERS, Query, count_pending, count_running, fetch, query_of
+from pytest_flux.embedded.commands.jobs.query import FILTERS, Query, fetch, query_of, sum_stats
 from pytest_flux.embedded.commands.lost_broker import overlook_lost_broker
 from pytest_flux.environment import site_options
 from pytest_flux.protocol.errors import FluxError
@@ -27,7 +28,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from pytest_flux.client.resources import ResourceList
     from pytest_flux.embedded.commands.command import Context
     from pytest_flux.protocol.options import Options
 
@@ -112,61 +112,6 @@ def headings_for(form: str) -> dict[str, str]:
         elif first == "instance":
             headings[name] = rest.upper().removeprefix("RESOURCES.")
     return headings
-
-
-_KINDS = {"ncores": "core", "ngpus": "gpu", "nnodes": "node"}
-
-
-class Instance:
-    """Statistics and resources of one instance."""
-
-    def __init__(self, stats: dict[str, Any], resources: ResourceList) -> None:
-        self._states: dict[str, int] = stats["job_states"]
-        self._stats = stats
-        self._resources = resources
-
-    def field(self, name: str) -> Any:  # noqa: ANN401
-        """Return the value of a field; it is empty if the field is unknown."""
-        if name in ("utilization", "gpu_utilization"):
-            kind = "core" if name == "utilization" else "gpu"
-            total = self._resources.all.count(kind)
-            return self._resources.allocated.count(kind) / total if total else ""
-        if name == "progress":
-            total = self._states["total"]
-            return self._states["inactive"] / total if total else ""
-        group, _, rest = name.partition(".")
-        if group == "stats":
-            return self._statistic(rest)
-        state, _, count = rest.partition(".")
-        if group == "resources" and state in ("all", "up", "down", "allocated", "free") and count in _KINDS:
-            return self._resources.of(state).count(_KINDS[count])
-        return ""
-
-    def _statistic(self, name: str) -> Any:  # noqa: ANN401
-        if not name:
-            pending, running = count_pending(self._states), count_running(self._states)
-            return f"PD:{pending} R:{running} CD:{self._stats['successful']} F:{self._stats['failed']}"
-        return self._stats.get(name, self._states.get(name, ""))
-
-
-def look_into(record: JobRecord) -> Instance | None:
-    """Return data about the instance that runs as a job; None if the job is no instance, or cannot be reached."""
-    from pytest_flux.client.resources import Resources
-
-    if not record.uri or record.status != "RUN":
-        return None
-    try:
-        with Flux(record.uri) as flux:
-            return Instance(flux.jobs.stats(), Resources(flux).list())
-    except OSError, ValueError:
-        return None
-
-
-def add_instances(records: list[JobRecord], fields: Iterable[str]) -> None:
-    """Get the statistics of jobs that are instances, if the output shows them."""
-    if any(field.startswith("instance.") for field in fields):
-        for record in records:
-            record.instance = look_into(record)
 
 
 OPTIONS = (
@@ -294,7 +239,7 @@ class _Listing:
     def _print_stats(self, flux: Flux) -> int:
         stats = self._query.stats_of(flux.jobs.stats())
         print(f"{_counts(stats)}, {stats['inactive_purged']} inactive purged")
-        return stats["running"] + stats["pending"]
+        return stats["active"]
 
     def _print(self, form: Format, records: list[JobRecord], path: str, levels: int) -> None:
         form.print(records, header=False, width=self._width, before=self._paint, after=self._unpaint)
@@ -309,7 +254,7 @@ class _Listing:
 
     def _print_inner(self, form: Format, flux: Flux, records: list[JobRecord], path: str, levels: int) -> None:
         if self._stats:
-            print(_counts(self._query.stats_of(flux.jobs.stats())))
+            print(_counts(sum_stats([flux.jobs.stats()])))
         self._print(form, records, path, levels - 1)
 
     def _instances(self, records: list[JobRecord]) -> list[JobRecord]:

@@ -11,8 +11,9 @@ from pytest_flux.embedded.commands.argument_values import integer, job_ids
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError, explain
 from pytest_flux.embedded.commands.format import Format
+from pytest_flux.embedded.commands.jobs.instance_record import look_into
 from pytest_flux.embedded.commands.jobs.job_record import JobRecord
-from pytest_flux.embedded.commands.jobs.jobs import headings_for, look_into
+from pytest_flux.embedded.commands.jobs.jobs import headings_for
 from pytest_flux.embedded.commands.jobs.query import Query, fetch
 from pytest_flux.protocol.duration import parse_starttime
 from pytest_flux.protocol.errors import FluxError

@@ -115,12 +115,19 @@ class Query:
                 if name not in known:
                     raise CommandError(f"error retrieving job stats: no stats available for queue {name}")
             parts = [known[name] for name in self.queues]
-        result = {name: sum(part[name] for part in parts) for name in ("successful", "inactive_purged")}
-        result["failed"] = sum(part[name] for part in parts for name in ("failed", "timeout", "canceled"))
-        states = [part["job_states"] for part in parts]
-        result["pending"] = sum(map(count_pending, states))
-        result["running"] = sum(map(count_running, states))
-        return result
+        return sum_stats(parts)
+
+
+def sum_stats(parts: Sequence[dict[str, Any]]) -> dict[str, int]:
+    """Add up the statistics of an instance or of some queues. "failed" counts every job that did not succeed."""
+    result = {name: sum(part["job_states"][name] for part in parts) for name in parts[0]["job_states"]}
+    for name in ("successful", "failed", "timeout", "canceled", "inactive_purged"):
+        result[name] = sum(part[name] for part in parts)
+    result["failed"] += result["timeout"] + result["canceled"]
+    result["pending"] = count_pending(result)
+    result["running"] = count_running(result)
+    result["active"] = result["total"] - result["inactive"]
+    return result
 
 
 def count_pending(states: dict[str, int]) -> int:
