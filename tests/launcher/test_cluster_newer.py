@@ -100,6 +100,14 @@ def test_mistakes(save, line, message):
         cluster_config(save(NEWER, NODES, line))
 
 
+@pytest.mark.parametrize("nodes", [NODES, 'fake-resources = {nnodes = 4, host-prefix = "n"}'])
+@pytest.mark.parametrize("default", ["n", "debug", "quick"])
+def test_wrong_hosts_are_blamed_although_other_keys_need_the_queue(save, nodes, default):
+    queues = '[queues.n]\nhosts = "n0"\n[queues.debug]\nhosts = "n9"\n[queues.quick]\nparent = "debug"'
+    with pytest.raises(LaunchError, match=r"file1:4: queues\.debug\.hosts: .*invalid hosts: n9"):
+        cluster_config(save(nodes, queues, f'policy.jobspec.defaults.system.queue = "{default}"'))
+
+
 @pytest.mark.parametrize("version", ["0.89.0", "0.90.1"])
 def test_hosts_need_a_newer_version(save, version):
     with pytest.raises(LaunchError, match=r"file2:1: queues.debug.hosts: .*flux-version"):

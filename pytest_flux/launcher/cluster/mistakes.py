@@ -112,13 +112,20 @@ def _find_wrong_key(config: dict[str, Any], text: str) -> Key:
         suspects = [part for part, result in results.items() if result != text]
         if not suspects:
             break
-        # Removing a correct key can cause another error that hides this one, so prefer keys that leave no error, and
-        # then keys whose name or value is in the message.
+        # Removing a correct key can hide the error too. Prefer the table that the message names, then keys that leave
+        # no other error, and then keys whose name or value is in the message.
+        suspects = [part for part in suspects if _is_table_named((*key, part), text)] or suspects
         part = min(suspects, key=lambda part: (bool(results[part]), not _is_named(part, value[part], text)))
         if results[part] and key and not _is_named(part, value[part], text):
             break
         key, value = (*key, part), value[part]
     return key
+
+
+def _is_table_named(key: Key, text: str) -> bool:
+    """Whether the message names this table or one inside it, as in ``[queues.debug]``."""
+    name = ".".join(map(str, key))
+    return f"[{name}]" in text or f"[{name}." in text
 
 
 def _is_named(part: object, value: object, text: str) -> bool:
