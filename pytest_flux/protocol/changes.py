@@ -115,6 +115,7 @@ SIMPLE_GPUS = Change(
 NO_HOST_PROPERTIES = Change("0.84", "A host's name is not a property", site="``--requires=NAME`` selects a host.")
 LISTED_DURATION = Change("0.84", "A running job is listed with its updated duration")
 LARGE_IDS = Change("0.84", "The decoder of idsets rejects huge ids instead of aborting")
+FIFO_SCHEDULER = Change("0.84", "The module ``sched-fifo``")
 FAKE_NODES = Change("0.86", "Fake nodes, as with ``cluster=``", installed="The test needs the embedded broker")
 STATE_TIMES = Change(
     "0.87",
@@ -130,7 +131,6 @@ BUFFERED_INPUT = Change(
     "0.87", "``flux job attach`` holds back input from a pipe", site="Piped input reaches a job line by line."
 )
 EXEC_ATTACH = Change("0.88", "``flux exec --attach``", installed="The option is rejected")
-FIFO_SCHEDULER = Change("0.88", "The module ``sched-fifo``")
 SAME_ANSWERS = Change(
     "0.88",
     "Jobs are refused at the same stage, and placed on the same cores, as by embedded brokers",
@@ -145,11 +145,6 @@ VIRTUAL_QUEUES = Change(
     site="Virtual queues (``queues.NAME.parent``) are rejected.",
 )
 NO_LOCAL_PROPERTIES = Change("0.89", "The R of a job omits properties that start with ``+``")
-HELD_JOBS_BY_PRIORITY = Change(
-    "0.89",
-    "flux-accounting releases held jobs by priority",
-    site="Jobs that wait for a bank's limits are released in the order of submission.",
-)
 QUEUE_NODES_COUNT_SCHEDULED = Change(
     "0.89",
     "flux-accounting's ``max_nodes_per_assoc`` counts jobs in the state SCHED",
@@ -194,6 +189,12 @@ RUNNING_JOBS_COUNT_AS_SCHEDULED = Change(
     "flux-accounting's ``max_sched_nodes_per_assoc`` and ``max_sched_cores_per_assoc`` count running jobs",
     site="``max_sched_nodes_per_assoc`` and ``max_sched_cores_per_assoc`` count only jobs in the state SCHED.",
 )
+HELD_JOBS_BY_PRIORITY = Change(
+    "0.90",
+    "flux-accounting releases held jobs by priority",
+    site="Jobs that wait for a bank's limits are released in the order of submission.",
+)
+USER_QUOTAS = Change("0.90", "flux-accounting enforces quotas", site="``[accounting.quotas.user]`` has no effect.")
 HELD_JOBS_FOLLOW_UPDATES = Change(
     "0.90",
     "flux-accounting applies the limits of a held job's new queue or bank",
@@ -241,6 +242,7 @@ PMI_GROUPS = Change(
     "PMI 1.2, with group barriers",
     site="Jobs get PMI 1.1, without group barriers and ``-o pmi-simple.version``.",
 )
+RESOURCE_COUNTS = Change("0.91", "``flux.resourcecount``")
 GPU_ENV = Change(
     "0.92",
     "``ROCR_VISIBLE_DEVICES`` for AMD GPUs, and the shell option ``gpu-env``",
@@ -268,7 +270,6 @@ UNORDERED_IDSETS = Change(
     site="The idset ``1,0`` is rejected, and ``0,1,`` is accepted.",
 )
 DEBUG_COMMAND = Change("0.92", "``flux debug``", site="``flux debug`` does not exist.")
-RESOURCE_COUNTS = Change("0.92", "``flux.resourcecount``")
 CHECKED_SHELL_SERVICE = Change("0.92", "``job-info`` checks the service that ``shell.init`` names")
 INFINITE_HOURS = Change(
     "0.92", "The conversion ``!H`` handles infinity", site="``{limits.timelimit!H}`` fails without a limit."

@@ -8,7 +8,7 @@ reject unknown names that are similar to known ones.
 from __future__ import annotations
 
 import difflib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from pytest_flux.protocol.release import FOLLOWED
@@ -113,6 +113,8 @@ _TABLES: dict[str, dict[str, Type]] = {
     },
 }
 _QUEUE: dict[str, Type] = {"hosts": _TEXT, "parent": _TEXT, "policy": _TABLE, "requires": _ARRAY}
+_QUOTAS = ("accounting", "quotas", "user")
+_RESOURCE_TYPES = ("node", "slot", "core", "gpu")
 # An unknown name that is at least this similar to a known one counts as a typing error.
 _NEAR = 0.75
 
@@ -121,16 +123,15 @@ def find_mistake(conf: Mapping[str, Any]) -> str:
     """Describe the first mistake in a configuration; '' if there is none."""
     for name, table in conf.items():
         if name not in _TABLES:
-            near = difflib.get_close_matches(str(name), _TABLES, n=1, cutoff=_NEAR)
-            if near:
-                return f"unknown table {name!r}: did you mean {near[0]!r}?"
+            if near := _near(name, _TABLES):
+                return f"unknown table {name!r}: did you mean {near!r}?"
             continue
         if not isinstance(table, Mapping):
             return f"{name}={table!r}: expected a table"
         mistake = _in_queues(table) if name == "queues" else _in_table(name, table, _TABLES[name])
         if mistake:
             return mistake
-    return ""
+    return _in_quotas(conf)
 
 
 def explain_unknown_key(text: str) -> str:
@@ -141,6 +142,29 @@ def explain_unknown_key(text: str) -> str:
         f"{text}; pytest-flux knows the keys of flux-core {FOLLOWED}: check the spelling; if the key is newer, "
         "upgrade pytest-flux, or remove the key from your copy of the configuration if no test depends on it"
     )
+
+
+def _in_quotas(conf: Mapping[str, Any]) -> str:
+    """flux-accounting takes any name for a custom type of resource, so a misspelled quota would limit nothing."""
+    table: Any = conf
+    for depth, name in enumerate(_QUOTAS):
+        for key, value in table.items():
+            # At the top, a table such as [account] may belong to a site's own module.
+            is_candidate = depth > 0 or (isinstance(value, Mapping) and "quotas" in value)
+            if key != name and is_candidate and _near(key, [name]):
+                return f"unknown table {'.'.join((*_QUOTAS[:depth], key))}: did you mean {name!r}?"
+        table = table.get(name)
+        if not isinstance(table, Mapping):
+            return ""
+    for key in table:
+        if key not in _RESOURCE_TYPES and (near := _near(str(key).lower().replace("cpu", "core"), _RESOURCE_TYPES)):
+            return f"unknown key {'.'.join(_QUOTAS)}.{key}: did you mean {near!r}?"
+    return ""
+
+
+def _near(name: object, known: Iterable[str]) -> str:
+    """The known name of which ``name`` is probably a misspelling; '' if there is none."""
+    return "".join(difflib.get_close_matches(str(name), known, n=1, cutoff=_NEAR))
 
 
 def _in_queues(queues: Mapping[str, Any]) -> str:
@@ -160,6 +184,6 @@ def _in_table(name: str, table: Mapping[str, Any], known: Mapping[str, Type]) ->
             is_wrong = isinstance(value, bool) and not {bool, object} & {*types}
             if is_wrong or not isinstance(value, types):
                 return f"{name}.{key}={value!r}: expected {_WORDS[types]}"
-        elif near := difflib.get_close_matches(str(key), known, n=1, cutoff=_NEAR):
-            return f"unknown key {name}.{key}: did you mean {near[0]!r}?"
+        elif near := _near(key, known):
+            return f"unknown key {name}.{key}: did you mean {near!r}?"
     return ""

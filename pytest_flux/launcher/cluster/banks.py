@@ -6,7 +6,9 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.launcher.cluster.mistakes import error_at
 from pytest_flux.protocol.banks import BANKS, QUEUES, RECORDS, BankError, decode_accounts
+from pytest_flux.protocol.changes import USER_QUOTAS
 from pytest_flux.protocol.json_value import value_at
+from pytest_flux.protocol.release import FOLLOWED, parse_release
 from pytest_flux.protocol.site_model import TABLE
 
 if TYPE_CHECKING:
@@ -38,8 +40,11 @@ def missing_banks(site: Site, conf: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def unknown_quotas(site: Site) -> tuple[str, ...]:
-    """A note for each table of quotas other than those of users."""
+    """A note for each table of quotas that has no effect."""
     quotas = value_at(site.config, "accounting", "quotas")
+    version = value_at(site.config, TABLE, "flux-version") or FOLLOWED
+    if quotas and not USER_QUOTAS.is_in(parse_release(version)):
+        return (f"accounting.quotas has no effect before flux-core {USER_QUOTAS.since}, and the site has {version}",)
     names = quotas if isinstance(quotas, dict) else ()
     return tuple(f"accounting.quotas.{name[:80]} is not modelled" for name in names if name != "user")
 

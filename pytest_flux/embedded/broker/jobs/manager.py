@@ -25,6 +25,8 @@ from pytest_flux.embedded.broker.jobs.start import Start
 from pytest_flux.embedded.broker.jobs.store import Batch, Store, encode_value
 from pytest_flux.embedded.broker.jobs.update import Update
 from pytest_flux.embedded.broker.jobs.waits import Waits
+from pytest_flux.environment import site_environ
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.config_tables import user_quotas
 from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
@@ -143,7 +145,7 @@ class JobManager:
             self.banks.configure(accounts)
 
     def _configure_quotas(self, config: dict[str, Any]) -> None:
-        limits = user_quotas(config)
+        limits = user_quotas(config) if site_environ.has(changes.USER_QUOTAS) else {}
         if self._quotas is None and limits and not self.is_recovery:
             from pytest_flux.embedded.broker.jobs.quotas import Quotas
 

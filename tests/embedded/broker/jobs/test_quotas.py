@@ -80,6 +80,40 @@ def test_mistakes_and_unknown_quotas_are_reported(write):
     )
 
 
+@pytest.mark.parametrize(
+    ("line", "meant"),
+    [
+        ("accounting.quotas.user.gpus = 4", "gpu"),
+        ("accounting.quotas.user.GPU = 4", "gpu"),
+        ("accounting.quotas.user.nnodes = 4", "node"),
+        ("accounting.quotas.user.cpus = 4", "core"),
+        ("accounting.quotas.users.gpu = 4", "user"),
+        ("accounting.quota.user.gpu = 4", "quotas"),
+        ("acounting.quotas.user.gpu = 4", "accounting"),
+    ],
+)
+def test_a_misspelled_key_is_rejected(tmp_path, line, meant):
+    (tmp_path / "site.toml").write_text(f"{SITE}{line}")
+    with pytest.raises(LaunchError, match=rf"site\.toml:4: .*did you mean '{meant}'"):
+        with_cluster(LaunchSpec(), [str(tmp_path / "site.toml")])
+
+
+def test_custom_types_and_other_tables_are_accepted(tmp_path):
+    others = "accounting.quotas.user = {qpu = 1, slot = 2}\naccounting.queues.deny-unknown = true\naccount.name = 'a'"
+    (tmp_path / "site.toml").write_text(SITE + others)
+    assert with_cluster(LaunchSpec(), [str(tmp_path / "site.toml")]).notes == ()
+
+
+@pytest.mark.parametrize(("version", "is_enforced"), [("0.89.0", False), ("0.90.0", True)])
+def test_quotas_need_a_release_that_enforces_them(write, version, is_enforced):
+    path = write(f'{{user = {{gpu = 1}}}}\npytest-flux.flux-version = "{version}"')
+    notes = with_cluster(LaunchSpec(), [path]).notes
+    assert any("has no effect before" in note for note in notes) != is_enforced
+    conf = {"accounting": {"quotas": {"user": {"core": 0}}}, "pytest-flux": {"flux-version": version}}
+    with pytest_flux.start(broker="embedded", conf=conf) as site:
+        assert ("per-user quota" in site.run("flux submit --mock=1h").stderr) == is_enforced
+
+
 def test_a_real_broker_needs_the_plugin():
     real, quota = Engine("system", "flux-broker", {}), "accounting.quotas.user.gpu=4"
     assert "needs embedded brokers" in unmet_requirement(LaunchSpec(conf=(quota,)), real, {})

@@ -175,7 +175,7 @@ def test_waiting_jobs_count_against_the_nodes_of_a_queue(start, version, is_held
     assert held_by(site.submit_mock("1m")) == ["max-resources-queue"] * is_held
 
 
-@pytest.mark.parametrize(("version", "released"), [(None, 1), ("0.88.0", 0)])
+@pytest.mark.parametrize(("version", "released"), [("0.90.0", 1), ("0.89.0", 0)])
 def test_held_jobs_are_released_by_priority(start, version, released):
     site = start(declaring(version, "max_running_jobs = 1"))
     first, held = run(site), [site.submit_mock("1m"), site.submit_mock("1m")]
