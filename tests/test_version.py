@@ -14,11 +14,11 @@ def test_a_changed_package_has_a_higher_version():
     assert problem is None, problem
 
 
-def test_changelog_has_one_section_for_each_stable_version():
+def test_changelog_has_one_section_for_each_recent_version():
     sections = re.findall(r"^(.+)\n-+$", (ROOT / "CHANGELOG.rst").read_text(encoding="utf-8"), re.MULTILINE)
     versions = {Version(each).base_version for each in (*released(), pytest_flux.__version__)}
-    stable = [each for each in versions if Version(each).major >= 1]
-    assert sections == sorted(stable, key=Version, reverse=True)
+    recent = [each for each in versions if Version(each).major >= 2]
+    assert sections == [*sorted(recent, key=Version, reverse=True), "Before 2.0"]
 
 
 @pytest.mark.parametrize(
