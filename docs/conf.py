@@ -24,7 +24,7 @@ INCLUDED = {ROOT / name: ROOT / "docs" / name.lower() for name in ("CHANGELOG.rs
 
 project = "pytest-flux"
 author = "The pytest-flux developers"
-copyright = f"2026, {author}"  # noqa: A001 - Sphinx's name
+copyright = f"2027, {author}"  # noqa: A001 - Sphinx's name
 version = release = pytest_flux.__version__
 
 exclude_patterns = ["_build"]

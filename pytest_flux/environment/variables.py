@@ -7,7 +7,8 @@ Features spell out the names that they use, because shell scripts and modules th
 FOR_USERS = {
     "PYTEST_FLUX_BESIDE_SYSTEM_INSTANCE": (
         "Set it to ``1`` to start a `guest's instance <cluster.rst#testing-as-a-guest>`_ on a machine that has a "
-        "real system instance."
+        "real system instance. **Do so only if your code passes its environment on to all programs**, because one "
+        "that starts without it reaches your real jobs."
     ),
     "PYTEST_FLUX_BINDINGS": (
         "Set it to ``installed`` or ``replacement`` to choose the `Python bindings <python.rst>`_ where Flux's C "

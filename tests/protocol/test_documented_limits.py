@@ -9,7 +9,7 @@ import pytest_flux
 from pytest_flux.embedded.commands.flux import main
 from pytest_flux.protocol import limits
 
-PAGE = Path(__file__).parents[2] / "docs/architecture/limits.rst"
+PAGE = Path(__file__).parents[2] / "docs/limits.rst"
 UNITS = {"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}
 NEVER_REJECT = {"UNREAD_IN_MEMORY", "UNREAD_OF_PEER"}
 # The words with which the page states each limit. Many share a value, so the value alone proves nothing.
@@ -48,7 +48,7 @@ STATEMENTS = {
     "MAX_SITE_DOCUMENTS": "{} documents",
     "MAX_BANKS": "You can have {} `banks",
     "MAX_SITE_BANKS": "The whole site can have {} banks",
-    "MAX_TRACE_LINE": "`job trace <../replay.rst>`_ can be {}",
+    "MAX_TRACE_LINE": "`job trace <replay.rst>`_ can be {}",
     "MAX_TRACE_JOB_LIST": "a single line, can be {}",
     "MAX_TEMPLATE": "can expand to {} characters",
     "MAX_FIELD_WIDTH": "{} characters wide",
