@@ -105,6 +105,14 @@ class Taskmap:
         """The number of tasks; 0 when unknown."""
         return sum(block.ntasks for block in self._blocks)
 
+    def counts(self) -> list[int]:
+        """The number of tasks on each node. Check ``nnodes`` first if the map comes from a client."""
+        counts = [0] * self.nnodes
+        for block in self._blocks:
+            for node in range(block.nodeid, block.nodeid + block.nnodes):
+                counts[node] += block.ppn * block.repeat
+        return counts
+
     def node_of(self, task: int) -> int:
         """The id of the node that a task runs on. Raises ProtocolError for a task that is not in the map."""
         for first, block in self._numbered():

@@ -66,6 +66,12 @@ job=$(flux submit --dependency=afterok:$id --dependency=afterok:$id --dependency
 flux job urgency $id 16
 flux job status $job
 """
+_REPEATED_SINGLETON = """
+first=$(flux submit --job-name=chain --urgency=0 true)
+job=$(flux submit --job-name=chain --urgency=0 --dependency=singleton --dependency=singleton true)
+flux cancel $first; flux job wait-event $first clean
+flux job urgency $job 16; flux job status $job
+"""
 _SCRIPT = r"printf '#!/bin/sh\n' >'my job'; chmod +x 'my job'; flux alloc -n1 " + '"$PWD/my job"'
 _BATCH = """printf '#!/bin/sh\\ntest "$1" = input\\n' >job.sh; flux job status $(flux batch -n1 -- job.sh input)"""
 _MARKED = r"printf '\357\273\277[a]\nb=1\n' >a.toml"
@@ -147,6 +153,8 @@ MISTAKES = {
         f"id=$(flux submit --urgency=0 true); job=$({_REPEATED}); flux job urgency $id 16; flux job status $job",
         "remove the duplicate",
     ),
+    "repeated singleton": (_REPEATED_SINGLETON, "has the dependency singleton more than once"),
+    "stride above the tasks": ("flux run -N1 --tasks-per-node=2 --taskmap=cyclic:3 true", "a stride of at most 2"),
     "cores listed twice": (f"{_TWICE}; flux start -c a.toml true", "more than once"),
     "cores listed twice later": (f"{_TWICE}; flux config load a.toml", "more than once"),
     "J": (
@@ -245,6 +253,12 @@ def test_a_missing_shell_stops_the_start(engine):
     assert (done.returncode, done.stdout) == (127, "")
     if engine.name == "embedded":
         assert "SHELL=/no/such/shell does not exist" in done.stderr
+
+
+def test_a_task_map_must_use_every_node(engine, tmp_path):
+    script = "flux run -N2 --taskmap='manual:[[1,1,2,1]]' true"
+    with pytest_flux.start(2, broker=engine.name) as flux:
+        _assert_fails(engine, flux, tmp_path, script, "leaves its node 0 without a task")
 
 
 def test_a_new_configuration_excludes_no_node(engine):

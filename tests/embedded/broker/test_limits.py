@@ -117,7 +117,7 @@ def test_tasks(count: int, kind: str) -> None:
         place(spec, resources, options)
 
 
-@pytest.mark.parametrize("value", ["1", "3", "1000000000000"])
+@pytest.mark.parametrize("value", ["1", "3", "8192"])
 def test_a_cyclic_task_map_is_compact(value: str) -> None:
     spec = from_command(["true"])
     spec["tasks"][0]["count"] = {"total": 2**14}

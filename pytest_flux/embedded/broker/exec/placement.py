@@ -2,24 +2,17 @@
 
 from __future__ import annotations
 
-import os
 from collections import deque
-from collections.abc import Iterator, Sequence
-from itertools import chain, cycle, islice
 from typing import Any, NamedTuple
 
-from pytest_flux.embedded.broker.core.files import read_regular
-from pytest_flux.embedded.broker.exec.options import ERROR, ShellFailure
-from pytest_flux.environment import site_environ
-from pytest_flux.findings.pitfalls import explain
+from pytest_flux.embedded.broker.exec.options import ShellFailure
+from pytest_flux.embedded.broker.exec.remapping import remap
 from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.hostlist import HostRange, decode_host_ranges
 from pytest_flux.protocol.idset import encode_idset
 from pytest_flux.protocol.jobspec import jobspec_counts
 from pytest_flux.protocol.limits import MAX_TASKS, check_limit
 from pytest_flux.protocol.resource_set import ResourceSet, lowest, text_of
-from pytest_flux.protocol.taskmap import Block, Taskmap, decode_taskmap
-from pytest_flux.protocol.text import decode_verbatim
+from pytest_flux.protocol.taskmap import Block, Taskmap
 
 
 class Placement(NamedTuple):
@@ -42,10 +35,7 @@ class Placement(NamedTuple):
 
     def tasks(self, shell: int) -> list[int]:
         """The ranks of a shell's tasks."""
-        try:
-            return self.taskmap.tasks_of(shell)
-        except ProtocolError:
-            return []
+        return self.taskmap.tasks_of(shell)
 
     def started_tasks(self, shell: int) -> list[tuple[int, int]]:
         """The rank and the local id of each task of a shell that gets a process."""
@@ -75,9 +65,6 @@ class LimitExceeded(ShellFailure):
     """The job could run on a cluster, but is too large for one machine."""
 
 
-_MAX_HOSTFILE = 1 << 20
-
-
 def place(
     jobspec: dict[str, Any], resources: ResourceSet, options: dict[str, Any], *, limit: int = MAX_TASKS
 ) -> Placement:
@@ -86,15 +73,15 @@ def place(
     if not ranks:
         raise ShellFailure("R has no ranks")
     counts = _per_resource(options, resources) or _spread(jobspec, resources, limit)
-    if not any(counts):
+    if not all(counts):
         raise ShellFailure(f"error distributing {sum(counts)} tasks over R")
     _check_tasks(sum(counts), limit)
     if len(set(counts)) == 1:
         taskmap = Taskmap([Block(0, len(counts), counts[0])])
     else:
-        taskmap = Taskmap.compact(Block(shell, 1, count) for shell, count in enumerate(counts) if count)
-    kept = _adjusted(jobspec, resources, options, counts)
-    return Placement(kept, ranks, _remapped(taskmap, jobspec, options, resources.hosts), resources)
+        taskmap = Taskmap.compact(Block(shell, 1, count) for shell, count in enumerate(counts))
+    taskmap = remap(taskmap, jobspec, options, resources.hosts)
+    return Placement(_adjusted(jobspec, resources, options, taskmap.counts()), ranks, taskmap, resources)
 
 
 def _adjusted(
@@ -198,97 +185,3 @@ def _per_resource(options: dict[str, Any], resources: ResourceSet) -> list[int]:
     if kind == "core":
         return [count * node.cores.bit_count() for node in resources.nodes.values()]
     raise ShellFailure(f"error distributing {count} tasks per-{kind} over R")
-
-
-def _remapped(taskmap: Taskmap, jobspec: dict[str, Any], options: dict[str, Any], hosts: Sequence[str]) -> Taskmap:
-    wanted = options.get("taskmap")
-    if not isinstance(wanted, dict):
-        return taskmap
-    scheme, value = wanted.get("scheme"), str(wanted.get("value", ""))
-    if scheme == "block":
-        if value:
-            raise ShellFailure(f"block taskmap does not accept a value (got {value})")
-        return taskmap
-    if scheme == "cyclic":
-        return _cyclic(taskmap, value)
-    if scheme == "hostfile":
-        return _by_hostfile(taskmap, value, jobspec["attributes"].get("system", {}).get("cwd"), hosts)
-    if scheme != "manual":
-        raise ShellFailure(f"failed to map tasks with scheme={scheme}")
-    try:
-        mapped = decode_taskmap(value, site_environ.release())
-    except ProtocolError as error:
-        raise ShellFailure(f"taskmap={value}: {error}") from None
-    for kind, found, wanted_count in (
-        ("nodes", mapped.nnodes, taskmap.nnodes),
-        ("total tasks", mapped.ntasks, taskmap.ntasks),
-    ):
-        if found != wanted_count:
-            text = f"invalid taskmap: got {found} {kind}, expected {wanted_count}"
-            raise ShellFailure("failed to set new shell taskmap", messages=((ERROR, text, ""),))
-    return mapped
-
-
-def _cyclic(taskmap: Taskmap, value: str) -> Taskmap:
-    if not value:
-        stride = 1
-    elif value.isascii() and value.isdigit() and int(value) > 0:
-        stride = int(value)
-    else:
-        raise ShellFailure(f"invalid cyclic stride: {value}")
-    left = [0] * taskmap.nnodes
-    for block in taskmap.blocks:
-        for node in range(block.nodeid, block.nodeid + block.nnodes):
-            left[node] += block.ppn * block.repeat
-
-    if len(set(left)) == 1 and len(left) > 1 and left[0] % stride == 0:
-        return Taskmap([Block(0, len(left), stride, left[0] // stride)])
-
-    def deal() -> Iterator[Block]:
-        while any(left):
-            for node, count in enumerate(left):
-                if count:
-                    yield Block(node, 1, min(stride, count))
-                    left[node] -= min(stride, count)
-
-    return Taskmap.compact(deal())
-
-
-def _by_hostfile(taskmap: Taskmap, path: str, directory: object, hosts: Sequence[str]) -> Taskmap:
-    """Assign tasks one by one to the hosts in a file. After the last host, continue with the first.
-
-    The path is relative to the job's directory.
-    """
-    ranges: list[HostRange] = []
-    try:
-        data = read_regular(os.path.join(str(directory or ""), path), _MAX_HOSTFILE)
-        for line in decode_verbatim(data, path).split("\n"):
-            ranges += decode_host_ranges(line)
-    except ProtocolError as error:
-        # Stop at the first error. flux-core reads all lines, but also reports only the first error.
-        raise _hostfile_failure(f"hostlist_append: {error}") from None
-    except OSError as error:
-        raise _hostfile_failure(
-            f"failed to open hostfile: {path}: {error.strerror}", "failed to get hostlists from file and R"
-        ) from None
-    numbers = {host: number for number, host in reversed(list(enumerate(hosts)))}
-    # Expand only as many names as there are tasks, because a short line can stand for a million names.
-    names = list(islice(chain.from_iterable(found.names() for found in ranges), taskmap.ntasks))
-    chosen = list(islice(cycle(names or [""]), taskmap.ntasks))
-    for name in chosen:
-        if name not in numbers:
-            if "\r" in name:
-                explain(f"the hostfile {path} has carriage returns, which Flux takes as part of a name; remove them")
-            text = f"failed to map tasks with hostfile:{path}: host {name} not found in job nodelist"
-            raise _hostfile_failure(text)
-    mapped = Taskmap.compact(Block(numbers[name], 1, 1) for name in chosen)
-    if (mapped.ntasks, mapped.nnodes) != (taskmap.ntasks, taskmap.nnodes):
-        raise ShellFailure("failed to set new shell taskmap")
-    return mapped
-
-
-def _hostfile_failure(*texts: str) -> ShellFailure:
-    messages = [(ERROR, text, "taskmap.hostfile") for text in texts]
-    failed = "taskmap.hostfile failed"
-    messages += [(ERROR, f"plugin 'taskmap.hostfile': {failed}", ""), (ERROR, failed, "")]
-    return ShellFailure("shell_taskmap", messages=messages)

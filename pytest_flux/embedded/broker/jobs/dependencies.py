@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import errno
 import math
-from collections import OrderedDict, deque
+from collections import deque
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pytest_flux.embedded.broker.jobs.job import JOBID_ANY
+from pytest_flux.embedded.broker.jobs.singletons import SINGLETON, Singletons
 from pytest_flux.environment import site_environ
 from pytest_flux.findings.pitfalls import explain
 from pytest_flux.protocol import changes
@@ -44,7 +45,6 @@ _AFTER = {
     "afternotok": _FAILURE,
     "afterexcept": _EXCEPT,
 }
-_SINGLETON = "singleton"
 
 
 class _After(NamedTuple):
@@ -65,6 +65,11 @@ def _explain_repetition(description: str) -> None:
     explain(f"a job names the dependency {description} more than once, so it cannot run; remove the duplicate")
 
 
+def _forgives_second_removal(job: Job) -> bool:
+    """Removing a dependency again is harmless only while another one keeps the job in the state DEPEND."""
+    return bool(job.dependencies) and site_environ.has(changes.REPEATED_DEPENDENCIES)
+
+
 class Dependencies:
     """Adds the dependencies of a jobspec at submission, and removes each one when it is fulfilled."""
 
@@ -76,9 +81,7 @@ class Dependencies:
         self._waiting: dict[int, list[_After]] = {}
         self._ended: deque[Job] = deque()
         self._timers: dict[int, list[Timer]] = {}
-        # For each user id and job name: the jobs that wait as singletons, by id, in the order of submission.
-        self._singletons: dict[tuple[int, str], OrderedDict[int, Job]] = {}
-        self._active_counts: dict[tuple[int, str], int] = {}
+        self._singletons = Singletons(self._release_singleton)
         events.listen(self._event)
         events.listen_states(self._state)
 
@@ -97,10 +100,8 @@ class Dependencies:
                 self._check_after(job, scheme, value, seen)
             elif scheme == "begin-time" and ".begin-time" in self._jobtap:
                 self._check_begin_time(job, value, seen)
-            elif scheme == _SINGLETON and ".dependency-singleton" in self._jobtap:
-                if _SINGLETON not in seen:
-                    self._check_singleton(job)
-                seen.add(_SINGLETON)
+            elif scheme == SINGLETON and ".dependency-singleton" in self._jobtap:
+                self._check_singleton(job, seen)
             else:
                 raise _reject(f'dependency scheme "{scheme[:80]}" not supported')
 
@@ -168,8 +169,7 @@ class Dependencies:
                 self._fulfill(after)
 
     def _fulfill(self, after: _After) -> None:
-        if after.is_repeated and after.job.dependencies and site_environ.has(changes.REPEATED_DEPENDENCIES):
-            # A second removal is harmless only while another dependency keeps the job in the state DEPEND.
+        if after.is_repeated and _forgives_second_removal(after.job):
             return
         if after.is_repeated and not after.job.is_readonly:
             _explain_repetition(after.description)
@@ -217,53 +217,40 @@ class Dependencies:
 
     # -- singleton
 
-    def _check_singleton(self, job: Job) -> None:
-        name = job.name
-        if name is None:
+    def _check_singleton(self, job: Job, seen: set[str]) -> None:
+        if job.name is None:
             raise _reject("singleton jobs require a job name")
-        key = (job.userid, name)
         if job.state == DEPEND:
             # The job was restored after a restart, and ``restored`` has counted it. If no other job blocks this job,
             # let it continue.
-            self._release_singleton(key)
-        elif self._active_counts.get(key):
-            self._add(job, _SINGLETON)
-            self._singletons.setdefault(key, OrderedDict())[job.id] = job
+            self._singletons.advance(job)
+        elif self._singletons.has_namesakes(job):
+            if SINGLETON in seen:
+                explain(
+                    f"a job named {job.name} has the dependency singleton more than once, so it does not wait "
+                    "for its turn, and may fail when that comes; remove the duplicate"
+                )
+            else:
+                self._add(job, SINGLETON)
+            seen.add(SINGLETON)
+            self._singletons.enqueue(job)
 
     def admitted(self, job: Job) -> None:
         """Count an active job, because singletons wait for other jobs with the same name."""
-        name = job.name
-        if name is not None:
-            key = (job.userid, name)
-            self._active_counts[key] = self._active_counts.get(key, 0) + 1
+        self._singletons.count(job)
+        self._singletons.advance(job)
 
     def restored(self, job: Job) -> None:
         """Count an active job after a restart. If the job was waiting as a singleton, it continues to wait."""
-        self.admitted(job)
-        name = job.name
-        if name is not None and job.state == DEPEND and _SINGLETON in job.dependencies:
-            self._singletons.setdefault((job.userid, name), OrderedDict())[job.id] = job
+        self._singletons.count(job)
+        if job.name is not None and job.state == DEPEND and SINGLETON in job.dependencies:
+            self._singletons.enqueue(job)
 
-    def _release_singleton(self, key: tuple[int, str]) -> None:
-        """If all active jobs with the same user and name are waiting as singletons, let the first one continue."""
-        waiting = self._singletons.get(key)
-        if waiting and self._active_counts[key] == len(waiting):
-            self._remove(waiting.popitem(last=False)[1], _SINGLETON)
-
-    def _count_down(self, job: Job) -> None:
-        name = job.name
-        if name is None:
-            return
-        key = (job.userid, name)
-        if key in self._singletons:
-            self._singletons[key].pop(job.id, None)
-        left = self._active_counts.get(key, 0) - 1
-        if left > 0:
-            self._active_counts[key] = left
-            self._release_singleton(key)
-        else:
-            self._active_counts.pop(key, None)
-            self._singletons.pop(key, None)
+    def _release_singleton(self, job: Job) -> None:
+        if job.state == NEW or SINGLETON in job.dependencies:
+            self._remove(job, SINGLETON)
+        elif not _forgives_second_removal(job) and not job.is_readonly:
+            self._events.raise_exception(job, "dependency", 0, "failed to remove singleton dependency")
 
     # -- events of jobs
 
@@ -286,7 +273,7 @@ class Dependencies:
         try:
             while self._ended:
                 self._finish(self._ended[0])
-                self._count_down(self._ended[0])
+                self._singletons.count_down(self._ended[0])
                 self._ended.popleft()
         finally:
             self._ended.clear()
@@ -297,8 +284,7 @@ class Dependencies:
             timer.cancel()
         for target, waiting in list(self._waiting.items()):
             self._waiting[target] = [after for after in waiting if after.job is not job]
-        for singletons in self._singletons.values():
-            singletons.pop(job.id, None)
+        self._singletons.forget(job)
 
     def query(self, plugin: str) -> dict[str, Any]:
         """The information about a plugin that ``flux jobtap query`` shows."""
@@ -310,11 +296,5 @@ class Dependencies:
             ]
             return {"dependencies": dependencies}
         if plugin == ".dependency-singleton":
-            return {
-                f"{userid}:{name}": {
-                    "count": count,
-                    "singletons": list(self._singletons.get((userid, name), ())),
-                }
-                for (userid, name), count in self._active_counts.items()
-            }
+            return self._singletons.query()
         return {}

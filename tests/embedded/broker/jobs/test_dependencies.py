@@ -16,6 +16,7 @@ from pytest_flux.embedded.broker.jobs.dependencies import Dependencies
 from pytest_flux.embedded.broker.jobs.events import Events
 from pytest_flux.embedded.broker.jobs.job import Job, JobTable
 from pytest_flux.embedded.broker.jobs.store import Batch, Committed, Operation
+from pytest_flux.environment import site_environ
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58
 from pytest_flux.protocol.job_state import CLEANUP, DEPEND, INACTIVE, RUN, SCHED
@@ -139,14 +140,14 @@ def test_alone_two_dependencies(waiting: _Waiting) -> None:
 
 
 def test_alone_repeated_dependencies_count_once(waiting: _Waiting) -> None:
-    past, future = waiting.submit(), waiting.submit(name="one")
+    past, future = waiting.submit(), waiting.submit()
     waiting.end(past)
-    entries = [("afterok", str(past.id)), ("afterok", str(future.id)), ("begin-time", "1060"), ("singleton", "")]
-    job = waiting.submit(*entries, *entries, name="one")
+    entries = [("afterok", str(past.id)), ("afterok", str(future.id)), ("begin-time", "1060")]
+    job = waiting.submit(*entries, *entries)
     waiting.end(future)
     waiting.pass_time(60)
     names = [event["name"] for event in job.eventlog]
-    assert (job.state, names.count("dependency-add"), names.count("dependency-remove")) == (SCHED, 4, 4)
+    assert (job.state, names.count("dependency-add"), names.count("dependency-remove")) == (SCHED, 3, 3)
 
 
 def test_alone_job_of_another_user(waiting: _Waiting) -> None:
@@ -179,6 +180,37 @@ def test_alone_singleton(waiting: _Waiting) -> None:
     assert third.state == DEPEND
     waiting.end(first)
     assert third.state == SCHED
+
+
+_TWICE = [("singleton", "")] * 2
+
+
+def test_alone_repeated_singleton_starts_early_and_fails_in_its_turn(waiting: _Waiting) -> None:
+    first, second = waiting.submit(name="one"), waiting.submit(name="one")
+    job = waiting.submit(*_TWICE, name="one")
+    assert job.state == DEPEND
+    waiting.end(first)
+    assert job.state == SCHED
+    waiting.end(second)
+    assert (job.state, job.exception_note) == (INACTIVE, "failed to remove singleton dependency")
+
+
+def test_alone_repeated_singleton_succeeds_if_it_finishes_first(waiting: _Waiting) -> None:
+    first = waiting.submit(*_TWICE, name="one")
+    job = waiting.submit(*_TWICE, name="one")
+    waiting.end(job)
+    waiting.end(first)
+    assert (first.succeeded, job.succeeded) == (True, True)
+
+
+@pytest.mark.parametrize(("version", "state"), [("0.90.0", INACTIVE), ("0.91.0", SCHED)])
+def test_alone_repeated_singleton_behind_another_dependency(waiting, monkeypatch, version, state) -> None:
+    monkeypatch.setenv(site_environ.VERSION, version)
+    first = waiting.submit(name="one")
+    job = waiting.submit(*_TWICE, ("begin-time", "1060"), name="one")
+    waiting.end(first)
+    waiting.pass_time(60)
+    assert job.state == state
 
 
 def test_alone_a_refused_job_leaves_nothing(waiting: _Waiting) -> None:
