@@ -16,21 +16,21 @@ _STATX = struct.Struct("=I76xqI164x")
 """``stx_mask`` and ``stx_btime`` in a ``struct statx``, which is the same on all architectures."""
 
 
-def birth_time(path: str | bytes, *, follow_symlinks: bool = False) -> int:
+def birth_time(path: str | bytes, *, dir_fd: int | None = None, follow_symlinks: bool = False) -> int:
     """When a file was created, in nanoseconds since the epoch. Raises OSError as ``os.stat()`` does.
 
     If the system or the file system does not record that, the last modification counts.
     """
-    if born := _ask_linux(os.fsencode(path), follow_symlinks):
+    if born := _ask_linux(os.fsencode(path), dir_fd, follow_symlinks):
         return born
-    found = os.stat(path, follow_symlinks=follow_symlinks)
+    found = os.stat(path, dir_fd=dir_fd, follow_symlinks=follow_symlinks)
     if seconds := getattr(found, "st_birthtime", 0):
         return int(seconds * 1e9)
     # A program can set st_mtime to a future time, but not st_ctime.
     return min(found.st_mtime_ns, found.st_ctime_ns)
 
 
-def _ask_linux(path: bytes, follow_symlinks: bool) -> int:
+def _ask_linux(path: bytes, dir_fd: int | None, follow_symlinks: bool) -> int:
     """The birth time according to statx(2), or 0."""
     statx = _load_statx()
     if statx is None:
@@ -39,7 +39,7 @@ def _ask_linux(path: bytes, follow_symlinks: bool) -> int:
 
     flags = 0 if follow_symlinks else _AT_SYMLINK_NOFOLLOW
     result = ctypes.create_string_buffer(_STATX.size)
-    if statx(_AT_FDCWD, path, flags, _STATX_BTIME, result) != 0:
+    if statx(_AT_FDCWD if dir_fd is None else dir_fd, path, flags, _STATX_BTIME, result) != 0:
         return 0
     mask, seconds, nanoseconds = _STATX.unpack(result.raw)
     if not mask & _STATX_BTIME:

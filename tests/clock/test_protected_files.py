@@ -198,6 +198,8 @@ def run_tool(site, code, cwd):
         "path = pathlib.Path('fresh'); path.lstat(); path.chmod(0o600); path.unlink()",
         "[entry] = os.scandir('sub'); entry.stat(); shutil.rmtree('sub')",
         "os.stat('sub'); shutil.rmtree('sub')",
+        "os.stat('sub'); os.remove('sub/inner')",
+        "os.stat('.'); shutil.rmtree(os.getcwd())",
     ],
 )
 def test_python_cannot_remove_a_file_whose_age_it_has_seen(site, outside, code):
@@ -209,11 +211,46 @@ def test_python_cannot_remove_a_file_whose_age_it_has_seen(site, outside, code):
     assert (outside / "sub/inner").exists()
 
 
-def test_python_cannot_remove_a_link_whose_target_it_has_seen(outside):
+@pytest.fixture
+def runs(outside):
+    for name in ("deep", "renamed", "linked", "judged", "beside", "unseen"):
+        (outside / name / "a").mkdir(parents=True)
+        (outside / name / "a/done").touch()
+        (outside / name / "a/data").touch()
+    (outside / "linked/link").symlink_to("../old")
+
+
+@pytest.mark.usefixtures("runs")
+def test_python_cannot_remove_a_directory_for_the_age_of_an_entry(outside):
     pytest.importorskip("time_machine")
-    (outside / "latest").symlink_to("fresh")
+    code = """
+os.stat('deep/a/done'); shutil.rmtree('deep', ignore_errors=True)
+os.stat('renamed/a/done'); os.rename('renamed', 'trash'); shutil.rmtree('trash', ignore_errors=True)
+os.stat('linked/link'); shutil.rmtree('linked', ignore_errors=True)
+os.stat('judged'); shutil.rmtree('judged/a', ignore_errors=True)
+os.stat('.'); os.stat('..'); os.stat('beside/a/done'); os.remove('beside/a/data'); shutil.rmtree('unseen')
+"""
     with pytest_flux.start(broker="embedded", clock="manual") as flux:
-        _, codes = run_tool(flux, "os.stat('latest'); os.remove('latest')", outside)
+        assert run_tool(flux, code, outside) == ("", ["removal-refused"])
+    assert {path.parts[-3] for path in outside.glob("*/a/data")} == {"deep", "trash", "linked", "judged"}
+
+
+def test_a_tool_can_release_a_soft_lock(site, outside):
+    """filelock forbids new processes while it removes its file."""
+    pytest.importorskip("time_machine")
+    code = "import filelock\nwith filelock.SoftFileLock('tool.lock'): time.sleep(3600)"
+    assert run_tool(site, code, outside) == ("", [])
+    assert not (outside / "tool.lock").exists()
+
+
+@pytest.fixture
+def latest(outside):
+    (outside / "latest").symlink_to("fresh")
+
+
+def test_python_cannot_remove_a_link_whose_target_it_has_seen(latest, site, outside):
+    pytest.importorskip("time_machine")
+    _, codes = run_tool(site, "os.stat('latest'); os.remove('latest')", outside)
     assert codes == ["removal-refused"]
     assert (outside / "latest").is_symlink()
 

@@ -2,21 +2,30 @@
 
 We cannot tell why a program removes a file. But unless it has called ``stat()`` after the clock aged the file,
 virtual time cannot be the reason, so a tool may still replace its earlier output.
+
+Tools also judge a directory by one of its files, or files by their directory. So we spare the protected files in the
+``rmtree`` of a directory that holds a seen entry, and those below a seen directory. Wider rules break correct tools,
+which look at their configuration or at the working directory, and later remove an old output beside it. Renames lose
+no data, and backups need them, so files and directories are remembered by their inodes.
 """
 
 from __future__ import annotations
 
 import errno
 import sys
+from collections.abc import Iterator
+from contextlib import suppress
 from types import FrameType
 from typing import TYPE_CHECKING, Any
 
 from pytest_flux.clock.following.packages import is_real
 from pytest_flux.environment import scratch
+from pytest_flux.system.birth_time import birth_time
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.clock.following.file_times import FileTimes
+    from pytest_flux.clock.following.protected_files import ProtectedFiles
 
 _FORWARDING = frozenset(("stat", "lstat", "getatime", "getctime", "getmtime"))
 _INDIFFERENT = frozenset(
@@ -51,14 +60,14 @@ class RemovalGuard:
         self._directory = directory
         self._times = times
         self._seen: set[tuple[int, int]] = set()
-        # The directories among them that rmtree has been asked to remove. It starts with their contents.
-        self._trees: set[str] = set()
+        # The directories that were or held a seen entry when rmtree was asked to remove them.
+        self._trees: set[tuple[int, int]] = set()
         self._has_reported = False
 
     def note_aged(self, found: os.stat_result) -> None:
         """Called by a replacement of ``stat()`` whose result shows a file as older than it is."""
         if _is_asked_by_program(sys._getframe(1)):
-            self._seen.add((found.st_dev, found.st_ino))
+            self._seen.add(_inode(found))
 
     def check(self, path: Any, descriptor: int | None, *, is_tree: bool) -> None:  # noqa: ANN401
         """Raise PermissionError if this process must not remove ``path``."""
@@ -70,39 +79,44 @@ class RemovalGuard:
         except (OSError, TypeError, ValueError):
             # The removal will fail by itself.
             return
-        is_seen = (found.st_dev, found.st_ino) in self._seen
         if is_tree:
-            if is_seen:
-                self._trees.add(os.path.realpath(name))
-        elif (is_seen or self._is_link_to_seen(name) or self._is_in_tree(name)) and self._is_protected(name, found):
+            if not self._protected_files().is_own(name) and any(map(self._is_seen, _entries_of(name))):
+                self._trees.add(_inode(found))
+            return
+        is_suspect = _inode(found) in self._seen or self._is_seen(name) or self._is_in_judged_directory(name)
+        if is_suspect and self._is_protected(name, path, descriptor):
             self._report(name)
             reason = f"pytest-flux protects this real file, which the virtual clock has aged; {_REMEDY}"
             raise PermissionError(errno.EPERM, reason, os.fspath(path))
 
-    def _is_link_to_seen(self, path: str) -> bool:
-        """``stat()`` of a link has shown the age of its target."""
-        try:
-            target = os.stat(path)
-        except OSError:
-            return False
-        return (target.st_dev, target.st_ino) in self._seen
+    def _is_seen(self, path: str) -> bool:
+        """``stat()`` of a link has shown the age of its target, so both count."""
+        for examine in (os.lstat, os.stat):
+            with suppress(OSError):
+                if _inode(examine(path)) in self._seen:
+                    return True
+        return False
 
-    def _is_in_tree(self, path: str) -> bool:
-        parent = f"{os.path.realpath(os.path.dirname(path))}/" if self._trees else ""
-        return any(parent.startswith(f"{tree}/") for tree in self._trees)
-
-    def _is_protected(self, path: str, found: os.stat_result) -> bool:
-        from pytest_flux.clock.following.protected_files import ProtectedFiles
-        from pytest_flux.system.unpatched import subprocess
-
-        files = ProtectedFiles(self._directory, self._times.start)
-        if files.is_own(path):
-            return False
-        if found.st_ctime_ns <= files.start:
+    def _is_in_judged_directory(self, path: str) -> bool:
+        """Whether the process may have decided by an age to empty one of the directories above ``path``."""
+        above = _directory_and_parents(os.path.dirname(path))
+        if above & self._trees:
             return True
-        if sys.platform == "darwin":
-            return found.st_birthtime * 1e9 <= files.start
-        return subprocess.call(files.check_command(path), env={}) == 0
+        seen = above & self._seen
+        return bool(seen and seen - _directory_and_parents(os.curdir))
+
+    def _is_protected(self, name: str, path: Any, descriptor: int | None) -> bool:  # noqa: ANN401
+        files = self._protected_files()
+        try:
+            return not files.is_own(name) and birth_time(path, dir_fd=descriptor) <= files.start
+        except OSError:
+            # The removal will fail by itself.
+            return False
+
+    def _protected_files(self) -> ProtectedFiles:
+        from pytest_flux.clock.following.protected_files import ProtectedFiles
+
+        return ProtectedFiles(self._directory, self._times.start)
 
     def _report(self, path: str) -> None:
         from pytest_flux.findings import Finding, log
@@ -113,6 +127,29 @@ class RemovalGuard:
             fact = f"a Python program was not allowed to remove {path}, a real file that the virtual clock has aged"
             findings_file = f"{os.path.dirname(self._directory)}/{scratch.FINDINGS}"
             log.append(findings_file, Finding("removal-refused", fact, _REMEDY))
+
+
+def _inode(found: os.stat_result) -> tuple[int, int]:
+    return found.st_dev, found.st_ino
+
+
+def _entries_of(tree: str) -> Iterator[str]:
+    """The paths of a directory and of everything in it."""
+    yield tree
+    for parent, directories, files in os.walk(tree):
+        for name in (*files, *directories):
+            yield os.path.join(parent, name)
+
+
+def _directory_and_parents(directory: str) -> set[tuple[int, int]]:
+    """Their inodes. The working directory may have been removed, and then has none."""
+    inodes = set()
+    with suppress(OSError):
+        path, child = os.path.realpath(directory), None
+        while path != child:
+            inodes.add(_inode(os.stat(path)))
+            path, child = os.path.dirname(path), path
+    return inodes
 
 
 def _is_asked_by_program(frame: FrameType | None) -> bool:
