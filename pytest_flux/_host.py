@@ -105,6 +105,10 @@ class Host:
         """The name of the test that is running, for a message."""
         return "a test"
 
+    def start_of_test(self) -> int | None:
+        """The real time at which the current test has started, in nanoseconds. Its first instance starts it."""
+        return None
+
     def environ_of_test(self, present: Mapping[str, str]) -> Mapping[str, str]:
         """The environment in which the current test has got its first instance; ``present`` if that is now."""
         return present

@@ -31,7 +31,7 @@ from pytest_flux.instance import leftover_programs, peers, restart
 from pytest_flux.instance.broker_run import BrokerRun
 from pytest_flux.instance.brokers import BrokerHandle, Brokers
 from pytest_flux.instance.errors import InstanceError
-from pytest_flux.instance.file_protection import protect_files
+from pytest_flux.instance.file_protection import FileProtection
 from pytest_flux.instance.history.epochs import Epoch
 from pytest_flux.instance.job_history import History
 from pytest_flux.instance.log import InstanceLog, tail
@@ -102,6 +102,7 @@ class Lifecycle:
         self._highest_saved: float = 0
         self.history = self._make_history()
         self.epoch = Epoch()
+        self.file_protection = FileProtection()
         # The generator id in the job ids of embedded brokers, and whether it must stay 0 beside other instances.
         self.generator = 0
         self.keeps_job_ids = False
@@ -240,7 +241,8 @@ class Lifecycle:
                 report_real_release(self.client)
         if skip_existing:
             self.history.skip_existing(has_own_time=self.settings.clock is not None)
-        protect_files(self.run)
+            self.file_protection = FileProtection()
+        self.file_protection.record(self.run)
         _host.current().history_started(self)
 
     # -- stopping
@@ -305,6 +307,7 @@ class Lifecycle:
         self.injected.retire_faults()
         self.kill()
         self.keep = self._keeps_errors
+        self.file_protection = FileProtection()
 
     def begin_teardown(self) -> None:
         """Begin the stop at the end of a fixture. It has ``timeout``, however short ``exit_timeout`` is."""

@@ -261,6 +261,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     """Announce a run of a test. Plugins may run a test several times."""
     state = state_of(item.config)
     state.item, state.is_teardown, state.thread = item, False, get_native_id()
+    state.start_of_test = state.called_at = None
     item.config.hook.pytest_flux_before_setup(item=item)
 
 
@@ -295,14 +296,24 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     _check_filters(item)
     if item.get_closest_marker("flux_faults") or any(marker.name == "flux" for marker in item.own_markers):
         activation.activate(item.config)
+    if _may_start_instance(item):
+        # An exact start can take a few milliseconds, so other tests get an estimate if they turn out to need one.
+        host.install(item.config).start_of_test()
     item.config.hook.pytest_flux_before_call(item=item)
-    state.is_called = True
+    state.is_called, state.called_at = True, elapsed()
     try:
         result = yield
     finally:
         state.is_called = False
     item.config.hook.pytest_flux_after_call(item=item)
     return result
+
+
+def _may_start_instance(item: pytest.Item) -> bool:
+    """Whether a test has the factory, or its module has imported the package."""
+    if not isinstance(item, pytest.Function):
+        return False
+    return "flux_instance_factory" in item.fixturenames or "pytest_flux" in getattr(item.module, "__dict__", ())
 
 
 @pytest.hookimpl(wrapper=True)

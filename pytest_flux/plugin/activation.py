@@ -47,6 +47,7 @@ FEATURES: dict[str, list[str]] = {
     "instances.prestart": [INSTANCE],
     "instances.run": [ACTIVE],
     "instances.standalone_programs": [INSTANCE],
+    "instances.start_of_test": [INSTANCE],
     "instances.used_instances": [INSTANCE],
     "reports.dumping": [INSTANCE],
     "reports.engines": [ACTIVE],

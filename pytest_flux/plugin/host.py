@@ -135,6 +135,11 @@ class SessionHost(_host.Host):
         item = state_of(self._config).item
         return super().current_test() if item is None else item.nodeid
 
+    def start_of_test(self) -> int:
+        from pytest_flux.plugin.instances.start_of_test import find_start
+
+        return find_start(self._config)
+
     def environ_of_test(self, present: Mapping[str, str]) -> Mapping[str, str]:
         from pytest_flux.plugin.session import current
 

@@ -234,13 +234,13 @@ def _append_to(path: str, data: bytes) -> None:
         os.close(descriptor)
 
 
-def wait_for_later_stamps(path: str, real: int) -> None:
+def wait_for_later_stamps(path: str | int, real: int) -> None:
     """Wait until new files get stamps after the time ``real``. This touches our own file at ``path``."""
     while 0 <= real - _next_stamp(path) < 5 * _TICK:
         time.sleep(0.0003)
 
 
-def _next_stamp(path: str) -> int:
+def _next_stamp(path: str | int) -> int:
     """A time that the stamp of no later file is below.
 
     From version 6.13 on, Linux gives an exact stamp to a file that is changed again after its stamp was read, and

@@ -16,29 +16,25 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from pytest_flux import sandbox
-from pytest_flux.clock.following.file_times import wait_for_later_stamps
 from pytest_flux.environment import following
 from pytest_flux.sandbox.policy import is_within
 from pytest_flux.system.package import LIBEXEC
-from pytest_flux.system.unpatched import open, os, time
+from pytest_flux.system.unpatched import open, os
 
 
-def record_test(directory: str, own: Iterable[str], private: Iterable[str]) -> None:
-    """Record that a test starts now, on the clock whose processes join at ``directory``.
+def record_test(directory: str, start: int, own: Iterable[str], private: Iterable[str]) -> None:
+    """Record that a test has started at ``start``, on the clock whose processes join at ``directory``.
 
     The directories in ``private`` belong to the test only inside its sandbox, where they replace the real ones.
     """
-    path, start = following.record_of_test(directory), time.time_ns()
     record = {
         "start": start,
         "own": [os.path.realpath(each) for each in own],
         "private": [os.path.realpath(each) for each in private],
     }
     # Tests that break the instance or fill its disk must still be able to run.
-    with suppress(OSError):
-        with open(path, "w") as file:
-            file.write(json.dumps(record))
-        wait_for_later_stamps(path, start)
+    with suppress(OSError), open(following.record_of_test(directory), "w") as file:
+        file.write(json.dumps(record))
 
 
 class ProtectedFiles:

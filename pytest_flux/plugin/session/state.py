@@ -31,6 +31,10 @@ class State:
     """When the current run of a test started, in seconds since the epoch."""
     surroundings: object = None
     """The environment and the working directory at that moment."""
+    start_of_test: int | None = None
+    """See ``instances/start_of_test.py``."""
+    called_at: float | None = None
+    """``elapsed()`` at the call of the test function."""
     executable: str | None = None
     """``sys.executable`` before the first test. By then, conftests have repaired it, and no test has patched it."""
     item: pytest.Item | None = None

@@ -21,7 +21,6 @@ from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.clock.clock import ClockError
-from pytest_flux.instance.file_protection import protect_files
 from pytest_flux.plugin.instances.sharing.baseline import Baseline
 from pytest_flux.plugin.session import pytest_private
 
@@ -142,7 +141,7 @@ class PooledInstance:
             return
         self.mark_log()
         if self.keeps_state:
-            protect_files(lifecycle.run)
+            lifecycle.file_protection.record(lifecycle.run)
             return
         lifecycle.record_jobs(skip_existing=True)
         if self.since is not None:
