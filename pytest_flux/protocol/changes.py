@@ -81,6 +81,9 @@ REMOVING_ATTRIBUTES = Change(
 NON_ASCII_DUMPS = Change("0.80", "Restoring a dump with non-ASCII keys", installed="``flux restore`` fails")
 WAITABLE_PROCESSES = Change("0.80", "``rexec.wait``")
 LOGGED_COMMANDS = Change("0.80", "The broker logs the commands that succeed")
+HELP_TOPICS = Change(
+    "0.80", "The submission commands have ``--help=TOPIC`` and no ``-h``", site="``flux run -h`` prints the help."
+)
 BROKER_UUID = Change("0.81", "The attribute ``broker.uuid``")
 VALIDATED_HOSTS = Change("0.81", "The validator checks constraints on hosts")
 PYPI_BINDINGS = Change(
@@ -126,6 +129,11 @@ NO_ABBREVIATIONS = Change(
     "0.87",
     "The Python commands reject abbreviated options",
     site="Options can be abbreviated, as in ``flux batch --time=30``.",
+)
+BUNDLES_NEED_VALUES = Change(
+    "0.87",
+    "A bug: in the submission commands, a bundle of short options cannot take its value from the next word",
+    site="``flux alloc -xN 2`` works, like ``-xN2``.",
 )
 BUFFERED_INPUT = Change(
     "0.87", "``flux job attach`` holds back input from a pipe", site="Piped input reaches a job line by line."

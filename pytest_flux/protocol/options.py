@@ -45,6 +45,13 @@ class Option:
         self.exact = exact
 
 
+def with_help(table: Sequence[Option]) -> tuple[Option, ...]:
+    """Add ``-h`` and ``--help`` to a table, unless it has a ``--help`` of its own."""
+    if any(option.name == "help" for option in table):
+        return tuple(table)
+    return (Option("help", "h", usage="Show this help and exit"), *table)
+
+
 class OptionExit(Exception):
     """The program must exit: print ``text`` on stderr, and use ``status`` as exit code.
 
@@ -167,7 +174,7 @@ class OptionParser:
         permute: bool = False,
     ) -> None:
         self.program = program
-        self.table = (Option("help", "h", usage="Show this help and exit"), *table)
+        self.table = with_help(table)
         self.usage = usage
         self.width = width
         self.permute = permute

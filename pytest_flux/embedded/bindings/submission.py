@@ -52,6 +52,9 @@ def main(name: str) -> None:
             _add_mock_option(command)
         if not site_environ.has(changes.NO_ABBREVIATIONS):
             _allow_abbreviations(command.parser)
+        if not site_environ.has(changes.BUNDLES_NEED_VALUES):
+            # The bug is in this mode of flux-core's parser, which older releases lack.
+            command.parser.posix = False
         _run_and_record(name, command)
 
     util.CLIMain(logging.getLogger(f"flux-{name}"))(run)

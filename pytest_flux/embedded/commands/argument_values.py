@@ -26,14 +26,14 @@ def invalid(context: Context, name: str, text: str) -> OptionExit:
 
 
 def integer(options: Options, context: Context, name: str, default: int) -> int:
-    """Return the argument of an option as a number. Raises OptionExit."""
-    text = options.get(name)
-    if text is None:
-        return default
-    try:
-        return int(text)
-    except ValueError:
-        raise invalid(context, name, f"invalid int value: '{text}'") from None
+    """Return the last argument of an option as a number. Raises OptionExit if any of its arguments is not one."""
+    number = default
+    for text in options.all(name):
+        try:
+            number = int(text)
+        except ValueError:
+            raise invalid(context, name, f"invalid int value: '{text}'") from None
+    return number
 
 
 def positional(options: Options, context: Context, *names: str) -> list[str]:

@@ -69,17 +69,21 @@ class ArgumentParser(OptionParser):
             following = argv[index + 1] if index + 1 < len(argv) else None
             if option is None or following is None or not option.argument:
                 yield word
-            elif _looks_like_option(following):
-                if not option.optional:
-                    raise self.invalid(option.name, "expected one argument")
-                yield word
             elif not option.optional:
+                self._check_next_word(option, word, following)
                 yield word
                 yield argv[next(words)]
+            elif not self._is_argument(following):
+                yield word
             else:
                 if len(word) > 2 and word[1] != "-":
                     yield word[:-1]
                 yield f"--{option.name}={argv[next(words)]}"
+
+    def _check_next_word(self, option: Option, word: str, following: str) -> None:
+        """Raise OptionExit if the option in ``word`` cannot take the following word as its argument."""
+        if not self._is_argument(following):
+            raise self.invalid(option.name, "expected one argument")
 
     def _spell_out(self, word: str) -> str:
         """Replace an abbreviated option by its full name. Raises OptionExit if it is ambiguous."""
@@ -140,7 +144,7 @@ class ArgumentParser(OptionParser):
         return self._by_name.get(name)
 
     def _found(self, option: Option, value: str | None, options: Options) -> None:
-        if option.name == "help":
+        if option.name == "help" and not option.argument:
             sys.stdout.write(self.help())
             raise OptionExit(0, "")
         if self.program in site_options.PROGRAMS:
@@ -153,7 +157,7 @@ class ArgumentParser(OptionParser):
             name, change = self._rewrites[option.name]
             option = self._by_name[name]
             value = change(value or "") if option.argument else None
-        super()._found(option, value, options)
+        options.add(option, value)
 
     def _next_word(self, word: str, words: Iterator[str]) -> str:
         value = next(words, None)
@@ -199,6 +203,7 @@ class ArgumentCommand(Command):
     """A command that is a Python program in Flux. A ValueError in ``run`` is reported like a CommandError."""
 
     __slots__ = ("rewrites",)
+    parser_class = ArgumentParser
 
     def __init__(
         self,
@@ -231,9 +236,11 @@ class ArgumentCommand(Command):
         usage = self.usage
         if self.subcommands:
             usage = "[-h] {" + ",".join(command.name for command in self.subcommands) + "} ..."
+        return self.parser_class(self.program, self._table(), usage, permute=self.permute, rewrites=self.rewrites)
+
+    def _table(self) -> Sequence[Option]:
         heading = (Option("", usage=self.summary, group=-1),) if self.summary else ()
-        table = (*heading, *self.options)
-        return ArgumentParser(self.program, table, usage, permute=self.permute, rewrites=self.rewrites)
+        return (*heading, *self.options)
 
     def parse(self, argv: Sequence[str]) -> Options:
         """Read a command line. Raises OptionExit, CommandError."""

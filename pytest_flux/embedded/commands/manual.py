@@ -9,12 +9,10 @@ from typing import NamedTuple
 from pytest_flux.embedded.commands import OPTIONS, TABLE, Entry
 from pytest_flux.embedded.commands.command import Command
 from pytest_flux.launcher import flux_start
-from pytest_flux.protocol.options import Option
+from pytest_flux.protocol.options import Option, with_help
 from pytest_flux.protocol.release import FOLLOWED
 
 # Manual pages and shell completion are generated from a tree of all commands.
-
-HELP = Option("help", "h", usage="Show this help and exit")
 
 
 class Topic(NamedTuple):
@@ -37,7 +35,7 @@ def flux_start_topic(
     name: str = "flux-start", summary: str = "start a Flux instance, or one of its brokers"
 ) -> Topic:
     """Return the documentation data of `flux-start`, or of `flux start`, which is the same program."""
-    return Topic(name, "[OPTIONS] command ...", summary, (HELP, *flux_start.OPTIONS))
+    return Topic(name, "[OPTIONS] command ...", summary, with_help(flux_start.OPTIONS))
 
 
 def flux_topic() -> Topic:
@@ -46,7 +44,7 @@ def flux_topic() -> Topic:
         "flux",
         "[OPTIONS] COMMAND ARGS",
         "run jobs and manage a Flux instance",
-        (HELP, *OPTIONS),
+        with_help(OPTIONS),
         tuple(topic_of(entry) for entry in TABLE),
     )
 
@@ -61,14 +59,14 @@ def topic_of(entry: Entry) -> Topic:
         from pytest_flux.embedded.commands.jobs.job import TABLE as OF_JOB
 
         loaded = tuple(_topic(f"{name} {sub.name}", sub.load(), sub.summary) for sub in OF_JOB)
-        return Topic(name, "COMMAND ARGS", entry.summary, (HELP,), loaded)
+        return Topic(name, "COMMAND ARGS", entry.summary, with_help(()), loaded)
     return _topic(name, entry.load(), entry.summary)
 
 
 def _topic(name: str, command: Command, summary: str) -> Topic:
     subtopics = tuple(_topic(f"{name} {sub.name}", sub, sub.summary) for sub in command.subcommands)
     usage = "COMMAND ARGS" if subtopics else command.usage
-    options = () if command.takes_all else (HELP, *command.options)
+    options = () if command.takes_all else with_help(command.options)
     return Topic(name, usage, command.summary or summary, options, subtopics)
 
 

@@ -14,16 +14,17 @@ from collections.abc import Callable, Sequence
 from pytest_flux.client import Flux
 from pytest_flux.client import jobspec as make
 from pytest_flux.embedded.commands.argument_values import integer, json_or_text, set_dotted
-from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
+from pytest_flux.embedded.commands.arguments import connect
 from pytest_flux.embedded.commands.command import CommandError, explain
 from pytest_flux.embedded.commands.lost_broker import overlook_lost_broker
+from pytest_flux.embedded.commands.submit.parser import SubmissionCommand
 from pytest_flux.embedded.commands.submit.request import (
     COMMON,
     NEST,
-    NEST_REWRITES,
     Request,
     apply_options,
     has_own_resources,
+    without_separator,
 )
 from pytest_flux.embedded.commands.submit.submit import attach, print_jobspec, submit_one
 from pytest_flux.embedded.text_file import read_stdin, read_text
@@ -167,19 +168,19 @@ _SHELL = "#!/bin/sh\n"
 def batch(options: Options, context: Context) -> int:
     """Submit a script. Options on the command line override those in the script."""
     request = _request(options, context, BATCH_OPTIONS)
-    words = request.command
+    words = without_separator(request.command)
     if options.has_separator and not words and not request.has("wrap"):
         raise CommandError("no script follows `--`; to read the script from standard input, omit `--`")
     if request.command and request.has("wrap"):
-        script, name = " ".join(request.command) + "\n", request.command[0]
+        script = " ".join(words) + "\n"
     else:
-        name = request.command[0] if request.command else "stdin"
-        script = read_text(name) if request.command else with_newlines(read_stdin())
+        name = words[0] if words else "stdin"
+        script = read_text(name) if words else with_newlines(read_stdin())
         request = _with_directives(script, name, request, context)
-        if words and options.has_separator:
+        if options.has_separator:
             explain(f"`flux batch` has -- before {name}, so the script gets its own name as $1; remove the --")
             # flux-core parses its command line again after the directives, and then keeps the separator.
-            words = ["--", *words]
+            words = request.command
     if request.has("wrap"):
         script = _SHELL + script
     job_name = request.text("job-name", words[0] if words else "batch")
@@ -210,9 +211,8 @@ def _with_directives(script: str, name: str, request: Request, context: Context)
     for directive in directives:
         try:
             options = context.command.parse(directive.words)
-            if options.arguments:
+            if surplus := " ".join(without_separator(options.arguments)):
                 where = f"{name}: line {directive.line}"
-                surplus = " ".join(options.arguments)
                 raise ValueError(f"{where}: {surplus!r} is unexpected: quote arguments that contain spaces")
             requests.append(_request(options, context, BATCH_OPTIONS))
         except OptionExit as end:
@@ -329,23 +329,19 @@ def _log(name: str, seconds: float, text: str) -> None:
 
 
 COMMANDS = (
-    ArgumentCommand(
+    SubmissionCommand(
         "flux batch",
         batch,
         usage="[OPTIONS...] [SCRIPT] [ARGS...]",
         summary="Submit a script to run in a new instance",
         options=BATCH_OPTIONS,
-        permute=False,
-        rewrites=NEST_REWRITES,
     ),
-    ArgumentCommand(
+    SubmissionCommand(
         "flux alloc",
         alloc,
         usage="[OPTIONS...] COMMAND [ARGS...]",
         summary="Start an instance as a job",
         options=ALLOC_OPTIONS,
-        permute=False,
-        rewrites=NEST_REWRITES,
     ),
 )
 

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
 
 COMMON = (
+    Option("help", argument="TOPIC", optional=True, usage="Show this help and exit"),
     Option("bank", "B", "BANK", usage="Submit to this bank"),
     Option("queue", "q", "NAME", usage="Submit to this queue"),
     Option("time-limit", "t", "MIN|FSD", usage="Time limit: minutes, or with a unit, as 30s, 2d, 1.5h"),
@@ -130,14 +131,14 @@ REWRITES: dict[str, tuple[str, Callable[[str], str]]] = {
     "require": ("requires", str),
     "dry": ("dry-run", str),
     "wait": ("wait-event", lambda _: "clean"),
+    "broker-opt": ("broker-opts", str),
 }
-NEST_REWRITES = {**REWRITES, "broker-opt": ("broker-opts", str)}
 
 _LIST_SEPARATOR = "::list::"
 _MAY_BE_EMPTY = ("ntasks", "cores-per-task")
 """Options that an empty argument, as in ``-n "$UNSET"``, sets to the default. Other numbers must not be empty."""
 _NOT_FILLED_IN = frozenset(("add-file", "rlimit", "define", "sep", "conf", "broker-opts"))
-_OWN_RESOURCES = ("resources-shape", "resources-json")
+OWN_RESOURCES = ("resources-shape", "resources-json")
 
 
 class Request:
@@ -221,10 +222,12 @@ class Request:
             command += filled
         values: dict[str, list[str]] = {}
         changed = set()
-        for name, texts in self.values.items():
+        for name, given in self.values.items():
+            # An argument that a later one overrides may have invalid fields.
+            texts = given if name in _LISTS or name in _NOT_FILLED_IN else given[-1:]
             if name in _NOT_FILLED_IN:
                 values[name] = texts
-            elif name in _OWN_RESOURCES:
+            elif name in OWN_RESOURCES:
                 values[name] = [_fill_resources(name, text, wrapped, names) for text in texts]
             else:
                 values[name] = [_fill_option(name, text, wrapped, names) for text in texts]
@@ -373,11 +376,17 @@ def _own_resources(request: Request) -> Any:  # noqa: ANN401, whatever the file 
         raise ValueError(f"--resources-json: {error}") from None
 
 
+def without_separator(words: list[str]) -> list[str]:
+    """Remove the ``--`` between the options and the job's command, if there is one."""
+    return words[1:] if words[:1] == ["--"] else words
+
+
 def make_jobspec(request: Request) -> Jobspec:
     """Make the jobspec of `flux run`, `submit` and `bulksubmit`. Raises ValueError."""
-    if request.has("mock") and not request.command:
-        request.command = list(make.MOCK_COMMAND)
-    if not request.command:
+    command = without_separator(request.command)
+    if request.has("mock") and not command:
+        command = list(make.MOCK_COMMAND)
+    if not command:
         raise ValueError("job command and arguments are missing")
     numbers = {name: request.number(name) for name in ("nodes", *_PER_TASK, *_PER_RESOURCE)}
     if has_own_resources(request):
@@ -392,19 +401,19 @@ def make_jobspec(request: Request) -> Jobspec:
     if numbers["gpus-per-node"] and not numbers["nodes"]:
         raise ValueError("--gpus-per-node requires --nodes")
     build = _per_resource if any(numbers[name] is not None for name in _PER_RESOURCE) else _per_task
-    jobspec = build(request, numbers)
+    jobspec = build(request, command, numbers)
     apply_options(jobspec, request)
     if request.has("mock"):
         make.set_mock(jobspec, **make.parse_mock(request.get("mock") or ""))
     return jobspec
 
 
-def _per_task(request: Request, numbers: dict[str, int | None]) -> Jobspec:
+def _per_task(request: Request, command: list[str], numbers: dict[str, int | None]) -> Jobspec:
     nodes, tasks, exclusive = numbers["nodes"], numbers["ntasks"], request.has("exclusive")
     if not tasks and nodes:
         tasks, exclusive = nodes, True
     return make.from_command(
-        request.command,
+        command,
         tasks=tasks or 1,
         cores_per_task=numbers["cores-per-task"] or 1,
         gpus_per_task=numbers["gpus-per-task"] or 0,
@@ -414,14 +423,14 @@ def _per_task(request: Request, numbers: dict[str, int | None]) -> Jobspec:
     )
 
 
-def _per_resource(request: Request, numbers: dict[str, int | None]) -> Jobspec:
+def _per_resource(request: Request, command: list[str], numbers: dict[str, int | None]) -> Jobspec:
     if numbers["ntasks"] is not None or numbers["cores-per-task"] is not None or numbers["gpus-per-task"]:
         raise ValueError("Per-resource options can't be used with per-task options. (See --help for details)")
     nodes, cores = numbers["nodes"], numbers["cores"]
     per = next((kind for kind in ("node", "core") if numbers[f"tasks-per-{kind}"] is not None), "")
     tasks = numbers[f"tasks-per-{per}"] if per else None
     return make.per_resource(
-        request.command,
+        command,
         cores=cores,
         nodes=nodes,
         tasks_per=per,
@@ -494,6 +503,8 @@ def apply_options(jobspec: Jobspec, request: Request) -> None:
         make.set_attribute(jobspec, "attributes" + key if key.startswith(".") else key, value)
     for argument in request.all("add-file"):
         _add_file(jobspec, argument)
+    if request.has("debug-emulate"):
+        make.set_option(jobspec, "stop-tasks-in-exec", 1)
 
 
 def _time_limit(text: str) -> float:

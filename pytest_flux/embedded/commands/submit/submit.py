@@ -10,14 +10,14 @@ from itertools import product
 
 from pytest_flux.client.jobs import signed_request, submit_again
 from pytest_flux.embedded import pedantic
-from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
+from pytest_flux.embedded.commands.arguments import connect
 from pytest_flux.embedded.commands.command import CommandError, explain, note_error, print_error, reason
 from pytest_flux.embedded.commands.lost_broker import overlook_lost_broker
 from pytest_flux.embedded.commands.stdio import buffer_stderr, fail_without_readers, outlive_readers
+from pytest_flux.embedded.commands.submit.parser import SubmissionCommand
 from pytest_flux.embedded.commands.submit.request import (
     BULK,
     COMMON,
-    REWRITES,
     TASKS,
     Request,
     is_idset,
@@ -396,31 +396,25 @@ def attach(flux: Flux, jobid: int, request: Request, *, unbuffered: bool = False
 
 
 COMMANDS = (
-    ArgumentCommand(
+    SubmissionCommand(
         "flux submit",
         submit,
         usage="[OPTIONS...] COMMAND [ARGS...]",
         summary="Submit a job",
         options=SUBMIT_OPTIONS,
-        permute=False,
-        rewrites=REWRITES,
     ),
-    ArgumentCommand(
+    SubmissionCommand(
         "flux bulksubmit",
         bulksubmit,
         usage="[OPTIONS...] COMMAND [ARGS...]",
         summary="Submit a job for each input",
         options=BULKSUBMIT_OPTIONS,
-        permute=False,
-        rewrites=REWRITES,
     ),
-    ArgumentCommand(
+    SubmissionCommand(
         "flux run",
         run,
         usage="[OPTIONS...] COMMAND [ARGS...]",
         summary="Run a job and show its output",
         options=RUN_OPTIONS,
-        permute=False,
-        rewrites=REWRITES,
     ),
 )

@@ -1,0 +1,128 @@
+"""Lines of the submission commands that flux-core reads in its own way. Generated comparisons have found them."""
+
+import json
+import shlex
+
+import pytest
+
+import pytest_flux
+from pytest_flux.embedded.commands.flux import main
+from pytest_flux.environment import site_environ
+
+COMMANDS = ("alloc", "batch", "bulksubmit", "run", "submit")
+
+
+@pytest.fixture
+def dry_run(monkeypatch, capsys, tmp_path):
+    """Run a line with --dry-run in a directory with job.sh. Return its exit code and its output."""
+
+    def run(line, *, version="", directive=""):
+        (tmp_path / "job.sh").write_text(f"#!/bin/sh\n#flux: {directive}\n")
+        monkeypatch.setenv(site_environ.VERSION, version)
+        command, *words = shlex.split(line)
+        code = main([command, "--dry-run", *words])
+        return code, "".join(capsys.readouterr())
+
+    monkeypatch.chdir(tmp_path)
+    return run
+
+
+@pytest.fixture
+def jobspec(dry_run):
+    def read(line, **keywords):
+        code, output = dry_run(line, **keywords)
+        assert code == 0, output
+        return json.loads(output)
+
+    return read
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+@pytest.mark.parametrize(("bundle", "working"), [("-xN 2", "-x -N 2"), ("-uln 1", "-ul -n 1")])
+def test_bundle_takes_no_value_from_the_next_word(dry_run, command, bundle, working):
+    line = f"{command} {{}} job.sh ::: a"
+    for version in ("", "0.87.0"):
+        code, output = dry_run(line.format(bundle), version=version)
+        assert code == 2
+        assert f"expected one argument\nwrite {working}:" in output
+    assert dry_run(line.format(working))[0] == 0
+    assert dry_run(line.format(bundle.replace(" ", "")))[0] == 0
+    assert dry_run(line.format(bundle), version="0.86.0") == dry_run(line.format(working), version="0.86.0")
+
+
+def test_bundle_in_a_directive(dry_run):
+    code, output = dry_run("batch job.sh", directive="-xN 2")
+    assert code == 2
+    assert "write -x -N 2:" in output
+    assert "job.sh line 2" in output
+
+
+def test_bundle_of_the_program(jobspec):
+    assert jobspec("run echo -xN 2")["tasks"][0]["command"] == ["echo", "-xN", "2"]
+
+
+def test_other_commands_take_such_bundles(monkeypatch):
+    monkeypatch.setattr("pytest_flux.embedded.text_file.read_stdin", str)
+    assert main(["jobs", "--from-stdin", "-no", "{id}"]) == 0
+
+
+def test_rejection_has_the_working_spelling():
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.run("flux alloc -xN 1 true")
+        (rejection,) = flux.rejections
+    assert "write -x -N 1:" in rejection.reason
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("flux_python")
+def test_bundle_at_an_older_site_with_plugins(tmp_path, monkeypatch):
+    (tmp_path / "plugin.py").touch()
+    monkeypatch.setenv("FLUX_CLI_PLUGINPATH", str(tmp_path))
+    with pytest_flux.start(broker="embedded", conf={"pytest-flux": {"flux-version": "0.86.0"}}) as site:
+        assert json.loads(site.run("flux run --dry-run -xN 2 app", check=True).stdout)["resources"][0]["count"] == 2
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "run -h",
+        "run --help app",
+        "run --help --wrong",
+        "alloc -n1 --broker-opts '-S a=1'",
+        "alloc -n two -n 2",
+        "bulksubmit -t {a} app ::: 1",
+    ],
+)
+def test_rejected(dry_run, line):
+    assert dry_run(line)[0] != 0
+
+
+@pytest.mark.parametrize(
+    ("line", "version"),
+    [("run --help", ""), ("run --help -n1 app", ""), ("run --help=resources-shape", ""), ("run -h", "0.79.0")],
+)
+def test_help(dry_run, line, version):
+    code, output = dry_run(line, version=version)
+    assert code == 0
+    assert output.startswith("Usage: flux run")
+
+
+def test_list_plugins_makes_no_job(dry_run):
+    assert dry_run("run --list-plugins app") == dry_run("run --list-plugins")
+    assert dry_run("run --list-plugins")[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("line", "command"),
+    [
+        ("run -- app -- a", ["app", "--", "a"]),
+        ("run -- -- app", ["--", "app"]),
+        ("alloc -n1 -- -app", ["flux", "broker", "--", "-app"]),
+    ],
+)
+def test_separator(jobspec, line, command):
+    assert jobspec(line)["tasks"][0]["command"] == command
+
+
+def test_overridden_argument_is_not_filled_in(dry_run):
+    assert dry_run("bulksubmit -t {a} -t {} app ::: 1") == (0, "bulksubmit: submit -t1 app\n")
