@@ -76,7 +76,7 @@ FEATURES: dict[str, list[str]] = {
     "features.other_release": [ACTIVE],
     "features.own_requests": [INSTANCE],
     "features.planned_faults": [ACTIVE],
-    "features.script_guard": [ACTIVE],
+    "features.sandbox_guards": [ACTIVE],
     "features.show_config": [option("show_config")],
     "features.stale_handles": [INSTANCE],
     "features.stuck.hooks": [INSTANCE],

@@ -3,8 +3,8 @@
 ``policy.py`` decides what the view contains, ``mounts.py`` turns that into a table of mounts, and ``bubblewrap.py``
 into a command. ``view.py`` stores the result in the rundir, and translates paths for the processes outside.
 ``copies.py`` fills the directories of ``sandbox_copy=``. ``access.py`` is the test's way in, and ``link_guard.py``
-keeps it from leaving through a job's link. ``originals.py`` and ``scripts.py`` concern the stand-ins and scripts that
-run outside the sandbox.
+keeps it from leaving through a job's link. ``originals.py``, ``existing_files.py`` and ``scripts.py`` concern the
+stand-ins, the test's own code and the scripts that run outside the sandbox.
 """
 
 from pytest_flux.system.unpatched import os

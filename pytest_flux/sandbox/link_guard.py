@@ -6,14 +6,15 @@ an audit hook (PEP 578) follows the path of each change as the kernel will. It r
 a place that jobs cannot change. That concerns the links in the sandbox's own directory, and in those that ``path()``
 has returned. Elsewhere, as in the rest of ``tmp_path``, the test uses real names and links of its own.
 
-The hook also tells ``read_only.py`` when the test is about to change a directory, and lets ``originals.py`` refuse
-the changes that the function of a stand-in makes.
+The hook also tells ``read_only.py`` when the test is about to change a directory, and lets ``originals.py`` and
+``existing_files.py`` refuse the changes that the function of a stand-in and the test itself make.
 
 A hook cannot be removed. It returns immediately once all sandboxes are gone, and their tests have ended.
 
-The guard starts with the first call of ``path()``. It cannot see subprocesses or C libraries, and misses paths from
-``resolve()`` or ``readlink()``, ``os.mkfifo()``, and changes of attributes through a file that is open for reading.
-It wrongly refuses a write through a link to ``/dev/stdout`` or ``/dev/stderr`` if that stream is a real file.
+Links are guarded from the first call of ``path()``. The hook cannot see subprocesses or C libraries, and misses paths
+from ``resolve()`` or ``readlink()``, ``os.mkfifo()``, and changes of attributes through a file that is open for
+reading. It wrongly refuses a write through a link to ``/dev/stdout`` or ``/dev/stderr`` if that stream is a real
+file.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 from pytest_flux import _host
-from pytest_flux.sandbox import originals
+from pytest_flux.sandbox import existing_files, originals
 from pytest_flux.sandbox.link_calls import acts_on_link, wrap_functions
 from pytest_flux.sandbox.mounts import MAX_LINKS
 from pytest_flux.sandbox.policy import is_within
@@ -126,6 +127,11 @@ class _Guard:
             self._sandboxes[sandbox.directory] = sandbox
             # A new sandbox may have the directory of an earlier one.
             self._later_links[sandbox.directory] = set()
+        self.watch()
+
+    def watch(self) -> None:
+        """Start to watch the changes that Python code makes."""
+        with self._lock:
             wrap_functions()
             if not self._is_installed:
                 self._install()
@@ -135,7 +141,7 @@ class _Guard:
         # raises and discards an AttributeError, which takes longer than the call.
         def hook(event: str, arguments: tuple[Any, ...]) -> None:
             # An exiting Python sets our globals to None, and then nothing here can run.
-            if _EVENTS and event in _EVENTS and self._sandboxes:
+            if _EVENTS and event in _EVENTS and (self._sandboxes or existing_files.guarded):
                 self._audit(event, arguments, sys._getframe().f_back)
 
         self._is_installed = True
@@ -164,6 +170,8 @@ class _Guard:
                 )
             if _can_happen(event, route.place):
                 originals.check_change(route.place)
+                for files in [*existing_files.guarded]:
+                    files.check_change(event, route.place)
             if event == "os.symlink":
                 self._note_link(route.place)
             if event == "os.chmod":
@@ -279,4 +287,6 @@ def _package_of(caller: FrameType | None) -> str:
     return "" if caller is None else str(caller.f_globals.get("__name__")).partition(".")[0]
 
 
-guard_links = _Guard().add
+_guard = _Guard()
+guard_links = _guard.add
+watch_changes = _guard.watch

@@ -2,7 +2,7 @@
 
 Two parts of a stand-in can run outside the sandbox, where a job's paths lead to the originals: its function, which
 runs in the test's process, and its ``writes=``, if the test has started it with ``subprocess``. ``link_guard.py``
-passes the changes that Python code makes on to this module. The test's own threads may still change the originals.
+passes the changes that Python code makes on to this module. For the test's own code, see ``existing_files.py``.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
-"""Refuse the user's shell scripts if a sandboxed test starts them with ``subprocess``, outside the sandbox.
+"""Guard real files against the code of a sandboxed test, which itself runs outside the sandbox.
 
-Unlike a patch of ``Popen``, an audit hook cannot conflict with other patches. It is installed for the first sandbox.
-Fixtures that outlive the test are exempt, because they may build the project on purpose.
+* The user's shell scripts are refused if the test starts them with ``subprocess``. Fixtures that outlive the test are
+  exempt, because they may build the project on purpose. Unlike a patch of ``Popen``, an audit hook cannot conflict
+  with other patches. It is installed for the first sandbox.
+* While the test function runs, Python code cannot change the files of ``sandbox/existing_files.py``. All fixtures are
+  exempt, because they may remove their files while the instance is still running.
 """
 
 from __future__ import annotations
@@ -18,15 +21,19 @@ import pytest
 
 from pytest_flux.plugin import activation
 from pytest_flux.plugin.session import current
+from pytest_flux.plugin.session.state import state_of
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
     from pytest_flux.instance.flux_instance import FluxInstance
+    from pytest_flux.instance.settings import Settings
+    from pytest_flux.sandbox.existing_files import ExistingFiles
 
 __tracebackhide__ = True
 
-_MARKED_COPIES = pytest.StashKey["tuple[str, ...]"]()
-"""For a test whose markers ask for a sandbox, the directories of ``sandbox_copy=``."""
+_MARKED = pytest.StashKey["Settings"]()
+"""For a test whose markers ask for a sandbox, the settings of that sandbox."""
+_FILES = pytest.StashKey["ExistingFiles"]()
 _IS_OVER = pytest.StashKey[bool]()
 
 
@@ -42,14 +49,65 @@ def pytest_flux_before_setup(item: pytest.Item) -> None:
     with suppress(pytest.UsageError, SettingsError):
         settings = Settings(**inherited_sandbox.of_markers(item))
         if settings.sandbox:
-            item.stash[_MARKED_COPIES] = settings.sandbox_copy
+            item.stash[_MARKED] = settings
             _install_hook()
 
 
-def pytest_flux_after_start(instance: FluxInstance) -> None:
+def pytest_flux_after_start(config: pytest.Config, instance: FluxInstance) -> None:
     """Options, fixtures and keywords can ask for a sandbox too."""
     if instance.settings.sandbox:
         _install_hook()
+        state = state_of(config)
+        if state.item is not None and state.is_called:
+            _guard_instance(state.item, instance)
+
+
+def pytest_flux_before_call(item: pytest.Item) -> None:
+    """Start to guard the files that predate the test."""
+    if not _install_hook.cache_info().currsize:
+        return
+    from pytest_flux.plugin.instances import used_instances
+
+    if _MARKED in item.stash:
+        _guard_files(item, item.stash[_MARKED], writable=())
+    for instance in used_instances.instances_of(item):
+        _guard_instance(item, instance)
+
+
+def _guard_instance(item: pytest.Item, instance: FluxInstance) -> None:
+    from pytest_flux.sandbox.policy import Policy
+
+    preparation = instance.lifecycle.run.preparation
+    if preparation is not None and preparation.spec.sandbox:
+        _guard_files(item, instance.settings, Policy(*preparation.spec.sandbox).writable)
+
+
+def _guard_files(item: pytest.Item, settings: Settings, writable: Sequence[str]) -> None:
+    from pytest_flux.sandbox.link_guard import watch_changes
+    from pytest_flux.sandbox.policy import parse_directories
+
+    files = _existing_files(item)
+    files.add(parse_directories(settings.sandbox), settings.sandbox_copy, writable)
+    if files.has_directories():
+        watch_changes()
+
+
+def _existing_files(item: pytest.Item) -> ExistingFiles:
+    """The guard of the present run of a test."""
+    from pytest_flux.plugin.instances.start_of_test import find_start
+    from pytest_flux.sandbox.existing_files import ExistingFiles, guarded
+
+    state = state_of(item.config)
+
+    def end() -> None:
+        guarded.remove(item.stash[_FILES])
+        del item.stash[_FILES]
+
+    if _FILES not in item.stash:
+        item.stash[_FILES] = ExistingFiles(find_start(item.config), lambda: state.is_called and not state.requests)
+        guarded.append(item.stash[_FILES])
+        item.addfinalizer(end)
+    return item.stash[_FILES]
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -99,8 +157,8 @@ def _copies_of(item: pytest.Item) -> list[str] | None:
     from pytest_flux.plugin.instances import used_instances
 
     found = [each.settings.sandbox_copy for each in used_instances.instances_of(item) if each.settings.sandbox]
-    if _MARKED_COPIES in item.stash:
-        found.append(item.stash[_MARKED_COPIES])
+    if _MARKED in item.stash:
+        found.append(item.stash[_MARKED].sandbox_copy)
     if not found:
         return None
     return [directory for copies in found for directory in copies]
