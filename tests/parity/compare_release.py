@@ -1,13 +1,13 @@
 """List what differs between two releases of flux-core, where this package follows it.
 
-``python tests/parity/compare_release.py OLD NEW [--bindings PLACE]``. OLD and NEW are source trees, installations (a
-prefix), or revisions of a clone: ``flux-core@v0.88.0``. Compare like with like: an installation has no manual pages
-of configuration and attributes, and shows the names of topics only. PLACE is a wheel of the new `flux-python`, or an
-installation of the new release; by default, NEW. The C modules and functions that its Python files use and that our
-replacement lacks are listed.
+``python tests/parity/compare_release.py OLD NEW [--bindings PLACE] [--tests]``. OLD and NEW are source trees,
+installations (a prefix), or revisions of a clone: ``flux-core@v0.88.0``. Compare like with like: an installation has
+no manual pages of configuration and attributes, and shows the names of topics only. PLACE is a wheel of the new
+`flux-python`, or an installation of the new release; by default, NEW. The C modules and functions that its Python
+files use and that our replacement lacks are listed.
 
-``members`` are those of JSON objects in C: payloads, events, what is in the KVS. ``tests`` are the titles of new
-tests in flux-core's suite: read them first, because they say what has changed for users. ``run_suite.py`` runs them.
+``members`` are those of JSON objects in C: payloads, events, what is in the KVS. ``--tests`` adds the titles of
+the tests that flux-core's suite has gained or lost, which say what has changed for users. ``run_suite.py`` runs them.
 ``=`` after a line names files of this package that already have the word: look there first.
 """
 
@@ -32,14 +32,18 @@ Surface = dict[str, dict[str, str]]
 """For each heading, the names below it, each with what belongs to it: arguments, or values."""
 
 _HEADINGS = (
-    *("tests", "C modules", "C functions", "commands", "services", "members", "options", "configuration"),
-    *("attributes", "RFCs"),
+    *("C modules", "C functions", "constants", "commands", "services", "members", "options", "configuration"),
+    *("attributes", "RFCs", "tests"),
 )
 _C_MODULE = re.compile(r"^\s*(?:from|import) _flux(?:\.| import )(\w+)", re.MULTILINE)
 _COMMENT = re.compile(r"/\*.*?\*/|//[^\n]*", re.DOTALL)
 _DECLARATION = re.compile(
     r"\b((?:flux|idset|hostlist|resourcecount|rhwloc)_\w+) *\(([^;{}()]*(?:\([^()]*\)[^;{}()]*)*)\) *;"
 )
+_ENUM = re.compile(r"\benum\b[\w\s]*\{([^}]*)\}")
+_ENUMERATOR = re.compile(r"\b((?:FLUX|IDSET|TASKMAP|RESOURCECOUNT)_\w+)\s*(?:=([^,]*))?")
+_MACRO = re.compile(r"^#\s*define +((?:FLUX|IDSET|TASKMAP|RESOURCECOUNT)_\w+)[ \t]+(\S.*)", re.MULTILINE)
+_BUILTIN = re.compile(r'optparse_reg_subcommand \(p,\s*"([\w-]+)"')
 _HANDLER = re.compile(r'FLUX_MSGTYPE_REQUEST,\s*(?:\.\w+ = )?"([\w.*-]+)"')
 _TOPIC = re.compile(rb"\0([a-z][a-z-]*\.[a-z][a-z.-]*)(?<!\.c)(?=\0)")
 _PACKED = re.compile(r'pack(?:_ex)? \([^;"]*"[\[{!][^;]*;|json_object_(?:set|get)\w* \([^;]*;')
@@ -67,12 +71,16 @@ def surface(tree: Path) -> Surface:
         elif path.suffix == ".h":
             text = _COMMENT.sub("", _read(path))
             found["C functions"].update((name, " ".join(words.split())) for name, words in _DECLARATION.findall(text))
+            constants = _ENUMERATOR.findall(",".join(_ENUM.findall(text))) + _MACRO.findall(text)
+            found["constants"].update((name, " ".join(value.split())) for name, value in constants)
         elif path.suffix == ".c":
             text, folder = _read(path), path.parent.name
             topics = _HANDLER.findall(text)
             found["services"].update((name if "." in name else f"{folder}.{name}", "") for name in topics)
             words = re.findall(r'"([a-z][\w.-]+)"', " ".join(_PACKED.findall(text)))
             found["members"].update((f"{folder}/{path.name}: {word}", "") for word in words)
+            if folder == "builtin":
+                found["commands"].update((f"flux-{name}", "") for name in _BUILTIN.findall(text))
             if "cmd" in path.parts:
                 _add_options(found, path, _C_OPTION.findall(text))
         elif path.suffix == ".so" and "modules" in path.parts:
@@ -107,9 +115,11 @@ def _definitions(path: Path) -> Iterator[tuple[str, str]]:
         yield term.strip(), ", ".join(dict.fromkeys(re.findall(r"``([^`]+)``", text)))
 
 
-def differences(old: Surface, new: Surface) -> Iterator[str]:
+def differences(old: Surface, new: Surface, *, with_tests: bool = False) -> Iterator[str]:
     """A line for each name that has come, gone or changed, below headings."""
     for heading, names in new.items():
+        if heading == "tests" and not with_tests:
+            continue
         before = old[heading]
         lines = [f"- {name}" for name in before.keys() - names.keys()]
         lines += [f"+ {name}{_detail(names[name])}" for name in names.keys() - before.keys()]
@@ -184,10 +194,11 @@ def main() -> None:
     parser.add_argument("old")
     parser.add_argument("new")
     parser.add_argument("--bindings", "--wheel")
+    parser.add_argument("--tests", action="store_true")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as scratch:
         old, new = (open_tree(place, Path(scratch)) for place in (options.old, options.new))
-        print(*differences(surface(old), surface(new)), sep="\n")
+        print(*differences(surface(old), surface(new), with_tests=options.tests), sep="\n")
         bindings = open_tree(options.bindings, Path(scratch)) if options.bindings else new
         print("\nC code that `import flux` uses and our bindings lack", *lacking(bindings), sep="\n  ")
 

@@ -10,6 +10,9 @@ from tests.parity.compare_release import differences, lacking, surface
 from tests.parity.run_suite import failures, summarize
 
 OLD = {
+    "src/common/libflux/c.h": "enum kvs_op {\n FLUX_A = 1, /* FLUX_X */\n FLUX_B = 2\n};\n",
+    "src/cmd/builtin/archive.c": 'optparse_reg_subcommand (p, "archive", a);\n'
+    'optparse_reg_subcommand (p,\n "filemap", b);\n',
     "src/common/libflux/a.h": "int flux_first (flux_t *h);\n/* int flux_comment (void); */\n",
     "src/modules/job-x/x.c": '{ FLUX_MSGTYPE_REQUEST,\n "job-x.list",\n list_cb },\n'
     'flux_respond_pack (h, msg, "{s:i}", "count", n);\n',
@@ -18,6 +21,8 @@ OLD = {
     "t/t1-x.t": "test_expect_success 'x lists' '\n\tflux x\n'\n",
 }
 NEW = {
+    "src/common/libflux/c.h": "enum kvs_op {\n FLUX_A = 1,\n FLUX_B = 4,\n FLUX_C\n};\n#define FLUX_D (~0)\n",
+    "src/cmd/builtin/archive.c": 'optparse_reg_subcommand (p, "archive", a);\n',
     "src/common/libflux/a.h": "int flux_first (flux_t *h, int flags);\n",
     "src/modules/job-x/x.c": OLD["src/modules/job-x/x.c"]
     + '{ FLUX_MSGTYPE_REQUEST, "stop", stop_cb },\njson_pack ("{s:s}", "parent", name);\n',
@@ -44,15 +49,17 @@ def test_each_kind_of_change(tmp_path: Path) -> None:
     old, new = surface(_write(tmp_path / "old", OLD)), surface(_write(tmp_path / "new", NEW))
     lines = [line.partition("  = ")[0].strip() for line in differences(old, new)]
     assert lines == [
-        "tests",
-        "+ python/t2-x.py: test_counts",
-        "+ t1-x: x stops",
         "C modules",
         "+ _flux._core",
         "+ _flux._count",
         "C functions",
         "~ flux_first  (flux_t *h)  ->  (flux_t *h, int flags)",
+        "constants",
+        "~ FLUX_B  (2)  ->  (4)",
+        "+ FLUX_C",
+        "+ FLUX_D  ((~0))",
         "commands",
+        "- flux-filemap",
         "+ flux-y",
         "services",
         "+ job-x.stop",
@@ -64,6 +71,8 @@ def test_each_kind_of_change(tmp_path: Path) -> None:
         "configuration",
         "~ flux-config-x: size  (1)  ->  (2)",
     ]
+    titles = list(differences(old, new, with_tests=True))[len(lines) :]
+    assert titles == ["\ntests", "  + python/t2-x.py: test_counts", "  + t1-x: x stops"]
     assert list(differences(new, new)) == []
 
 

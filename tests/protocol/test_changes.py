@@ -78,7 +78,7 @@ def test_the_followed_release_has_every_change():
 
 @pytest.mark.system_flux
 def test_the_real_flux_is_not_newer_than_the_followed_release():
-    """In the weekly run on Flux's latest image, this announces a new release."""
+    """Otherwise, the comparisons with it fail for changes that we do not follow yet."""
     assert describe_newer("the real Flux", parse_release(system_version())) == ""
 
 
