@@ -1,8 +1,10 @@
-"""What ``stat`` and ``date`` cost in a job on a virtual clock: ``python -m benchmarks.clock_commands [PYTHON]...``.
+"""The cost of commands in a job on a virtual clock: ``python -m benchmarks.clock_commands [PYTHON]...``.
 
 Times whole tests, from the start of an instance to its stop, with the pytest-flux of each interpreter. The
 interpreters take turns, so that a machine that slows down slows them all. The CPU time is that of the job's script,
 and depends less on the load. Ratios compare with the first interpreter.
+
+The files predate the test, so ``find`` has to protect them. With ``-L``, it should take at most twice as long.
 """
 
 from __future__ import annotations
@@ -28,6 +30,8 @@ def repeated(command: str) -> tuple[str, int]:
 
 CASES = {
     f"stat of {FILES} files": ("stat -c '%Y %n' state.*", FILES),
+    f"find over {FILES} files": ("find . -name 'state.*' ! -mtime +7", FILES),
+    f"find -L over {FILES} files": ("find -L . -name 'state.*' ! -mtime +7", FILES),
     f"{CALLS} x date -d DATE": repeated('date -d "2024-03-01 + $i days" +%F'),
     f"{CALLS} x date -d 'N hours ago'": repeated('date -d "$i hours ago" +%s'),
     f"{CALLS} x date +%s.%N": repeated("date +%s.%N"),
@@ -38,6 +42,7 @@ def run_test(script: str, lines: int, directory: str) -> tuple[float, float]:
     """Return the seconds that a test takes, and the CPU seconds of its script."""
     started = time.perf_counter()
     with pytest_flux.start(broker="embedded", clock="manual", timeout=600) as flux:
+        flux.clock.advance("10d")
         job = flux.submit(["bash", "-c", f"TIMEFORMAT='%U %S'; LC_ALL=C; time {{ {script}; }} > list"], cwd=directory)
         flux.wait_all()
         cpu = sum(map(float, job.output(text=True).stderr.split()))
@@ -58,6 +63,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("pythons", nargs="*", metavar="PYTHON", default=[sys.executable])
     parser.add_argument("--repeats", type=int, default=3)
+    parser.add_argument("--only", default="", metavar="TEXT", help="run only the cases whose names contain TEXT")
     parser.add_argument("--run", nargs=2, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if arguments.run:
@@ -68,7 +74,7 @@ def main() -> None:
         for number in range(FILES):
             Path(directory, f"state.{number}").touch()
         print(f"{'':<30}{'test':>9}{'ratio':>7}{'script CPU':>12}{'ratio':>7}")
-        for case in CASES:
+        for case in (name for name in CASES if arguments.only in name):
             rounds = [
                 [run_with(each, case, directory) for each in arguments.pythons] for _ in range(arguments.repeats)
             ]

@@ -23,9 +23,6 @@ VARIABLE = "PYTEST_FLUX_CLOCK"
 BORROWED = "PYTEST_FLUX_BORROWED_CLOCK"
 """Set if an environment has the clock without being the instance's. The instance does not own such a daemon."""
 
-DATE_OFFSET = "PYTEST_FLUX_DATE_OFFSET"
-"""Set for the programs of ``FluxInstance.run()``: see ``clock_state.py``."""
-
 SLEEP_DIRECTORY = child_environment.CLOCK_COMMANDS
 
 PLAIN, FOR_FILES = "plain", "files"
@@ -129,7 +126,6 @@ def with_clock(environ: Mapping[str, str], broker: Mapping[str, str]) -> dict[st
     result = dict(environ)
     result.pop(VARIABLE, None)
     result.pop(BORROWED, None)
-    result.pop(DATE_OFFSET, None)
     if VARIABLE in broker:
         result[VARIABLE] = broker[VARIABLE]
         result.setdefault("PYTEST_FLUX_PYTHON", sys.executable)

@@ -52,7 +52,7 @@ def time_file(directory: str) -> str:
 
 
 def state_file(directory: str) -> str:
-    """The file from which ``date`` reads the exact time (``clock_state.py``)."""
+    """The file from which ``date`` reads the exact time (``embedded/broker/clock/readings.py``)."""
     return f"{directory.removesuffix(_SUFFIX)}.state"
 
 

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux import findings
 from pytest_flux.client.timeouts import optional_seconds
-from pytest_flux.environment.clock_state import with_date_offset
 from pytest_flux.instance.errors import ProgramFailed, ProgramTimeout, of_failed_program
 from pytest_flux.protocol.hidden_values import Environment
 from pytest_flux.system import pipes
@@ -31,7 +30,6 @@ class ProgramRunner:
         """Run a program of the test, in the sandbox if there is one. ``options`` has its complete ``env``."""
         check = options.pop("check", False)
         options = _with_defaults(argv, options)
-        options["env"] = with_date_offset(options["env"])
         try:
             if (sandbox := self._lifecycle.run.sandbox) is None:
                 done = self.execute(argv, options)

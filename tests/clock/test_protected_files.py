@@ -114,41 +114,6 @@ def test_literal_dates(site, outside):
     search(site, outside, expected, "start=$(date +%s); sleep 60; touch written; sleep 2d")
 
 
-def test_a_date_from_run_does_not_make_every_file_new(site, outside):
-    script = 'start=$(date +%s.%N); sleep 0.1; touch written; find . -type f -newermt "@$start"'
-    assert site.run(script, cwd=outside, check=True).stdout == "./written\n"
-
-
-def test_dates_from_run_follow_its_jumps(outside, tmp_path):
-    script = f"""
-    step() {{ /bin/sleep 0.05; mark=$(date +%s.%N); /bin/sleep 0.05; touch $1 {outside}/$1; }}
-    search() {{ echo $(find "$@" -type f -printf '%f\\n' | sort); }}
-    touch input; step a; first=$mark; flux run sleep 1d; step b; second=$mark; flux run sleep 1d; step c
-    for each in $first $second $mark; do search . -newermt @$each; done
-    search . ! -newermt "$(date -d '1 hour ago')"
-    echo $(find {outside} -type f ! -newermt "$(date -d '1 hour ago')" | sed 's|.*/||' | sort)
-    """
-    with pytest_flux.start(broker="embedded", clock="auto") as flux:
-        done = flux.run(["bash", "-ec", script], cwd=tmp_path, check=True)
-    assert done.stdout.splitlines() == ["a b c", "b c", "c", "a b input", "a b old"]
-
-
-def test_files_that_touch_dates_from_run(outside, tmp_path):
-    script = f"""
-    search() {{ echo $(find {outside} -type f "$@" -printf '%f\\n' | sort); }}
-    /bin/sleep 1.1; start=$(date); touch -d "$start" early; touch {outside}/written; search -newer early
-    flux run sleep 2d
-    touch -d "$start" late; search -newer late
-    for age in '1 hour' '2 days 1 hour' '4 days'; do
-        touch -t $(date -d "$(sed 's/[0-9]/-&/g' <<<$age)" +%Y%m%d%H%M) limit; search ! -newer limit
-    done
-    touch -d '2020-02-02 UTC' fixed; stat -c %Y fixed
-    """
-    with pytest_flux.start(broker="embedded", clock="auto") as flux:
-        done = flux.run(["bash", "-ec", script], cwd=tmp_path, check=True)
-    assert done.stdout.splitlines() == ["written", "written", "old", "old", "", "1580601600"]
-
-
 def test_touch_under_run_starts_python_only_for_a_date_with_a_year(site, tmp_path):
     expected = {
         "-r input out-2024": False,

@@ -35,7 +35,6 @@ def test_date_shows_virtual_time_in_jobs(site, options):
     assert numbers_of(run_script(site, text, options=options)) == pytest.approx(
         [START + each for each in (0, 7200, 3600, 7200)], abs=30
     )
-    assert int(site.run("date +%s").stdout) == pytest.approx(START + 7200, abs=60)
 
 
 def test_files_age_in_virtual_time(site, tmp_path):

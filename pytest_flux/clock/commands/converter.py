@@ -22,36 +22,31 @@ class Converter:
         now = read_clock(clock_socket.FOR_FILES)
         if now is None:
             raise LookupError("no clock")
-        self.now, self._real = now, time.time_ns()
+        self.now, self.real = now, time.time_ns()
         self.directory = following.directory_of(os.environ[clock_socket.VARIABLE])
         self._times = FileTimes(self.directory)
         self._times.refresh()
 
     def to_virtual(self, stamp: int) -> int:
         """See FileTimes."""
-        return self._times.to_virtual(stamp, self.now, self._real)
+        return self._times.to_virtual(stamp, self.now, self.real)
 
     def to_real(self, moment: int) -> int:
         """See FileTimes."""
-        return self._times.to_real(moment, self.now, self._real)
-
-    @property
-    def moments(self) -> list[tuple[int, int]]:
-        """See FileTimes."""
-        return self._times.moments
+        return self._times.to_real(moment, self.now, self.real)
 
     @property
     def last_virtual_stamp(self) -> int | None:
         """Stamps up to this one are virtual times already, as from an archive. None if we cannot tell them apart."""
-        return (self.now + self._real) // 2 if self._real - self.now > YEAR else None
+        return (self.now + self.real) // 2 if self.real - self.now > YEAR else None
 
     def is_ambiguous(self, stamp: int) -> bool:
         """See FileTimes."""
-        return self._times.is_ambiguous(stamp, self.now, self._real)
+        return self._times.is_ambiguous(stamp, self.now, self.real)
 
     def is_real_date(self, moment: int) -> bool:
         """See FileTimes."""
-        return self._times.is_real_date(moment, self.now, self._real)
+        return self._times.is_real_date(moment, self.now, self.real)
 
     def protected_files(self) -> ProtectedFiles:
         """The files that the test must not lose to virtual time."""
@@ -61,7 +56,7 @@ class Converter:
 
     def make_stamp(self, moment: int, paths: list[str]) -> int:
         """The stamp that ``paths`` are about to get for ``moment``."""
-        stamp = self._times.make_stamp(moment, self.now, self._real)
+        stamp = self._times.make_stamp(moment, self.now, self.real)
         if moment > self.now:
             for path in paths:
                 self._times.note_future(os.path.abspath(path), stamp, moment)

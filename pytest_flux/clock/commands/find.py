@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import errno
 import re
+import sys
 from typing import NoReturn
 
 from pytest_flux.clock.commands.common import run_real_command
 from pytest_flux.clock.commands.converter import SECOND, Converter
-from pytest_flux.clock.commands.date import as_date, is_literal, parse_date
-from pytest_flux.clock.commands.find_protection import choose, protection_test
+from pytest_flux.clock.commands.find_arguments import ACTION, AGE_TEST, DATE_TEST, Search, parse_search
+from pytest_flux.clock.commands.find_protection import Protection
 from pytest_flux.clock.commands.marked_times import MARK, mark, run_and_fill_in
+from pytest_flux.clock.commands.parsing import as_date, is_literal, parse_date
+from pytest_flux.clock.commands.recorded_dates import recorded_date
 from pytest_flux.clock.following.file_times import YEAR
 from pytest_flux.environment import following
 from pytest_flux.system.unpatched import time
@@ -20,83 +24,71 @@ _AHEAD = SECOND // 10
 _UNITS = {"min": 60 * SECOND, "time": 86400 * SECOND}
 
 _TIME = r"%(-?\d*(?:\.\d+)?)(%|[act]|[ACT].)"
-_DATE_TEST = "-newer[acm]t"
-_COMMAND = "-(exec|ok)(dir)?"
-_ACTION = f"-(f?print[0f]?|f?ls|delete)|{_COMMAND}"
 _GLOBAL = ("-depth", "-maxdepth", "-mindepth", "-mount", "-xdev")
 _TOUCH = 'true 2>/dev/null >>"$0" || true'
 
 
 def run(arguments: list[str], converter: Converter) -> NoReturn:
     """Run the system's command with tests for the real stamps."""
-    words, rest, origin = [], list(arguments), converter.now + _AHEAD
-    protected = protection_test(arguments, converter)
-    while rest:
-        word = rest.pop(0)
-        match = re.fullmatch("-([acm])(min|time)", word)
-        if match and rest and re.fullmatch(r"[-+]?(\d+\.?\d*|\.\d+)", rest[0]):
-            virtual = _age_test(match[1], match[2], rest[0], origin, converter)
-            words += choose(protected, [word, rest.pop(0)], virtual)
-        elif re.fullmatch(_COMMAND, word):
-            words += [word, *_pop_command(rest)]
-        elif word == "-daystart":
+    search, terms, origin = parse_search(arguments), [], converter.now + _AHEAD
+    protection = Protection(search, converter)
+    for term in search.terms:
+        match = re.fullmatch(AGE_TEST, term[0])
+        if match and re.fullmatch(r"[-+]?(\d+\.?\d*|\.\d+)", term[1]):
+            terms.append(protection.choose(term, _age_test(match[1], match[2], term[1], origin, converter)))
+        elif term == ["-daystart"]:
             # The tests that follow measure ages from the end of today.
             today, seconds = time.localtime(converter.now // SECOND), converter.now // SECOND
             origin = (seconds - today.tm_hour * 3600 - today.tm_min * 60 - today.tm_sec) * SECOND + _UNITS["time"]
             # A file that was written at the instant of midnight is of today.
             origin -= 1
-            words.append(word)
-        elif re.fullmatch(_DATE_TEST, word) and rest:
-            words += _date_test(word, rest.pop(0), protected, converter)
-        elif word == "-printf" and rest:
-            words += [word, re.sub(_TIME, _mark_time, rest.pop(0))]
+            terms.append(term)
+        elif re.fullmatch(DATE_TEST, term[0]):
+            terms.append(_date_test(term[0], term[1], protection, converter))
+        elif term[0] == "-printf":
+            terms.append(["-printf", re.sub(_TIME, _mark_time, term[1])])
         else:
-            words.append(word)
-    words = _with_default_action(words, arguments)
-    if not any(MARK in word for word in words):
-        run_real_command("find", words)
-    run_and_fill_in("find", words, lambda size, code, stamp: _format_time(size, code, converter.to_virtual(stamp)))
+            terms.append(term)
+    _run_with(_with_default_action(terms, search), search, converter)
 
 
-def run_with_real_dates(arguments: list[str]) -> NoReturn:
-    """Run the system's command under ``FluxInstance.run()``, where files have real times but ``date`` does not."""
-    from pytest_flux.clock.commands.dates_under_run import DatesUnderRun
-
-    words: list[str] = []
-    rest, dates = list(arguments), DatesUnderRun()
-    while rest:
-        word = rest.pop(0)
-        if re.fullmatch(_COMMAND, word):
-            words += [word, *_pop_command(rest)]
-        elif re.fullmatch(_DATE_TEST, word) and rest:
-            moment = dates.parse(text := rest.pop(0))
-            if moment is None:
-                words += [word, text]
-                continue
-            test = [word, as_date(dates.when_passed(moment))]
-            if dates.has_jumped and _ends_with_negation(words):
-                # This looks for old files. After a jump, all of the user's files are older than "an hour ago".
-                protected = protection_test(arguments, dates.converter)
-                test = choose(protected, [word, as_date(dates.with_same_age(moment))], test)
-            words += test
-        else:
-            words.append(word)
-    run_real_command("find", _with_default_action(words, arguments))
+def run_in_real_time(arguments: list[str], converter: Converter) -> NoReturn:
+    """Run the system's command outside jobs, and convert only the dates that a job may have recorded."""
+    search = parse_search(arguments)
+    protection = Protection(search, converter)
+    terms: list[list[str]] = []
+    for term in search.terms:
+        if not re.fullmatch(DATE_TEST, term[0]) or (moment := recorded_date(term[1], converter)) is None:
+            terms.append(term)
+            continue
+        test = [term[0], as_date(converter.to_real(moment))]
+        if _ends_with_negation(terms):
+            # This looks for old files. After a jump, all of the user's files are older than a job's "an hour ago".
+            test = protection.choose([term[0], as_date(converter.real - (converter.now - moment))], test)
+        terms.append(test)
+    _run_with(terms, search, converter)
 
 
-def _pop_command(rest: list[str]) -> list[str]:
-    """Remove and return the command of an action such as ``-exec``. Its words are not tests of this find."""
-    command: list[str] = []
-    while rest and command[-1:] != [";"] and command[-2:] != ["{}", "+"]:
-        command.append(rest.pop(0))
-    return command
+def _run_with(terms: list[list[str]], search: Search, converter: Converter) -> NoReturn:
+    """Run the system's command with another expression."""
+    words = search._replace(terms=terms).arguments()
+    try:
+        if not any(MARK in word for word in words):
+            run_real_command("find", words)
+        run_and_fill_in(
+            "find", words, lambda size, code, stamp: _format_time(size, code, converter.to_virtual(stamp))
+        )
+    except OSError as error:
+        if error.errno != errno.E2BIG:
+            raise
+        sys.exit("find: pytest-flux cannot tell so many files of the test from older ones; search fewer directories")
 
 
-def _ends_with_negation(words: list[str]) -> bool:
-    return [word for word in words if word != "("][-1:] in (["!"], ["-not"])
+def _ends_with_negation(terms: list[list[str]]) -> bool:
+    return [term for term in terms if term != ["("]][-1:] in ([["!"]], [["-not"]])
 
 
-def _date_test(word: str, text: str, protected: list[str], converter: Converter) -> list[str]:
+def _date_test(word: str, text: str, protection: Protection, converter: Converter) -> list[str]:
     """The equivalent of a test such as ``-newermt yesterday``. Raises ValueError."""
     moment = parse_date(text, converter.now)
     is_fixed = is_literal(text, moment, converter.now)
@@ -111,7 +103,7 @@ def _date_test(word: str, text: str, protected: list[str], converter: Converter)
     # A literal date may come from the clock. But one in its distant future would make every protected file old.
     if is_fixed and moment < converter.now + YEAR:
         return virtual
-    return choose(protected, [word, text], virtual)
+    return protection.choose([word, text], virtual)
 
 
 def _age_test(letter: str, unit: str, value: str, origin: int, converter: Converter) -> list[str]:
@@ -141,14 +133,13 @@ def _newer_test(letter: str, moment: int, converter: Converter) -> list[str]:
     return ["(", name, as_date(stamp), *alternatives, ")"] if alternatives else [name, as_date(stamp)]
 
 
-def _with_default_action(words: list[str], arguments: list[str]) -> list[str]:
-    """Add the ``-print`` that find leaves out if we have added an ``-exec`` to the user's ``arguments``."""
-    if "-exec" not in words or any(re.fullmatch(_ACTION, word) for word in arguments):
-        return words
+def _with_default_action(terms: list[list[str]], search: Search) -> list[list[str]]:
+    """Add the ``-print`` that find leaves out if we have added an ``-exec`` to the user's ``search``."""
+    if search.has(ACTION) or not any("-exec" in term for term in terms):
+        return terms
     # Options such as -maxdepth belong in front of the parenthesis.
-    tests = (index for index, word in enumerate(words) if re.fullmatch("[(!]|-[a-z].*", word) and word not in _GLOBAL)
-    start = next(tests)
-    return [*words[:start], "(", *words[start:], ")", "-print"]
+    start = next(index for index, term in enumerate(terms) if term[0] not in _GLOBAL)
+    return [*terms[:start], ["("], *terms[start:], [")"], ["-print"]]
 
 
 def _mark_time(match: re.Match[str]) -> str:

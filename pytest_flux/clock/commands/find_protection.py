@@ -1,64 +1,162 @@
 """The expression with which find(1) tells the files of ``clock/following/protected_files.py`` from others.
 
-find cannot read when a file was created, so the exact check takes a process for each file. We avoid it where we can.
+find cannot read when a file was created, or where a link leads, and a process for each file would be slow. So an
+earlier pass lists the exceptions: the files in reach of the search that are not protected. The expression knows them
+by their inode numbers, which stay the same if the search itself moves or changes a file.
 """
 
 from __future__ import annotations
 
+import functools
 import re
-from itertools import takewhile
+import stat
+from collections.abc import Iterator
+from itertools import groupby
 
 from pytest_flux.clock.commands.common import find_real_command
 from pytest_flux.clock.commands.converter import Converter
-from pytest_flux.clock.commands.date import as_date
-from pytest_flux.system.unpatched import os, subprocess
+from pytest_flux.clock.commands.find_arguments import ACTION, AGE_TEST, DATE_TEST, Search
+from pytest_flux.clock.commands.parsing import as_date
+from pytest_flux.system.birth_time import birth_time
+from pytest_flux.system.unpatched import open, os, subprocess
 
-_MOST_UNCHANGED = 2000
-"""We give up after so many older files, because the user's own search may skip most of a large tree."""
-
-
-def protection_test(arguments: list[str], converter: Converter) -> list[str]:
-    """A test that is true for the protected files; empty if this search cannot reach any."""
-    files = converter.protected_files()
-    options = list(takewhile(re.compile(r"-[HLP]$|-O\d+$").match, arguments))
-    roots = list(takewhile(re.compile(r"(?!-.|[(!]$)").match, arguments[len(options) :])) or ["."]
-    follows_links = "-L" in options or "-follow" in arguments
-    test = ["-exec", *files.check_command("{}", follows_links=follows_links), ";"]
-    if not {"-files0-from", "-D", "--"}.isdisjoint(arguments):
-        # We do not know the starting points.
-        return test
-    if not follows_links and all(files.is_own(root) and files.is_own(os.path.realpath(root)) for root in roots):
-        return []
-    is_unchanged = ["!", "-newerct", as_date(files.start)]
-    if not follows_links and not any(map(files.overlaps_own, roots)):
-        test = ["(", *is_unchanged, "-o", *test, ")"]
-    if _are_changed_files_new(roots, files.start, ["-L"] if follows_links or "-H" in options else []):
-        test = ["(", *is_unchanged, "-o", "-type", "d", ")", *test]
-    return ["(", *test, ")"]
+_REACH = ("-mindepth", "-maxdepth", "-mount", "-xdev", "-follow", "-noleaf", "-files0-from")
+"""The options in an expression that decide which files find visits."""
 
 
-def _are_changed_files_new(roots: list[str], start: int, links: list[str]) -> bool:
-    """Whether all files that have changed since ``start``, except for directories, were also created since then."""
-    find, stat = find_real_command("find"), find_real_command("stat")
-    if not (find and stat):
-        return False
-    show_creation = ["-exec", stat, *links, "-c", "%.9W", "--", "{}", "+"]
-    argv = [find, *links, *roots, "!", "-newerct", as_date(start), "-printf", r"unchanged\n"]
-    argv += ["-o", "!", "-type", "d", *show_creation]
-    unchanged = 0
-    with subprocess.Popen(argv, env={}, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as search:
-        for line in search.stdout or ():
-            created = line.strip().replace(".", "")
-            if created == "unchanged" and unchanged < _MOST_UNCHANGED:
-                unchanged += 1
-            elif not created.isdigit() or int(created) <= start:
-                search.kill()
+class Protection:
+    """Applies another test to the protected files of one search."""
+
+    def __init__(self, search: Search, converter: Converter) -> None:
+        self._search = search
+        self._files = converter.protected_files()
+        links = [option[0] for option in search.options if option[0] in ("-H", "-L", "-P")]
+        self._follows_links = links[-1:] in (["-H"], ["-L"]) or search.has("-follow")
+        self._is_own_directory = functools.cache(lambda path: self._files.is_own(f"{path}/"))
+        for term in search.terms:
+            if term[0] == "-files0-from":
+                term[1] = _readable_twice(term[1])
+
+    def choose(self, real: list[str], virtual: list[str]) -> list[str]:
+        """The test ``real`` for protected files, and ``virtual`` for others."""
+        if not (protected := self._test):
+            return virtual
+        return ["(", *virtual, "(", *real, "-o", "!", *protected, ")", "-o", *real, *protected, ")"]
+
+    @functools.cached_property
+    def _test(self) -> list[str]:
+        """A test that is true for the protected files; empty if this search cannot reach any."""
+        if self._stays_in_own_directories():
+            return []
+        protected: set[int] = set()
+        exceptions: list[tuple[int, str]] = []
+        for inode, marks, path in self._list_files():
+            if self._is_protected(path, marks):
+                protected.add(inode)
+            else:
+                exceptions.append((inode, path))
+        test = ["(", *_outside(_ranges({inode for inode, _ in exceptions} - protected, protected))]
+        for inode, path in exceptions:
+            # This is a hard link to a protected file, or another file system has the same number.
+            if inode in protected:
+                test += ["!", "-path", re.sub(r"[\\*?[]", r"\\\g<0>", path)]
+        return [*test, ")"]
+
+    def _stays_in_own_directories(self) -> bool:
+        if self._follows_links or self._search.has("-files0-from"):
+            return False
+        roots = self._search.roots or ["."]
+        return all(self._files.is_own(root) and self._files.is_own(os.path.realpath(root)) for root in roots)
+
+    def _list_files(self) -> Iterator[tuple[int, str, str]]:
+        """Yield the inode number, marks and path of each file that the search may visit.
+
+        The marks are its type as in ``-type``, "+" if it has changed since the start, and "@" for a followed link.
+        """
+        search = self._search
+        terms = [term for term in search.terms if term[0] in _REACH]
+        terms.append(["(", "-newerct", as_date(self._files.start), "-printf", "+", "-o", "-true", ")"])
+        if self._follows_links:
+            terms.append(["(", "!", "-type", "l", "-xtype", "l", "-printf", "@", "-o", "-true", ")"])
+        terms += [["-printf", r"%y %i %p\0"], *_pruning(search)]
+        argv = [find_real_command("find") or "find", *search._replace(terms=terms).arguments()]
+        # The search itself reports any errors.
+        listing = subprocess.run(
+            argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, close_fds=False, check=False
+        )
+        for entry in os.fsdecode(listing.stdout).split("\0")[:-1]:
+            marks, inode, path = entry.split(" ", 2)
+            yield int(inode), marks, path
+
+    def _is_protected(self, path: str, marks: str) -> bool:
+        try:
+            if "d" in marks:
+                directory = path
+            else:
+                if "@" in marks:
+                    path = _target_of(path)
+                directory = path[: path.rfind("/") + 1] or "."
+            if self._is_own_directory(directory):
                 return False
-    return search.returncode == 0
+            return "+" not in marks or birth_time(path, follow_symlinks="@" in marks) <= self._files.start
+        except OSError:
+            # Another process has removed or moved the file.
+            return True
 
 
-def choose(protected: list[str], real: list[str], virtual: list[str]) -> list[str]:
-    """The test ``real`` for protected files, and ``virtual`` for others. Files are checked only if the two differ."""
-    if not protected:
-        return virtual
-    return ["(", *virtual, "(", *real, "-o", "!", *protected, ")", "-o", *real, *protected, ")"]
+def _target_of(link: str) -> str:
+    """A path of the file to which a link leads. For most links, this is much faster than ``realpath()``."""
+    target = os.path.join(os.path.dirname(link), os.readlink(link))
+    return os.path.realpath(target) if os.path.islink(target) else target
+
+
+def _readable_twice(path: str) -> str:
+    """A path with the same content as the argument of ``-files0-from``, which may be a pipe."""
+    if path != "-" and not stat.S_ISFIFO(os.stat(path).st_mode):
+        return path
+    from pytest_flux.system.unpatched import tempfile
+
+    with open(0 if path == "-" else path, "rb", closefd=path != "-") as source, tempfile.TemporaryFile() as copy:
+        copy.write(source.read())
+        descriptor = os.dup(copy.fileno())
+    os.set_inheritable(descriptor, True)
+    return f"/proc/self/fd/{descriptor}"
+
+
+def _pruning(search: Search) -> list[list[str]]:
+    """The start of the expression, up to the last ``-prune`` that depends on neither a time nor an action.
+
+    Without it, the earlier pass would walk through the large trees that the user's search skips.
+    """
+    if search.has("-d|-depth|-delete"):
+        # With these, -prune has no effect.
+        return []
+    terms: list[list[str]] = []
+    end = 0
+    for term in search.terms:
+        if re.fullmatch(f"{ACTION}|{AGE_TEST}|{DATE_TEST}|-quit|-files0-from", term[0]):
+            break
+        terms.append(term)
+        if term == ["-prune"]:
+            end = len(terms)
+    del terms[end:]
+    if not terms:
+        return []
+    return [[","], *terms, [")"] * (terms.count(["("]) - terms.count([")"]))]
+
+
+def _ranges(included: set[int], excluded: set[int]) -> list[tuple[int, int]]:
+    """The first and last numbers of the fewest ranges that cover ``included``, but nothing of ``excluded``."""
+    groups = groupby(sorted(included | excluded), key=included.__contains__)
+    runs = [list(numbers) for is_included, numbers in groups if is_included]
+    return [(run[0], run[-1]) for run in runs]
+
+
+def _outside(ranges: list[tuple[int, int]]) -> list[str]:
+    """A test that a file's inode number is in none of these sorted ranges. It is a binary search."""
+    if not ranges:
+        return ["-true"]
+    middle = len(ranges) // 2
+    first, last = ranges[middle]
+    below, above = _outside(ranges[:middle]), _outside(ranges[middle + 1 :])
+    return ["(", "-inum", f"-{first}", *below, "-o", "-inum", f"+{last}", *above, ")"]

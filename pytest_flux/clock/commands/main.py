@@ -13,14 +13,15 @@ from pytest_flux.clock.commands.converter import Converter
 from pytest_flux.system.unpatched import os
 
 _FILE_COMMANDS = {"stat": stat.run, "find": find.run, "touch": touch.run}
-_UNDER_RUN = {"find": find.run_with_real_dates, "touch": touch.run_with_real_dates}
+_OUTSIDE_JOBS = {"find": find.run_in_real_time, "touch": touch.run_in_real_time}
 
 
 def main(name: str, mode: str, now: str, arguments: list[str]) -> NoReturn:
     """Run the system's command. Of the commands for files, only those of GNU are converted.
 
-    ``mode`` is "clock" in jobs and under ``follow(processes=True)``, "run" under ``FluxInstance.run()``, and
-    otherwise "real". ``now`` is the time in seconds with nine decimals, if the shell part has read it.
+    ``mode`` is "clock" in jobs and under ``follow(processes=True)``. Elsewhere, it is "recorded" if the arguments may
+    hold a date that a job has recorded, and otherwise "real". ``now`` is the time in seconds with nine decimals, if
+    the shell part has read it.
     """
     if name == "find" and "PYTEST_FLUX_ENVIRON" in os.environ:
         environ = original_environ()
@@ -28,10 +29,10 @@ def main(name: str, mode: str, now: str, arguments: list[str]) -> NoReturn:
         os.environb.update(environ)
     # Without a clock, and for arguments that we do not understand, the system's command has the answer.
     with suppress(LookupError, ValueError, FileNotFoundError, getopt.GetoptError):
-        if name == "date" and mode != "real":
-            date.run(arguments, now, is_under_run=mode == "run")
+        if name == "date" and mode == "clock":
+            date.run(arguments, now)
         elif sys.platform != "darwin" and mode == "clock":
             _FILE_COMMANDS[name](arguments, Converter())
-        elif sys.platform != "darwin" and mode == "run":
-            _UNDER_RUN[name](arguments)
+        elif sys.platform != "darwin" and mode == "recorded":
+            _OUTSIDE_JOBS[name](arguments, Converter())
     run_real_command(name, arguments)

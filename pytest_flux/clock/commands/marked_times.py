@@ -30,6 +30,9 @@ def run_and_fill_in(name: str, arguments: list[str], show: Callable[[str, str, i
         size, code, seconds, nanoseconds = match.groups("0" * 9)
         return show(size, code, int(seconds + nanoseconds))
 
-    done = subprocess.run([name, *arguments], executable=find_real_command(name), stdout=subprocess.PIPE, check=False)
+    # The arguments may name inherited descriptors, as in /dev/fd/3.
+    done = subprocess.run(
+        [name, *arguments], executable=find_real_command(name), stdout=subprocess.PIPE, close_fds=False, check=False
+    )
     sys.stdout.buffer.write(os.fsencode(re.sub(_MARKED, fill_in, os.fsdecode(done.stdout))))
     sys.exit(done.returncode)

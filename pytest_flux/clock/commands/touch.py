@@ -8,7 +8,8 @@ from typing import NoReturn
 
 from pytest_flux.clock.commands.common import other_options, run_real_command
 from pytest_flux.clock.commands.converter import SECOND, Converter
-from pytest_flux.clock.commands.date import as_date, parse_date
+from pytest_flux.clock.commands.parsing import as_date, parse_date
+from pytest_flux.clock.commands.recorded_dates import recorded_date
 from pytest_flux.system.unpatched import os, time
 
 _TIMES = ("-d", "--date", "-r", "--reference", "-t")
@@ -21,17 +22,13 @@ def run(arguments: list[str], converter: Converter) -> NoReturn:
     _touch(options, converter.make_stamp(parse_date(given["d"], now), paths), paths)
 
 
-def run_with_real_dates(arguments: list[str]) -> NoReturn:
-    """Run the system's command under ``FluxInstance.run()``, where files have real times but ``date`` does not."""
-    from pytest_flux.clock.commands.dates_under_run import DatesUnderRun
-
-    dates = DatesUnderRun()
-    given, options, paths = _parse(arguments, dates.now)
-    moment = dates.parse(given["d"])
-    if moment is None or "r" in given:
+def run_in_real_time(arguments: list[str], converter: Converter) -> NoReturn:
+    """Run the system's command outside jobs, and convert only a date that a job may have recorded."""
+    given, options, paths = _parse(arguments, converter.real)
+    moment = recorded_date(given["d"], converter)
+    if moment is None:
         run_real_command("touch", arguments)
-    # A script has either noted the time, to find the files that it writes later, or computed an age.
-    _touch(options, dates.when_passed(moment) if dates.was_shown(moment) else dates.with_same_age(moment), paths)
+    _touch(options, converter.to_real(moment), paths)
 
 
 def _parse(arguments: list[str], now: int) -> tuple[dict[str, str], list[str], list[str]]:

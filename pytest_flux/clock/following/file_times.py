@@ -123,11 +123,6 @@ class FileTimes:
         """The real time at which the log starts, or the present time if it is empty."""
         return self._ends[0] if self._ends else time.time_ns()
 
-    @property
-    def moments(self) -> list[tuple[int, int]]:
-        """For each moment that has ended, the real time of its end and its virtual time."""
-        return list(zip(self._ends, self._starts, strict=False))
-
     def is_recent(self, stamp: int) -> bool:
         """Whether a file was written after the start of the log."""
         return bool(self._ends) and stamp > self._ends[0]

@@ -18,7 +18,6 @@ from contextlib import suppress
 from pytest_flux import sandbox
 from pytest_flux.environment import following
 from pytest_flux.sandbox.policy import is_within
-from pytest_flux.system.package import LIBEXEC
 from pytest_flux.system.unpatched import open, os
 
 
@@ -55,14 +54,5 @@ class ProtectedFiles:
         """Whether ``path`` lies in a directory of the test, without following a link at its end."""
         if os.path.islink(path):
             path = os.path.dirname(path)
-        return any(is_within(os.path.realpath(path), own) for own in self._own)
-
-    def overlaps_own(self, path: str) -> bool:
-        """Whether ``path`` lies in a directory of the test, or contains one."""
         real = os.path.realpath(path)
-        return any(is_within(real, own) or is_within(own, real) for own in self._own)
-
-    def check_command(self, path: str, *, follows_links: bool = False) -> list[str]:
-        """A command that succeeds if the file at ``path`` is protected."""
-        script = f"{LIBEXEC}/clock-is-protected"
-        return ["/bin/sh", script, path, "-L" if follows_links else "", str(self.start), *self._own]
+        return any(is_within(real, own) for own in self._own)

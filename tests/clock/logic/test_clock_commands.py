@@ -10,7 +10,7 @@ from unittest import mock
 
 import pytest
 
-from pytest_flux.clock.commands import common, converter, date, find, main, stat, touch
+from pytest_flux.clock.commands import common, converter, date, find, main, parsing, stat, touch
 
 SECOND = 1_000_000_000
 NOW = 946_728_000
@@ -46,14 +46,12 @@ def test_the_real_command_is_the_next_on_path(tmp_path, monkeypatch, capsys):
         ("010100002001", "010100002001"),
         ("-f|/missing", "-f|/missing"),
         ("-u|-r|/missing", "-r|/missing|-u"),
-        ("-ud|Mon 2001-01-01", "-d|Mon 2001-01-01|-u"),
-        ("-ud|Mar 3 2001", "-d|Mar 3 2001|-u"),
-        ("-ud|3/4/01", "-d|3/4/01|-u"),
-        ("-ud|3/4 2001", "-d|3/4 2001|-u"),
+        ("-ud|tomorrow", f"-d|@{NOW + 86400}.000005000|-u"),
+        ("-d|@-1.5", "-d|@-1.500000000"),
+        ("-ud|soon", "-d|soon|-u"),
     ],
 )
-def test_date(monkeypatch, arguments, expected):
-    monkeypatch.setattr(date, "subprocess", mock.Mock(**{"run.return_value.returncode": 1}))
+def test_date(arguments, expected):
     assert "|".join(date.at_time(arguments.split("|"), NOW * 10**9 + 5000)) == expected
 
 
@@ -84,11 +82,11 @@ def passed_on(monkeypatch, tmp_path):
     clock.to_virtual, clock.to_real = (lambda stamp: stamp + 100 * SECOND), (lambda moment: moment - 100 * SECOND)
     clock.is_ambiguous, clock.last_virtual_stamp = (lambda _: False), None
     clock.is_real_date = lambda _: False
-    own_files = SimpleNamespace(is_own=lambda _: True, check_command=lambda *_, **__: [])
+    own_files = SimpleNamespace(is_own=lambda _: True)
     clock.protected_files = lambda: own_files
     real = mock.Mock(side_effect=SystemExit)
     monkeypatch.setattr(main, "Converter", lambda: clock)
-    for module in (date, find, touch):
+    for module in (find, parsing, touch):
         monkeypatch.setattr(module, "parse_date", lambda text, now: now + 5 * SECOND)
     for module in (find, main, stat, touch):
         monkeypatch.setattr(module, "run_real_command", real)
@@ -124,6 +122,7 @@ def test_times_in_arguments_are_converted(passed_on, line, expected):
     [
         *("stat file", "stat -c %Y", "stat -c %n file", "stat -f file"),
         *("find -mmin", "find -mmin soon", "find -name 5", "find -newermt", "find -printf", "find -printf %%"),
+        *("find -name -mmin -o -name 5", "find -exec echo -mmin 5", "find -D", "find -fprintf -mmin 5"),
         *("touch file", "touch -r file other", "touch -r file -t 01010100 other", "touch -t soon file"),
     ],
 )
@@ -159,25 +158,3 @@ def test_stat_converts_the_time_of_each_file(tmp_path, capfd):
 def test_the_digits_of_touch():
     dates = [touch._date_of_digits(text, NOW * SECOND) for text in ("03040506", "200103040506.07")]
     assert dates == ["2000-03-04 05:06:0", "2001-03-04 05:06:07"]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("text", "expected"),
-    [
-        ("3 Mar", "2000-03-03 00:00"),
-        ("Fri Mar 3", "2000-03-03 00:00"),
-        ("next monday", "2000-01-03 00:00"),
-        ("monday +1800 seconds", "2000-01-03 00:30"),
-        ("monday 1200", "2000-01-03 12:00"),
-        ("Mon, 10:00 +0200", "2000-01-03 08:00"),
-        ("Mar 3 +3600 seconds", "2000-03-03 01:00"),
-        ("2 days Mar 3", "2000-03-05 00:00"),
-        ("3/3 1440 minutes ago", "2000-03-02 00:00"),
-        ("Mar 3, 99", "1999-03-03 00:00"),
-        ("3 Mar +2010 seconds", "2010-03-03 00:00"),
-    ],
-)
-def test_incomplete_dates_mean_what_they_meant_to_gnu_date_in_2000(text, expected):
-    arguments = date.at_time(["-ud", text, "+%F %R"], NOW * 10**9)
-    assert subprocess.check_output(["date", *arguments], text=True) == f"{expected}\n"

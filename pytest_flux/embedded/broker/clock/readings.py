@@ -5,6 +5,10 @@ calls of ``date`` the start of Python. ``embedded/libexec/find-time-file`` and `
 
 Each result of ``date +%N`` is different, because scripts build names from it, and divide by the difference. A third
 file counts these readings.
+
+The state is one line, with times in microseconds: the clock's time; the real time at which it showed that; 1 if it
+runs at real speed, or else 0; the base of readings, of which the n-th is at least n milliseconds later; and the
+clock's start.
 """
 
 from __future__ import annotations
@@ -42,9 +46,9 @@ class TimeFiles:
         )
         self._descriptors = [os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600) for path in self._paths]
         self._tick: Timer | None = None
-        # The time at which the clock stands; None while it runs.
-        self._stands_at: int | None = None
-        self._jumped = self._reading_base = 0
+        # A restart will move `clock.start` to the checkpoint, but the dates of its earlier jobs still count.
+        self._first_start = clock.start
+        self._reading_base = 0
         self._update()
         clock.on_change = self._update
 
@@ -52,14 +56,10 @@ class TimeFiles:
         self._cancel_tick()
         clock, (seconds_file, state_file, readings_file) = self._clock, self._descriptors
         now = clock.start + clock.upcoming()
-        if self._stands_at is not None:
-            self._jumped += now - self._stands_at
-        self._stands_at = None if clock.is_running else now
         # The next reading shows the present time, unless the earlier ones have run ahead of it.
         self._reading_base = max(self._reading_base, now - (os.fstat(readings_file).st_size + 1) * _READING)
         real = round(Clock().time() * MICROSECONDS)
-        # These are the fields of ClockState in environment/clock_state.py.
-        state = f"{now} {real} {clock.is_running:d} {self._jumped} {self._reading_base}"
+        state = f"{now} {real} {clock.is_running:d} {self._reading_base} {self._first_start}"
         seconds, fraction = divmod(now, MICROSECONDS)
         try:
             for descriptor, text in ((seconds_file, str(seconds)), (state_file, state)):

@@ -1,4 +1,4 @@
-"""`date` shows the time of the clock while processes follow it, and starts at that time under run()."""
+"""`date` shows the time of the clock while processes follow it, and otherwise the real time."""
 
 from __future__ import annotations
 
@@ -50,17 +50,14 @@ def test_common_forms_need_no_python(tmp_path, local_zone, zone):
     absolute += ["Sat Jan  1 00:00:00 UTC 2000", "Sat, 01 Jan 2000 00:00:00 +0000", "01-Mar-2024"]
     absolute += ["Sat Jan  1 00:00:00 UTC 2000 + 1 hour", "March 3 2024 10:00"]
     relative = ["now", "tomorrow", "+1hour", "now + 90 min", "2 days ago", "last month", "-20000101 seconds"]
-    others = ["", "5", "1 2 days", "10:30", "Mar 3", "3 Mar +2 days", "monday", "3/4", "20000101 seconds UTC"]
+    relative += ["", "5", "1 2 days", "10:30", "Mar 3", "3 Mar +2 days", "monday", "3/4", "20000101 seconds UTC"]
     local_zone(zone)
     with start(broker="embedded", clock="manual", attrs={"clock.start": str(now)}) as flux:
         env = {**flux.env, "PYTEST_FLUX_FOLLOW": str(tmp_path), "PYTEST_FLUX_PYTHON": "echo"}
-        for text, options in itertools.product(absolute + relative + others, (["+%s"], ["-u", "-R"])):
+        for text, options in itertools.product(absolute + relative, (["+%s"], ["-u", "-R"])):
             arguments = ["-d", text, *options]
             shown = flux.run(["date", *arguments], env=env, check=True).stdout
-            if text in others:
-                assert "clock-command date" in shown, text
-            else:
-                assert shown == subprocess.check_output(["date", *at_time(arguments, now * 10**9)], text=True), text
+            assert shown == subprocess.check_output(["date", *at_time(arguments, now * 10**9)], text=True), text
         assert flux.run(["date", "+%s.%N"], env=env, check=True).stdout == f"{now}.000000000\n"
 
 
@@ -81,17 +78,20 @@ def test_a_fraction_despite_a_limit_on_files(instance, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs GNU date")
-def test_date_under_run(tmp_path):
+def test_all_commands_show_real_time_under_run(tmp_path):
     script = """
-        date +%s; date -d '1 hour ago' +%s; echo now | date -f - +%s
+        date +%s; date -d now +%s; echo now | date -f - +%s
         flux clock advance 1d > /dev/null
-        end=$(($(date +%s) + 1)); while [ $(date +%s) -lt $end ]; do sleep 0.1; done; date +%s
-        touch file; stat -c %Y file; date -r file +%s; find file -mmin -10 -printf '%Ts\\n'
+        date +%s; touch file; stat -c %Y file; date -r file +%s; find file -mmin -10 -printf '%Ts\\n'
     """
     with start(broker="embedded", clock="manual") as flux:
-        now = flux.clock.advance("30d").timestamp()
+        before = int(time.time()) - 1
         shown = list(map(int, flux.run(script, cwd=tmp_path, check=True, timeout=120).stdout.split()))
-    assert shown == pytest.approx([now, now - 3600, now, now + 86400, *[time.time()] * 3], abs=300)
+    assert [before <= each <= time.time() for each in shown] == [True] * 7
+
+
+def test_each_call_of_run_has_the_same_environment(instance):
+    assert instance.run(["env"]).stdout == instance.run(["env"]).stdout
 
 
 def test_date_shows_real_time_in_plain_commands(instance, tmp_path):

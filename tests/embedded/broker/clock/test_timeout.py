@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import shutil
 import signal
 import subprocess
@@ -12,7 +11,6 @@ import pytest
 
 import pytest_flux
 from pytest_flux import flux_instance
-from pytest_flux.environment import clock_socket
 
 instance = flux_instance(broker="embedded", clock="manual", scope="module")
 
@@ -85,9 +83,7 @@ def test_signals_are_passed_on(instance):
 def test_the_command_gets_the_same_environment(instance):
     env = {**instance.env, "BASH_FUNC_module%%": "() {  :\n}", "LANG": "C"}
     direct, wrapped = (instance.run([*words, "env", "-0"], env=env).stdout for words in ([], ["timeout", "1h"]))
-    # Each call of run() records the time at which it began.
-    offset = re.compile(f"(?<={clock_socket.DATE_OFFSET}=)[-0-9]+")
-    assert offset.sub("", wrapped) == offset.sub("", direct)
+    assert wrapped == direct
 
 
 @pytest.mark.slow

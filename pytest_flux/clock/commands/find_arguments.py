@@ -1,0 +1,56 @@
+"""Split the arguments of find(1), as far as we need to understand them."""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from typing import NamedTuple
+
+AGE_TEST = "-([acm])(min|time)"
+DATE_TEST = "-newer[acm]t"
+ACTION = "-(f?print[0f]?|f?ls|delete|(exec|ok)(dir)?)"
+
+_COMMAND = "-(exec|ok)(dir)?"
+_WITH_VALUE = (
+    "-([acm](min|time)|[ac]?newer|newer[aBcm][aBcmt]|i?(l?name|path|regex|wholename)|[gu]id|group|user|inum|links|perm"
+    "|size|used|x?type|fstype|samefile|context|(min|max)depth|regextype|files0-from|printf|fprint0?|fls)"
+)
+
+
+class Search(NamedTuple):
+    """A command line of find."""
+
+    options: list[list[str]]
+    """The options in front of the starting points, such as ``-L``, each with its value."""
+    roots: list[str]
+    terms: list[list[str]]
+    """The tests, actions, options and operators of the expression, each with its values."""
+
+    def has(self, pattern: str) -> bool:
+        """Whether the name of any term matches."""
+        return any(re.fullmatch(pattern, term[0]) for term in self.terms)
+
+    def arguments(self) -> list[str]:
+        """The inverse of :func:`parse_search`."""
+        return [word for words in (*self.options, self.roots, *self.terms) for word in words]
+
+
+def parse_search(arguments: list[str]) -> Search:
+    """Raises LookupError if a value is missing."""
+    search, rest = Search([], [], []), deque(arguments)
+    while rest and re.fullmatch(r"-[HLPD-]|-O\d+", rest[0]):
+        search.options.append(option := [rest.popleft()])
+        if option == ["-D"]:
+            option.append(rest.popleft())
+    while rest and not re.match(r"-.|[(!]$", rest[0]):
+        search.roots.append(rest.popleft())
+    while rest:
+        search.terms.append(term := [rest.popleft()])
+        if re.fullmatch(_COMMAND, term[0]):
+            while term[-1] != ";" and term[-2:] != ["{}", "+"]:
+                term.append(rest.popleft())
+        elif term == ["-fprintf"]:
+            term += [rest.popleft(), rest.popleft()]
+        elif re.fullmatch(_WITH_VALUE, term[0]):
+            term.append(rest.popleft())
+    return search

@@ -1,0 +1,122 @@
+"""``find`` lists the files that are not protected in one earlier pass."""
+
+from __future__ import annotations
+
+import errno
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from types import SimpleNamespace
+from unittest import mock
+
+import pytest
+
+import pytest_flux
+from pytest_flux.clock.commands import find
+from pytest_flux.clock.commands.find_arguments import parse_search
+from pytest_flux.clock.commands.find_protection import Protection
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the GNU commands")
+
+
+@pytest.fixture
+def outside():
+    with tempfile.TemporaryDirectory() as name:
+        Path(name, "sub").mkdir()
+        for file in ("real", "sub/inner"):
+            Path(name, file).touch()
+        yield Path(name)
+
+
+def names_from(searches, before, cwd):
+    """Run each search in a job, ten days after ``before``. Return the names that it has found."""
+    script = "\n".join(
+        [before, "sleep 10d", *(f"echo $({each} | sed 's|.*/||' | LC_ALL=C sort)" for each in searches)]
+    )
+    with pytest_flux.start(broker="embedded", clock="manual") as flux:
+        job = flux.submit(["bash", "-ec", script], cwd=cwd)
+        flux.wait_all()
+        output = job.output(text=True)
+    assert output.stderr == ""
+    return dict(zip(searches, output.stdout.splitlines(), strict=True))
+
+
+@pytest.mark.slow
+def test_forms_of_the_command_line(outside):
+    expected = {
+        "find -L -P -O2 -- . -type f -mtime +7": "new written",
+        "find . -follow -type f -mtime +7": "new written",
+        "find . -name sub -prune -o -type f -mtime +7 -print": "written",
+        r"find . -mindepth 1 \( -type d -prune -o -mtime +7 -print \)": "written",
+        "find . -depth -name sub -prune -o -type f -mtime +7 -print": "new written",
+        "find . -name sub -mtime +7 -prune -o -type f -mtime +7 -print": "new written",
+        r"printf 'sub\0' | find -files0-from - -type f -mtime +7": "new",
+        r"find -files0-from <(printf 'sub\0') -type f -mtime +7 -printf '%f %TY\n'": "new 2000",
+        # The search changes each file before it tests its age.
+        r"find . -type f -exec chmod 600 {} \; -mtime +7 -print": "new written",
+    }
+    if subprocess.run(["find", "-files0-from", os.devnull], capture_output=True).returncode:
+        expected = {search: names for search, names in expected.items() if "-files0-from" not in search}
+    assert names_from(expected, "touch written sub/new", outside) == expected
+
+
+@pytest.mark.slow
+def test_a_file_counts_by_the_place_to_which_a_link_leads(outside, tmp_path):
+    (tmp_path / "input").touch()
+    (outside / "to-own").symlink_to(tmp_path / "input")
+    (tmp_path / "to-real").symlink_to(os.path.relpath(outside / "real", tmp_path))
+    (tmp_path / "to-link").symlink_to("to-real")
+    (tmp_path / "broken").symlink_to("missing")
+    os.link(outside / "sub/inner", tmp_path / "hard[1]")
+    expected = {
+        "find -L . ! -type d -mtime +7": "broken hard[1] input",
+        "find -H to-real to-link input -mtime +7": "input",
+        f"find -L {outside} -mtime +7": "to-own",
+        f"find . {outside} -type f -mtime +7": "hard[1] input",
+    }
+    assert names_from(expected, "", tmp_path) == expected
+
+
+def test_exceptions_whose_inode_numbers_lie_between_those_of_protected_files(tmp_path):
+    directories = [tmp_path / str(number) for number in range(40)]
+    for directory in directories:
+        directory.mkdir()
+    directories.sort(key=lambda each: each.stat().st_ino)
+    own = {str(each) for index, each in enumerate(directories) if index % 5 in (0, 1, 3)}
+    files = SimpleNamespace(start=2**62, is_own=lambda path: path.rstrip("/") in own)
+    protection = Protection(parse_search([str(tmp_path)]), SimpleNamespace(protected_files=lambda: files))
+    found = subprocess.check_output(["find", tmp_path, *protection.choose(["-false"], ["-true"])], text=True)
+    assert set(found.splitlines()) == own
+
+
+@pytest.fixture
+def visited(outside, monkeypatch):
+    """Return the paths that the earlier pass of a search visits, and the test that it makes."""
+    monkeypatch.chdir(outside)
+    files = SimpleNamespace(start=2**62, is_own=lambda _: False)
+
+    def visited(line):
+        protection = Protection(parse_search(line.split()), SimpleNamespace(protected_files=lambda: files))
+        return sorted(path for *_, path in protection._list_files()), protection.choose(["real"], ["virtual"])
+
+    return visited
+
+
+@pytest.mark.parametrize("line", ["-maxdepth 1 -mtime 1", "( -name sub -prune -o -mtime 1 )"])
+def test_the_earlier_pass_skips_what_the_search_skips(visited, line):
+    assert visited(line)[0] == [".", "./real", "./sub"]
+
+
+def test_the_earlier_pass_runs_no_action(visited, outside):
+    paths, test = visited("-L . -name real -exec rm {} ; -o -name sub -prune -o -mtime 1")
+    assert (outside / "real").exists()
+    assert "./sub/inner" in paths
+    assert "-exec" not in test
+
+
+def test_an_expression_that_is_too_long_is_an_error(monkeypatch):
+    monkeypatch.setattr(find, "run_real_command", mock.Mock(side_effect=OSError(errno.E2BIG, "")))
+    with pytest.raises(SystemExit, match="search fewer directories"):
+        find.run(["."], mock.Mock(now=0))
