@@ -19,7 +19,7 @@ def mark_moment() -> int:
     """Return the real time in nanoseconds, as soon as new files get later stamps."""
     moment = time.time_ns()
     # Tests that fill the disk must still be able to run. tempfile would remember the test's TMPDIR for the whole run.
-    with suppress(OSError), open(open_nameless(os.environ.get("TMPDIR") or "/tmp")) as file:
+    with suppress(OSError), open(open_nameless(os.environ.get("TMPDIR") or "/tmp"), "rb") as file:
         wait_for_later_stamps(file.fileno(), moment)
     return moment
 
