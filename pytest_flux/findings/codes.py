@@ -180,8 +180,8 @@ CODES = {
         NOTICE,
         "real files that were protected from virtual time",
         "Under ``follow(processes=True)``, a Python program got a ``PermissionError`` when it tried to remove a "
-        "`protected file <security.rst#virtual-time-and-your-files>`_ whose virtual age it had seen. Only the first "
-        "such file of each process is reported.",
+        "`protected file <security.rst#virtual-time-and-your-files>`_ after it had seen a virtual age. Only the "
+        "first such file of each process is reported.",
     ),
     "waits-stretched": Code(
         NOTICE,
