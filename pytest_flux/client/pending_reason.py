@@ -15,7 +15,7 @@ from pytest_flux.protocol.job_request import counted, requested
 from pytest_flux.protocol.job_state import CLEANUP, DEPEND, PRIORITY, RUN, SCHED
 from pytest_flux.protocol.jobspec import Jobspec, jobspec_counts, system_attributes
 from pytest_flux.protocol.resource_set import ResourceSet
-from pytest_flux.protocol.site_model import TABLE
+from pytest_flux.protocol.site_model import STATE_WAIT, TABLE, is_idle, longer_delay, seconds_of
 
 if TYPE_CHECKING:
     from pytest_flux.client.handle import Flux
@@ -35,6 +35,8 @@ def why_active(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[A
         fact = f"waiting for its dependency {dependencies}" if dependencies else "waiting for a dependency"
         if is_recovered:
             fact += ", and a recovered instance runs no jobs"
+        elif not dependencies:
+            fact = _describe_delay(flux, state, timeout) or fact
         return Finding("job-pending", fact, is_guess=True)
     if state in (PRIORITY, SCHED) and is_recovered:
         fact = "waiting because a recovered instance runs no jobs, unlike one that is restarted with statedir="
@@ -44,7 +46,9 @@ def why_active(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[A
         remedy = f"release the held job with `flux job urgency {f58(job['id'])} default`"
         return Finding("job-held", "held because its urgency is 0", remedy)
     if state == PRIORITY:
-        return Finding("job-pending", "waiting for its priority", is_guess=True)
+        return Finding(
+            "job-pending", _describe_delay(flux, state, timeout) or "waiting for its priority", is_guess=True
+        )
     if state == SCHED:
         if job.get("priority") == _HELD:
             return Finding("job-held", "held because its priority is 0")
@@ -60,7 +64,9 @@ def why_active(flux: Flux, job: dict[str, Any], jobspec: Jobspec, events: list[A
         return Finding("job-pending", f"waiting for its prolog{where}", is_guess=True)
     if state == CLEANUP:
         has_epilog = names.count("epilog-start") > names.count("epilog-finish")
-        fact = f"finished and being cleaned up{where}" + (", where its epilog is running" if has_epilog else "")
+        fact = f"finished and being cleaned up{where}"
+        if has_epilog:
+            fact += f", {_describe_delay(flux, state, timeout) or 'where its epilog is running'}"
         return Finding("job-pending", fact, is_guess=True)
     return Finding("job-running", f"running{where}", is_guess=True)
 
@@ -116,8 +122,8 @@ def _pending_reason(flux: Flux, jobid: int, jobspec: Jobspec, timeout: float) ->
         cause = f"waiting {behind}, which must start first" if fits else f"{cause} {behind}"
     elif fits:
         cause = "waiting for the scheduler"
-        if queue_wait := _queue_wait(flux, timeout):
-            return Finding("job-pending", f"waiting for the site's queue-wait of {queue_wait}", is_guess=True)
+        if delay := _describe_delay(flux, SCHED, timeout):
+            return Finding("job-pending", delay, is_guess=True)
     where = "" if not system_attributes(jobspec).get("constraints") else " on the nodes that it may use"
     supply = f"{cause}: it needs {_needs(jobspec)}; {_free(jobspec, resources)} are free{where}"
     unavailable = dict(_unavailable(flux, timeout))
@@ -129,11 +135,20 @@ def _pending_reason(flux: Flux, jobid: int, jobspec: Jobspec, timeout: float) ->
     return Finding("resources-busy", fact)
 
 
-def _queue_wait(flux: Flux, timeout: float) -> str | float | None:
+def _describe_delay(flux: Flux, state: int, timeout: float) -> str:
+    """Name the ``state-wait`` or ``queue-wait`` that keeps jobs in a state; empty if there is none."""
     # With this payload, an embedded broker also shows its owner the tables that a site does not have.
     config = flux.rpc("config.get", {"banks": True}, nodeid=0).get(timeout)
-    delay: str | float | None = config.get(TABLE, {}).get("queue-wait")
-    return None if delay is None or is_real_broker(flux, timeout) else delay
+    if TABLE not in config or is_real_broker(flux, timeout):
+        return ""
+    model, key = config[TABLE], STATE_WAIT
+    if state == SCHED:
+        key = longer_delay(model, "queue-wait")
+    elif state == CLEANUP:
+        is_modelled = is_idle(config.get("job-manager", {}).get("epilog"))
+        if not is_modelled or longer_delay(model, "epilog") != STATE_WAIT:
+            return ""
+    return f"waiting for the site's {key} of {model[key]}" if seconds_of(model, key) else ""
 
 
 def _queue_status(flux: Flux, queue: str | None, timeout: float) -> dict[str, Any]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -21,7 +21,8 @@ from pytest_flux.protocol.release import FOLLOWED
 
 TABLE = "pytest-flux"
 SCRIPTS = ("prolog", "epilog", "housekeeping")
-DELAYS = ("queue-wait", *SCRIPTS)
+STATE_WAIT = "state-wait"
+DELAYS = (STATE_WAIT, "queue-wait", *SCRIPTS)
 SETTINGS = ("flux-version", "ascii-only", "host-names", *DELAYS)
 DERIVED = ("dropped", "dropped-plugins", "constrained-resources", "changes")
 
@@ -55,6 +56,16 @@ def _is_finite_duration(value: object) -> bool:
         return math.isfinite(parse_duration(str(value)))
     except ProtocolError:
         return False
+
+
+def seconds_of(model: Mapping[str, Any], key: str) -> float:
+    """One of the ``DELAYS`` of a table that was checked; 0 if it is not set."""
+    return parse_duration(str(model.get(key, 0)))
+
+
+def longer_delay(model: Mapping[str, Any], key: str) -> str:
+    """Return ``key``, which is "queue-wait" or "epilog", or "state-wait" if that keeps jobs in the state longer."""
+    return max(key, STATE_WAIT, key=lambda name: seconds_of(model, name))
 
 
 def delays_in(conf: Iterable[str]) -> list[str]:

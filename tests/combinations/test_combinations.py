@@ -30,7 +30,7 @@ FILES = {
     ".coveragerc": "[run]\npatch = subprocess\n",
     "site.toml": '[[resource.config]]\nhosts = "node[1-3]"\ncores = "0-383"\n',
     "prolog.toml": 'job-manager.prolog.command = ["/site/prolog"]\npytest-flux.prolog = "0.1s"\n',
-    "delays.toml": '[pytest-flux]\nqueue-wait = "0.1s"\nepilog = "0.1s"\nhousekeeping = "0.1s"\n',
+    "delays.toml": '[pytest-flux]\nstate-wait = "0.1s"\nqueue-wait = "0.2s"\nhousekeeping = "0.1s"\n',
 }
 
 

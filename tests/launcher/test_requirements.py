@@ -40,6 +40,7 @@ def test_other_releases_and_settings_are_accepted(tmp_path: Path, version: str, 
     ("setting", "is_delay"),
     [
         ('pytest-flux.queue-wait="1m"', True),
+        ('pytest-flux.state-wait="1m"', True),
         ('pytest-flux={"epilog": "1m"}', True),
         ('pytest-flux={"dropped": {"epilog": {}}}', False),
         ('pytest-flux.flux-version="0.80.0"', False),

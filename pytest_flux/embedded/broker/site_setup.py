@@ -45,7 +45,7 @@ def _describe_release(attributes: Attributes) -> None:
 
 
 def _replace_scripts(config: dict[str, Any], model: dict[str, Any]) -> None:
-    from pytest_flux.protocol.site_model import IDLE, SCRIPTS
+    from pytest_flux.protocol.site_model import IDLE, SCRIPTS, STATE_WAIT, longer_delay
 
     manager = config.get("job-manager", {})
     if not isinstance(manager, dict):
@@ -58,20 +58,29 @@ def _replace_scripts(config: dict[str, Any], model: dict[str, Any]) -> None:
             manager[name] = table | given
         elif isinstance(given, dict):
             dropped[name] = table | manager.pop(name, {})
-    for name in SCRIPTS:
+    # For each script with a duration, the key that sets it.
+    keys = {name: name for name in SCRIPTS if name in model}
+    if longer_delay(model, "epilog") == STATE_WAIT:
+        keys["epilog"] = STATE_WAIT
+    for name, key in keys.items():
         given = manager.get(name, {})
-        if name not in model or name in dropped or not isinstance(given, dict):
+        if name in dropped or not isinstance(given, dict):
             continue
         if "command" not in given:
             dropped[name] = given
         elif pedantic.report is not None:
-            pedantic.report(f"{_TABLE}.{name} has no effect, because the {name} has a command", "site-setting")
-    untimed = [name for name in dropped if name not in model]
+            effect = "no effect in CLEANUP" if key == STATE_WAIT else "no effect"
+            pedantic.report(f"{_TABLE}.{key} has {effect}, because the {name} has a command", "site-setting")
+    untimed = [name for name in dropped if name not in keys]
     if untimed and pedantic.tolerate("the site's scripts are dropped", scripts=", ".join(untimed)):
-        dropped = {name: table for name, table in dropped.items() if name in model}
+        dropped = {name: table for name, table in dropped.items() if name in keys}
     if dropped:
-        idle = {name: {**table, "command": [IDLE, str(model.get(name, "1s"))]} for name, table in dropped.items()}
-        if model.keys() & {"prolog", "epilog"}:
+        durations = {name: str(model[key]) for name, key in keys.items()}
+        idle = {name: {**table, "command": [IDLE, durations.get(name, "1s")]} for name, table in dropped.items()}
+        if "epilog" in idle and keys.get("epilog") == STATE_WAIT:
+            # This wait says nothing about the site's script, so it must not exceed a timeout and drain the nodes.
+            idle["epilog"].pop("timeout", None)
+        if keys.keys() & {"prolog", "epilog"}:
             manager = _with_perilog(manager)
         _replace_manager(config, model, manager | idle)
 

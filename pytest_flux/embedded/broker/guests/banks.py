@@ -62,6 +62,7 @@ class Banks:
             self._restore_job(job)
         events.listen(self._on_event)
         events.listen_states(self._on_state)
+        events.listen_delays(self._recount_job)
         events.compute_priority = self._compute_priority
         # A restarted instance may have room for held jobs.
         self.configure(accounts)
@@ -208,7 +209,7 @@ class Banks:
             return None
         if job.was_allocated:
             state = RUN
-        elif job.t_sched:
+        elif job.counts_as_scheduled:
             state = SCHED
         else:
             state = DEPEND

@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.jobs.housekeeping import Housekeeping
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
-    from pytest_flux.embedded.broker.jobs.queue_wait import QueueWait
     from pytest_flux.embedded.broker.jobs.queues import Queues
     from pytest_flux.embedded.broker.jobs.scheduler_types import AnyScheduler, BuiltinScheduler, Granted
+    from pytest_flux.embedded.broker.jobs.state_wait import StateWait
     from pytest_flux.embedded.broker.jobs.store import Batch
     from pytest_flux.reactor.reactor import Reactor
 
@@ -70,7 +70,7 @@ class Alloc:
         self._current: AnyScheduler = self.module
         self._window = Window(self.scheduler, self._annotate)
         self.housekeeping: Housekeeping | None = None
-        self.queue_wait: QueueWait | None = None
+        self.queue_wait: StateWait | None = None
         self._is_planned = self._is_forecast_planned = False
         self._after_pass: set[Callable[[], None]] = set()
         self._is_deferred = False

@@ -21,6 +21,7 @@ What must stay true:
   finished.
 * ``act`` may be called at any time, and repeatedly: each action checks what has already been done (``depend_posted``,
   ``free_posted``, ``start_pending``, ``is_queued``) and which events are queued.
+* A ``StateWait`` holds a job in DEPEND or PRIORITY without an event, and calls ``resume`` when it is over.
 * Prolog and epilog events hold a job in RUN or CLEANUP: ``perilogs`` counts those that are not finished.
 * Listeners are called after an event was applied and before the action. They may change the job only by posting
   events. If a listener raises an exception, that is reported (see pytest_flux.reactor.reactor), and the job
@@ -60,6 +61,7 @@ if TYPE_CHECKING:
     from pytest_flux.embedded.broker.core.router import Router
     from pytest_flux.embedded.broker.core.service import Request
     from pytest_flux.embedded.broker.jobs.job import Job, JobTable
+    from pytest_flux.embedded.broker.jobs.state_wait import StateWait
     from pytest_flux.embedded.broker.jobs.store import Batch
     from pytest_flux.reactor.reactor import Reactor
 
@@ -281,6 +283,9 @@ class Events:
         self._router = router
         self._listeners: list[Listener] = []
         self._state_listeners: list[Callable[[Job, int], None]] = []
+        self._delay_listeners: list[Callable[[Job], object]] = []
+        # The site's ``state-wait`` for DEPEND and PRIORITY, if it has one.
+        self.state_waits: dict[int, StateWait] = {}
         # Computes the priority of a job that is neither held nor expedited. A site's banks replace it.
         self.compute_priority: Callable[[Job], int] = lambda job: job.urgency
         self._scheduling: Scheduling
@@ -308,6 +313,10 @@ class Events:
     def listen_states(self, listener: Callable[[Job, int], None]) -> None:
         """Call ``listener`` with a job and its former state whenever the state changes."""
         self._state_listeners.append(listener)
+
+    def listen_delays(self, listener: Callable[[Job], object]) -> None:
+        """Call ``listener`` with a job as soon as only ``state-wait`` keeps it from SCHED."""
+        self._delay_listeners.append(listener)
 
     def post(self, job: Job, name: str, context: dict[str, Any] | None = None, *, commit: bool = True) -> None:
         """Post an event. If another event of the same job is being processed, the new one is queued.
@@ -390,6 +399,8 @@ class Events:
                 self._report(error, listener)
         if job.state != before:
             self._table.running += bool(job.state & RUNNING) - bool(before & RUNNING)
+            if before in self.state_waits:
+                self.state_waits[before].forget(job)
             for state_listener in self._state_listeners:
                 try:
                     state_listener(job, before)
@@ -414,17 +425,43 @@ class Events:
             if job.state not in (CLEANUP, INACTIVE):
                 self.raise_exception(job, "exec", 0, f"internal error: {error!r}")
 
+    def resume(self, job: Job) -> None:
+        """Like ``act``, for a job that no event has changed. The action ends before its events are processed."""
+        was_held, job.is_held = job.is_held, True
+        try:
+            self.act(job)
+        finally:
+            job.is_held = was_held
+        if not was_held:
+            self.drain(job)
+
     def _is_queued(self, job: Job, name: str) -> bool:
         # Unless the job is held, the first event in the queue is the one being processed.
         has_more = job.is_held or len(job.queued_events) > 1
         return has_more and any(event["name"] == name for event, _ in job.queued_events)
 
+    def _delays(self, job: Job, since: float) -> bool:
+        """Whether ``state-wait`` keeps a job in the state that it entered at the time ``since``."""
+        wait = self.state_waits.get(job.state)
+        if wait is None or not wait.delays(job, self._clock.time() - since):
+            return False
+        if not job.was_delayed:
+            job.was_delayed = True
+            for listener in self._delay_listeners:
+                listener(job)
+        return True
+
     def _on_depend(self, job: Job) -> None:
-        if not job.dependencies and not job.depend_posted and not self._is_queued(job, "dependency-add"):
+        if job.dependencies or job.depend_posted or self._is_queued(job, "dependency-add"):
+            return
+        if not self._delays(job, job.t_depend):
             job.depend_posted = True
             self.post(job, "depend")
 
     def _on_priority(self, job: Job) -> None:
+        # An update or a restart leads from SCHED back to PRIORITY. Such a job has waited here before.
+        if not job.t_sched and self._delays(job, job.t_priority):
+            return
         # Set the priority only after the last queued event, because queued events may change the urgency.
         if len(job.queued_events) < 2:
             self._prioritize(job)

@@ -241,6 +241,7 @@ class Job:
         "wait_status",
         "waiter",
         "was_allocated",
+        "was_delayed",
         "was_released",
         "was_started",
     )
@@ -279,6 +280,8 @@ class Job:
         self.is_held = self.is_queued = self.is_readonly = self.is_immutable = False
         # Whether a recovery has read the job from saved state.
         self.is_recovered = False
+        # Whether the job has been in DEPEND or PRIORITY with nothing but ``state-wait`` to keep it there.
+        self.was_delayed = False
         self.perilogs = 0
         self.queued_events: deque[tuple[Event, bool]] = deque()
         self.waiter: Request | None = None
@@ -340,6 +343,11 @@ class Job:
         if self._facts is None:
             self._facts = job_facts(self.jobspec, self.R)
         return self._facts
+
+    @property
+    def counts_as_scheduled(self) -> bool:
+        """Whether the job has reached SCHED, or would have without ``state-wait``. Limits count such jobs."""
+        return bool(self.t_sched) or self.was_delayed
 
     @property
     def ended_by_exception(self) -> bool:

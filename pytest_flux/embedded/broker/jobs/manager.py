@@ -28,9 +28,8 @@ from pytest_flux.embedded.broker.jobs.waits import Waits
 from pytest_flux.environment import site_environ
 from pytest_flux.protocol import changes
 from pytest_flux.protocol.config_tables import user_quotas
-from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.job_state import CLEANUP, DEPEND, INACTIVE, RUN, RUNNING, SCHED
+from pytest_flux.protocol.job_state import CLEANUP, DEPEND, INACTIVE, PRIORITY, RUN, RUNNING, SCHED
 from pytest_flux.protocol.jobspec import system_attributes
 from pytest_flux.protocol.jobtap import PERILOG, Jobtap
 from pytest_flux.protocol.stdlog import LOG_ERR, LOG_INFO
@@ -107,7 +106,7 @@ class JobManager:
         events.connect(self.alloc, (lambda _: None) if is_recovery else self.start.start, self._retire)
         self.purge.configure(config)
         self._configure_housekeeping(config)
-        self._configure_queue_wait(config)
+        self._configure_state_waits(config)
         self.perilog: Perilog | None = None
         self.configure_perilog(config)
         self._make_banks = make_banks
@@ -174,12 +173,18 @@ class JobManager:
         if alloc.housekeeping is not None:
             alloc.housekeeping.configure(config)
 
-    def _configure_queue_wait(self, config: dict[str, Any]) -> None:
-        seconds = parse_duration(str(config.get("pytest-flux", {}).get("queue-wait", 0)))
-        if seconds and not self.is_recovery:
-            from pytest_flux.embedded.broker.jobs.queue_wait import QueueWait
+    def _configure_state_waits(self, config: dict[str, Any]) -> None:
+        if "pytest-flux" not in config or self.is_recovery:
+            return
+        from pytest_flux.embedded.broker.jobs.state_wait import StateWait
+        from pytest_flux.protocol.site_model import STATE_WAIT, TABLE, longer_delay, seconds_of
 
-            self.alloc.queue_wait = QueueWait(self.clock, seconds, self.alloc.enqueue)
+        model = config[TABLE]
+        if seconds := seconds_of(model, STATE_WAIT):
+            for state in DEPEND, PRIORITY:
+                self.events.state_waits[state] = StateWait(self.clock, seconds, self.events.resume)
+        if seconds := seconds_of(model, longer_delay(model, "queue-wait")):
+            self.alloc.queue_wait = StateWait(self.clock, seconds, self.alloc.enqueue)
 
     # -- submission and end of jobs
 
@@ -254,6 +259,8 @@ class JobManager:
         active = sorted((job for job in jobs if job.state != INACTIVE), key=lambda job: job.id)
         for job in active:
             job.is_recovered = self.is_recovery
+            # The limits must count such a job before they release others.
+            job.was_delayed = job.state in (DEPEND, PRIORITY) and not job.dependencies
             table.active[job.id] = job
             self.waits.activated(job)
             table.running += bool(job.state & RUNNING)
@@ -275,12 +282,14 @@ class JobManager:
 
     def _depend_again(self, job: Job) -> None:
         try:
-            self.dependencies.check(job)
+            # A job in its ``state-wait`` has met its dependencies, and their jobs may have been purged since.
+            if job.dependencies:
+                self.dependencies.check(job)
         except FluxError as error:
             note = f"{error.text} (job may be stuck in DEPEND state)"
             self.events.raise_exception(job, "dependency", 4, note)
         if job.id in self.table.active:
-            self.events.act(job)
+            self.events.resume(job)
 
     def _resume(self, job: Job) -> None:
         if job.was_started and (job.state != CLEANUP or (job.has_resources and job.wait_status < 0)):
@@ -297,7 +306,7 @@ class JobManager:
             job.priority = -1
             self.events.post(job, "flux-restart")
         if job.id in self.table.active:
-            self.events.act(job)
+            self.events.resume(job)
 
     def save(self) -> None:
         """Write the checkpoint to the KVS."""

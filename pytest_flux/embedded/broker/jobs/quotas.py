@@ -42,9 +42,10 @@ class Quotas:
                 continue
             if job.state == DEPEND and _DEPENDENCY in job.dependencies:
                 self._hold(job)
-            elif job.t_sched:
+            elif job.counts_as_scheduled:
                 self._count(job)
         events.listen_states(self._on_state)
+        events.listen_delays(self._on_delay)
 
     def configure(self, limits: dict[str, int]) -> None:
         """Apply new quotas, by resource type."""
@@ -75,6 +76,10 @@ class Quotas:
         elif job.state == INACTIVE:
             self._used.subtract(dict(self._counted.pop(job.id, ())))
             self._release()
+
+    def _on_delay(self, job: Job) -> None:
+        if job.userid == self._userid:
+            self._count(job)
 
     def _fits(self, demand: _Demand) -> bool:
         requested = dict(demand)

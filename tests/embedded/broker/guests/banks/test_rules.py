@@ -27,7 +27,7 @@ def make_job(jobid=1, *, nodes=None, cores=1, state=NEW, userid=None, dependenci
     jobspec = from_command(["true"], tasks=nodes or 1, cores_per_task=cores, nodes=nodes)
     jobspec["attributes"] = {"system": {"duration": 0, **system}}
     userid = os.getuid() if userid is None else userid
-    fields = {"was_allocated": state == RUN, "t_sched": state >= SCHED, "dependencies": dependencies}
+    fields = {"was_allocated": state == RUN, "counts_as_scheduled": state >= SCHED, "dependencies": dependencies}
     fields |= {"urgency": 16, "queue": system.get("queue")}
     return SimpleNamespace(id=jobid, userid=userid, jobspec=jobspec, state=state, **fields)
 
@@ -45,13 +45,17 @@ class Manager:
     def listen_states(self, listener):
         self.on_state = listener
 
+    def listen_delays(self, listener):
+        """These jobs have no ``state-wait``."""
+
     def post(self, job, name, context):
         self.posted.append((job.id, name, *context.values()))
 
     def move(self, job, state):
         """Change the state of a job, and return the events that this causes."""
         before, job.state, self.posted, self.active[job.id] = job.state, state, [], job
-        job.was_allocated, job.t_sched = job.was_allocated or state == RUN, job.t_sched or state == SCHED
+        job.was_allocated |= state == RUN
+        job.counts_as_scheduled |= state == SCHED
         self.on_state(job, before)
         return self.posted
 

@@ -1,4 +1,8 @@
-"""``queue-wait`` in ``[pytest-flux]``: each job stays in SCHED for a while, as on a busy cluster."""
+"""``state-wait`` and ``queue-wait`` in ``[pytest-flux]``: each job stays in a pending state for a while.
+
+These waits post no events, so neither an event log nor a job's dependencies show them. The wait in CLEANUP is the
+modelled epilog (``embedded/broker/site_setup.py``), which a shutdown and a reused instance know how to skip.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +16,8 @@ if TYPE_CHECKING:
     from pytest_flux.reactor.clock import Clock, Timer
 
 
-class QueueWait:
-    """Keeps each job from the scheduler for ``seconds``, and then calls ``release`` with it.
+class StateWait:
+    """Keeps each job in one state for ``seconds``, and then calls ``release`` with it.
 
     The jobs of simulated users do not wait: they are the load that was there before the test.
     """
@@ -25,12 +29,16 @@ class QueueWait:
         self._timers: dict[int, Timer] = {}
         self._waited: set[int] = set()
 
-    def delays(self, job: Job) -> bool:
-        """Whether a job in SCHED must still wait. The first call for a job starts its wait."""
+    def delays(self, job: Job, elapsed: float = 0.0) -> bool:
+        """Whether a job must still wait. The first call for a job starts the rest of its wait after ``elapsed``."""
         if job.id in self._waited or job.userid in SIMULATED_USERIDS:
             return False
         if job.id not in self._timers:
-            timer = self._timers[job.id] = self._clock.call_later(self._seconds, lambda: self._expire(job))
+            if elapsed >= self._seconds:
+                return False
+            # After a restart, the clock may be behind the times in the job's log.
+            rest = self._seconds - max(elapsed, 0.0)
+            timer = self._timers[job.id] = self._clock.call_later(rest, lambda: self._expire(job))
             timer.userid = job.userid
         return True
 
