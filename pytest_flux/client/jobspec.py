@@ -108,21 +108,27 @@ def nested(
 
     ``config`` is the instance's configuration; ``how`` are further arguments of :func:`from_command`.
     """
-    options = [*broker_options, *([] if config is None else ["-c{{tmpdir}}/conf.json"])]
-    command = ["flux", "broker", *options, *command]
+    command = broker_command(command, broker_options, config)
     jobspec = from_command(command, tasks=slots, cores_per_task=cores_per_slot, **how)
-    set_instance_options(jobspec)
-    if config is not None:
-        add_file(jobspec, "conf.json", dict(config))
+    set_instance_options(jobspec, config)
     return jobspec
 
 
-def set_instance_options(jobspec: Jobspec) -> None:
-    """Set the shell options of a job whose tasks are the brokers of an instance."""
+def broker_command(command: Sequence[str], options: Sequence[str], config: Mapping[str, Any] | None) -> list[str]:
+    """The command of a nested instance's brokers. Pass the same ``config`` to :func:`set_instance_options`."""
+    if config is not None:
+        options = [*options, "-c{{tmpdir}}/conf.json"]
+    return ["flux", "broker", *options, *command]
+
+
+def set_instance_options(jobspec: Jobspec, config: Mapping[str, Any] | None) -> None:
+    """Set the shell options of a job whose tasks are the brokers of an instance, and add their configuration."""
     set_option(jobspec, "per-resource.type", "node")
     set_option(jobspec, "mpi", "none")
     set_option(jobspec, "exit-timeout", "none")
     set_option(jobspec, "pmi", "simple")
+    if config is not None:
+        add_file(jobspec, "conf.json", dict(config))
 
 
 def batch(script: str, name: str, arguments: Sequence[str] = (), **how: Any) -> Jobspec:  # noqa: ANN401

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux.client import waiting
 from pytest_flux.client.environment import ask_environment, enter
-from pytest_flux.client.jobspec import set_instance_options
+from pytest_flux.client.jobspec import broker_command, set_instance_options
 from pytest_flux.client.own_requests import own_requests
 from pytest_flux.clock.clock import InstanceClock
 from pytest_flux.clock.errors import ClockError, MovingClock, OutlivedError
@@ -23,9 +23,12 @@ from pytest_flux.instance.all_jobs import run_clock
 from pytest_flux.instance.environ_blocks import entering
 from pytest_flux.instance.job import Job, JobLookupError, JobTimeout
 from pytest_flux.instance.job_sync import GRACE
+from pytest_flux.instance.settings import Path, Settings
 from pytest_flux.instance.submission import AllocationKeywords, Submission, SubmitKeywords
+from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.hidden_values import Environment
+from pytest_flux.protocol.site_model import TABLE, check_model, delays_in
 from pytest_flux.protocol.stdlog import LOG_ERR
 from pytest_flux.system.unpatched import os, time
 
@@ -35,13 +38,31 @@ if TYPE_CHECKING:
 
 AddVariables = Callable[[Mapping[str, str]], dict[str, str]]
 
-_COMMAND = ("flux", "broker", "-Sbroker.rc2_none=1")
+_BROKER_OPTIONS = ("-Sbroker.rc2_none=1",)
 
 _NOT_COPIED = frozenset({*child_environment.ORDER, following.VARIABLE, following.JOB_PATH})
 """Search paths are merged instead. And for a virtual clock, the test's programs remain the test's."""
 
 
-def make_submission(how: Mapping[str, Any], submission_of: Callable[..., Submission]) -> Submission:
+def check_conf(conf: Mapping[str, Any] | None, lifecycle: Lifecycle) -> Mapping[str, Any] | None:
+    """Check ``conf=`` by the rules of the setting of that name, and return its normal form. Raises ValueError."""
+    if conf is None:
+        return None
+    try:
+        settings = Settings(conf=conf)
+        delays = delays_in(settings.spec().conf)
+        check_model(settings.conf.get(TABLE, {}))
+    except ValueError as error:
+        raise ValueError(f"allocation(): {error}") from None
+    if delays and lifecycle.engine() != "embedded":
+        text = f'{TABLE}.{delays[0]} needs embedded brokers: start the instance with broker="embedded"'
+        raise ValueError(f"allocation(): conf: {text}")
+    return settings.conf
+
+
+def make_submission(
+    how: Mapping[str, Any], conf: Mapping[str, Any] | None, submission_of: Callable[..., Submission]
+) -> Submission:
     """Build the request of `flux alloc` with ``FluxInstance._submission``. Raises TypeError and ValueError."""
     keywords = {name: value for name, value in how.items() if value is not None}
     for name in keywords:
@@ -50,10 +71,10 @@ def make_submission(how: Mapping[str, Any], submission_of: Callable[..., Submiss
     if keywords.keys() & {"nodes", "num_nodes"} and not keywords.keys() & {"num_tasks", "ntasks", "tasks"}:
         keywords.setdefault("exclusive", True)
     try:
-        submission = submission_of(_COMMAND, (), keywords)
+        submission = submission_of(broker_command((), _BROKER_OPTIONS, conf), (), keywords)
     except (TypeError, ValueError) as error:
         raise type(error)(str(error).replace("submit():", "allocation():", 1)) from None
-    set_instance_options(submission.jobspec)
+    set_instance_options(submission.jobspec, conf)
     return submission
 
 
@@ -104,7 +125,7 @@ def inside(job: Job, how: Mapping[str, Any], lifecycle: Lifecycle, add_outer: Ad
             with own_requests():
                 allocation = Allocation(job, _wait_until_ready(job, lifecycle), lifecycle, add_outer)
             if how.get("cwd") is not None:
-                stack.enter_context(contextlib.chdir(job._directory))
+                _enter_directory(stack, how["cwd"], job._directory)
             stack.enter_context(entering(lifecycle, make_environ)).allocation = allocation
         except BaseException:
             _cancel(job, lifecycle)
@@ -121,16 +142,30 @@ def inside(job: Job, how: Mapping[str, Any], lifecycle: Lifecycle, add_outer: Ad
         _end(job, lifecycle)
 
 
+def _enter_directory(stack: contextlib.ExitStack, cwd: Path, directory: str) -> None:
+    """This cannot be checked before the submission, because an earlier job may create the directory."""
+    try:
+        stack.enter_context(contextlib.chdir(directory))
+    except OSError as error:
+        problem = f"the block cannot run in {directory}: {error.strerror}"
+        remedy = "pass a directory that the test can enter"
+        raise type(error)(f"allocation(): cwd={os.fspath(cwd)!r}: {problem}; {remedy}") from None
+
+
 def _wait_until_ready(job: Job, lifecycle: Lifecycle) -> Flux:
     def has_left_queue() -> bool:
         names = {event["name"] for event in decode_eventlog(job._lookup("eventlog")["eventlog"])}
         return not names.isdisjoint({"start", "clean"})
 
-    def connect(_: Flux, seconds: float) -> Flux:
-        try:
-            return job._nested().connect_when_ready(seconds)
-        except ConnectionError, FileNotFoundError:
-            raise LookupError("its instance has exited before it was ready") from None
+    def connect(outer: Flux, seconds: float) -> Flux:
+        with contextlib.suppress(ConnectionError, FileNotFoundError):
+            nested = job._nested().connect_when_ready(seconds)
+            if _is_running(nested):
+                return nested
+        # The error shows the job's output, which has the reason.
+        with contextlib.suppress(LookupError, TimeoutError):
+            outer.jobs.wait_event(job.id, "finish", timeout=seconds)
+        raise LookupError("its instance has exited before it was ready")
 
     _move_clock(job, lifecycle, has_left_queue, "cannot start")
     try:
@@ -139,6 +174,15 @@ def _wait_until_ready(job: Job, lifecycle: Lifecycle) -> Flux:
             return job._wait("started an instance", None, connect)
     except (JobLookupError, JobTimeout) as error:
         raise type(error)(f"allocation(): {error}") from None
+
+
+def _is_running(nested: Flux) -> bool:
+    """A real broker still answers for a moment after its start has failed, as with an invalid configuration."""
+    try:
+        nested.rpc("state-machine.wait").get()
+    except FluxError:
+        return False
+    return True
 
 
 def _move_clock(job: Job, lifecycle: Lifecycle, is_done: Callable[[], bool], problem: str) -> bool:

@@ -382,7 +382,9 @@ class FluxInstance(Hinting):
             yield
 
     @contextlib.contextmanager
-    def allocation(self, **how: Unpack[AllocationKeywords]) -> Iterator[Job]:
+    def allocation(
+        self, *, conf: Mapping[str, Any] | None = None, **how: Unpack[AllocationKeywords]
+    ) -> Iterator[Job]:
         """Run a ``with`` block inside a new allocation, as in ``with flux.allocation(nodes=4) as job:``.
 
         In the block, plain commands, ``flux.Flux()``, :attr:`env` and :meth:`run` are where the shell of `flux alloc`
@@ -390,12 +392,15 @@ class FluxInstance(Hinting):
         steps that are left, and waits for the job. A virtual clock is moved as far as the start and the end need.
 
         Keywords are those of :meth:`submit`, except for the job's streams. ``num_tasks`` counts slots, and ``nodes``
-        without it requests whole nodes. Raises FluxError if the job is rejected, JobLookupError if it fails before
-        its instance is ready, and JobTimeout if it cannot start.
-        """
-        from pytest_flux.instance.allocation import inside, make_submission
+        without it requests whole nodes. ``conf`` configures the allocation's instance, like `flux alloc --conf`, with
+        nested mappings. A delay such as ``{"pytest-flux": {"state-wait": "20s"}}`` needs embedded brokers.
 
-        job = self._submit(make_submission(how, self._submission))
+        Raises FluxError if the job is rejected, JobLookupError if it fails before its instance is ready, and
+        JobTimeout if it cannot start.
+        """
+        from pytest_flux.instance.allocation import check_conf, inside, make_submission
+
+        job = self._submit(make_submission(how, check_conf(conf, self.lifecycle), self._submission))
         with inside(job, how, self.lifecycle, self._entered):
             yield job
 

@@ -283,6 +283,94 @@ def test_invalid_keywords(keywords):
         pass
 
 
+def test_conf_configures_only_the_allocation(engine):
+    conf = {"policy": {"limits": {"duration": "1m"}}}
+    with pytest_flux.start(broker=engine) as site:
+        with site.allocation(conf=conf):
+            assert "exceeds policy limit" in site.run("flux submit -t2m true").stderr
+            flux("run", "-t1m", "true")
+        site.submit(["true"], time_limit="2m").check()
+
+
+@pytest.mark.parametrize("role", ["owner", "guest"])
+def test_steps_wait_and_linger(role):
+    with start_site(role=role) as site:
+        site.program("solver", takes="1m")
+        with site.allocation(nodes=2, conf={"pytest-flux": {"state-wait": "1m"}}) as job:
+            step = flux("submit", "solver")
+            site.clock.advance("30s")
+            for state in "DEPEND", "PRIORITY", "SCHED", "RUN", "CLEANUP":
+                assert flux("jobs", "-no", "{state}", step) == state
+                assert ("state-wait of 1m" in job.jobs[0].story()) == (state != "RUN")
+                site.clock.advance("1m")
+        job.check()
+
+
+def test_end_of_the_block_does_not_wait_for_the_delays_of_steps():
+    with start_site() as site:
+        site.program("solver", takes="10h")
+        with site.allocation(nodes=2, conf={"pytest-flux": {"state-wait": "1h"}}) as job:
+            flux("submit", "true")
+            flux("submit", "solver")
+            site.clock.advance("190m")
+            flux("submit", "true")
+            assert [step.state for step in job.jobs] == ["CLEANUP", "RUN", "DEPEND"]
+        assert job.status == "COMPLETED"
+        assert job.runtime < timedelta(minutes=200)
+        assert [step.status for step in job.jobs[:2]] == ["COMPLETED", "CANCELED"]
+
+
+@pytest.mark.system_flux
+@pytest.mark.parametrize("key", ["state-wait", "epilog"])
+def test_real_brokers_reject_delays(system_flux, monkeypatch, key):
+    monkeypatch.setenv("PATH", os.path.dirname(system_flux), prepend=os.pathsep)
+    message = rf'^allocation\(\): conf: pytest-flux\.{key} needs .* broker="embedded"'
+    with pytest_flux.start(broker="system") as site:
+        with pytest.raises(ValueError, match=message), site.allocation(conf={"pytest-flux": {key: "1m"}}):
+            pass
+        assert site.jobs == []
+
+
+def test_invalid_conf_is_rejected_before_the_submission():
+    mistakes = {
+        "expected a mapping": "pytest-flux.state-wait=1m",
+        "cannot contain '.'": {"pytest-flux.state-wait": "1m"},
+        "did you mean 'policy'": {"polcy": {}},
+        "unknown key pytest-flux.statewait": {"pytest-flux": {"statewait": "1m"}},
+        "expected a finite duration": {"pytest-flux": {"state-wait": "soon"}},
+        "not JSON serializable": {"pytest-flux": {"state-wait": timedelta(minutes=1)}},
+    }
+    with start_site() as site:
+        for message, conf in mistakes.items():
+            with pytest.raises(ValueError, match=rf"^allocation\(\): .*{message}"), site.allocation(conf=conf):
+                pass
+        assert site.jobs == []
+
+
+def test_conf_that_the_broker_rejects(engine):
+    conf = {"policy": {"limits": {"duration": "soon"}}}
+    fails_with_reason = pytest.raises(JobLookupError, match="'duration' is not a valid FSD")
+    with pytest_flux.start(broker=engine) as site, fails_with_reason, site.allocation(conf=conf):
+        pass
+
+
+def test_missing_directory(engine, tmp_path):
+    message = r"^allocation\(\): cwd='.*/missing': the block cannot run in "
+    with pytest_flux.start(broker=engine) as site:
+        before = os.getcwd(), dict(os.environ)
+        with pytest.raises(FileNotFoundError, match=message), site.allocation(cwd=tmp_path / "missing"):
+            pass
+        assert site.jobs[0].wait().status == "CANCELED"
+        assert (os.getcwd(), dict(os.environ)) == before
+
+
+def test_earlier_job_may_create_the_directory(tmp_path):
+    with start_site({"queue-wait": "1m"}) as site:
+        earlier = site.submit(["mkdir", tmp_path / "later"])
+        with site.allocation(cwd=tmp_path / "later", dependency=f"afterok:{earlier}"):
+            assert os.path.samefile(".", tmp_path / "later")
+
+
 def test_sandbox_confines_the_programs_of_run():
     require("bubblewrap")
     with start_site(sandbox="/p/scratch", role="guest") as site:
