@@ -1,4 +1,4 @@
-"""Test a tool that runs inside an allocation, restarts a killed step, and stops before its time is up."""
+"""Test a tool that runs inside an allocation, polls its steps, restarts a killed one, and stops in time."""
 
 import pytest
 import tool
@@ -7,11 +7,14 @@ from pytest_flux.faults import kill
 
 pytestmark = pytest.mark.flux(conf={"fake-resources": {"nnodes": 100, "cores-per-node": 8}}, clock="manual")
 
+# Steps stay in each state for longer than the tool's interval between polls, so that it meets them all.
+WAITS = {"pytest-flux": {"state-wait": "4m"}}
 
-@pytest.mark.flux_faults(kill(step=2, at="25m"))
-def test_an_hour_with_a_crash(flux_instance):
-    solver = flux_instance.program("solver", takes="20m")
-    with flux_instance.allocation(nodes=4, time_limit="1h") as job, flux_instance.clock.follow():
+
+@pytest.mark.flux_faults(kill(step=2, at="43m"))
+def test_crash_and_time_limit(flux_instance):
+    solver = flux_instance.program("solver", takes="10m")
+    with flux_instance.allocation(nodes=4, time_limit="90m", conf=WAITS) as job, flux_instance.clock.follow():
         left = tool.simulate(["a", "b", "c", "d"])
     assert job.status == "COMPLETED"
     assert [call.argv[1] for call in solver.calls] == ["a", "b", "b"]

@@ -60,11 +60,13 @@ def test_report_of_a_failure(run_pytest: Run) -> None:
     ("right", "wrong", "message"),
     [
         ("", "", None),
-        ("check=False).returncode == 0", "check=False).returncode >= 0", "['a', 'b', 'c'] == ['a', 'b', 'b']"),
-        ("< SECONDS_PER_CHUNK", "< 60", "'timeleft']' returned non-zero"),
+        ('== "COMPLETED"', 'in ("COMPLETED", "FAILED")', "['a', 'b', 'c'] == ['a', 'b', 'b']"),
+        ("< SECONDS_PER_CHUNK", "< 60", "CalledProcessError: Command '['flux', 'jobs'"),
         ('f"-N{nodes}"', '"-N1"', "(1, 'COMPLETED') != (4, 'COMPLETED')"),
+        (" in ACTIVE:", " in ACTIVE - {'SCHED'}:", "chunk a has failed 2 times"),
+        (" in ACTIVE:", " in ACTIVE - {'CLEANUP'}:", "['flux', 'submit', '-N0', 'solver', 'a']"),
     ],
-    ids=["correct", "ignores a crash", "runs out of time", "uses one node"],
+    ids=["correct", "ignores a crash", "runs out of time", "uses one node", "stops at SCHED", "stops at CLEANUP"],
 )
 def test_tool_in_an_allocation(pytester, run_pytest, right, wrong, message):
     shutil.copytree(ROOT / "examples" / "allocation", pytester.path, dirs_exist_ok=True)
@@ -87,7 +89,7 @@ def test_starter(pytester):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("state", ["SCHED", "CLEANUP"])
+@pytest.mark.parametrize("state", ["DEPEND", "PRIORITY", "SCHED", "CLEANUP"])
 def test_starter_notices_a_tool_that_takes_a_state_for_the_end(pytester, run_pytest, state):
     write_starter(pytester.path)
     tool = pytester.path / "tool.py"
