@@ -42,6 +42,10 @@ class BrokerEnds:
         """Take the tree of brokers from the answer to ``overlay.topology``."""
         self._parents = parents_in(tree)
 
+    def descendants_of(self, ranks: set[int]) -> set[int]:
+        """The ranks that are known to reach rank 0 through one of ``ranks``."""
+        return {rank for rank in self._parents or () if self._is_below(rank, ranks)}
+
     def note_kill(self, rank: int, *, is_certain: bool) -> None:
         """Expect the exit of a rank. ``is_certain`` means that it cannot handle the signal."""
         self.expected.add(rank)

@@ -142,13 +142,19 @@ class BrokerHandle(Hinting):
 
     def kill(self, signum: int | str = signal.SIGKILL) -> None:
         """Kill the broker. If the instance then ends with an error, the error is not reported."""
-        signum = signal_number(signum)
+        self._kill(signal_number(signum), is_excused=False)
+
+    def _lose(self) -> None:
+        """Kill the broker for a fault. The instance must outlive that, so the exit timeout does not start."""
+        self._kill(signal.SIGKILL, is_excused=True)
+
+    def _kill(self, signum: int, *, is_excused: bool) -> None:
         ends = self._lifecycle.run.ends
         ends.note_kill(self.rank, is_certain=signum == signal.SIGKILL)
         is_deadly = signum in _DEADLY or (self.rank > 0 and signum in _DEADLY_FOR_FOLLOWERS)
         if is_deadly and (pid := self._present_pid()) >= 0:
             ends.exiting[self.rank] = pid
-        self.send_signal(signum)
+        self._ask("start.kill", {"rank": self.rank, "signum": signum, "is_excused": is_excused})
 
     def stop(self) -> None:
         """Suspend the broker with SIGSTOP, so that it stops responding."""

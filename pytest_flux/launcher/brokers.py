@@ -33,13 +33,14 @@ _FAILURE_GRACE = 2.0
 
 
 class _Broker:
-    __slots__ = ("argv", "exit_code", "pid", "rank")
+    __slots__ = ("argv", "exit_code", "is_excused", "pid", "rank")
 
     def __init__(self, rank: int, argv: list[str]) -> None:
         self.rank = rank
         self.argv = argv
         self.pid = -1
         self.exit_code = 0
+        self.is_excused = False
 
 
 class Brokers:
@@ -140,6 +141,10 @@ class Brokers:
         """Exit code of a rank that has ended, 128 + n if signal n killed it; 0 while it is running."""
         return self._broker(rank).exit_code
 
+    def excuse(self, rank: int) -> None:
+        """Let the running broker of a rank end without starting the exit timer."""
+        self._broker(rank).is_excused = True
+
     def _broker(self, rank: int) -> _Broker:
         if not 0 <= rank < len(self._brokers):
             raise LookupError(f"no rank {rank} in an instance of size {len(self._brokers)}")
@@ -212,7 +217,7 @@ class Brokers:
             for broker, launch, (ours, theirs) in zip(brokers, launches, channels, strict=True):
                 theirs.close()
                 if launch.pid > 0:
-                    broker.pid = launch.pid
+                    broker.pid, broker.is_excused = launch.pid, False
                     self._watch(broker, ours)
                     if broker.rank == 0:
                         self._stopping.leader_started()
@@ -295,7 +300,7 @@ class Brokers:
         self._notify(f"ended {broker.rank} {broker.exit_code}")
         if self._control is not None:
             self._control.ended(broker.rank)
-        if code or not self._stopping.is_patient:
+        if not broker.is_excused and (code or not self._stopping.is_patient):
             self._reaper.update(self._running)
         self._stopping.broker_ended(broker.rank, code)
         self._cancel_bootstrap()

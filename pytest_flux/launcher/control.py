@@ -1,6 +1,7 @@
 """The `start` service on RUNDIR/start: list, kill, wait for and start single brokers.
 
-Requests and errors are those of flux-core's `flux start`, whose own tests use this service to cause faults.
+Requests and errors are those of flux-core's `flux start`, whose own tests use this service to cause faults. We add
+one key: with ``is_excused`` in ``start.kill``, the end of that broker does not start the exit timeout.
 """
 
 from __future__ import annotations
@@ -32,6 +33,9 @@ class Brokers(Protocol):
 
     def exit_code_of(self, rank: int) -> int:
         """Exit code of a rank that has ended; 0 while it is running."""
+
+    def excuse(self, rank: int) -> None:
+        """Let the running broker of a rank end without starting the exit timer."""
 
     def start(self, rank: int) -> None:
         """Start a rank that is not running. Raises LaunchError."""
@@ -114,6 +118,8 @@ class ControlService:
             return
         if signum == 0:
             raise FluxError(errno.EINVAL)
+        if request.json().get("is_excused") is True:
+            self._brokers.excuse(rank)
         try:
             # Like flux-core's `flux start`, ignore invalid signal numbers.
             os.kill(pid, signum)

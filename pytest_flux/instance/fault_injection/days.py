@@ -17,15 +17,12 @@ from pytest_flux.system.unpatched import os
 SIZE = 4
 """The number of nodes, if none is given."""
 
-_NEVER = 1e6
-"""Seconds of real time that an instance lives on after it has lost a broker."""
-
 
 def settings_for_faults(attrs: Mapping[str, object]) -> dict[str, Any]:
     """Return settings for an instance in which all kinds of faults can happen. ``attrs`` are broker attributes."""
     # Make all brokers children of rank 0, so that the loss of one does not disconnect others.
     attrs = {"tbon.topo": "kary:0", **attrs}
-    return {"broker": "embedded", "clock": "manual", "exit_timeout": _NEVER, "attrs": attrs}
+    return {"broker": "embedded", "clock": "manual", "attrs": attrs}
 
 
 class HasFaults(Protocol):
@@ -131,7 +128,8 @@ class Day:
             **self._inputs,
             **settings_for_faults(self.settings.get("attrs", {})),
         }
-        settings.update({name: self.settings[name] for name in ("clock", "exit_timeout") if name in self.settings})
+        if "clock" in self.settings:
+            settings["clock"] = self.settings["clock"]
         if self.mock is not None:
             settings["conf"] = _with_mock(settings.get("conf"), self.mock)
         return settings

@@ -247,7 +247,7 @@ def test_a_loss_waits_for_the_brokers_that_it_kills():
     flux = mock.Mock(settings=Settings())
     flux.brokers = [mock.Mock(is_running=rank != 2) for rank in range(3)]
     lose(rank="1-2").begin(flux)
-    assert [broker.mock_calls for broker in flux.brokers] == [[], [mock.call.kill(), mock.call.wait()], []]
+    assert [broker.mock_calls for broker in flux.brokers] == [[], [mock.call._lose(), mock.call.wait()], []]
     lose(rank=0).validate(flux)
 
 

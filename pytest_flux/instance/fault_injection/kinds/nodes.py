@@ -140,10 +140,13 @@ class lose(OfNodes):  # noqa: N801
         return ranks
 
     def aim(self, flux: Instance, job_id: int | None, others: Sequence[Self]) -> Self:
-        """Also leave out the brokers that the test has killed, which must stay dead."""
+        """Also add the brokers that would lose their parent, and leave out those that the test has killed."""
         aimed = super().aim(flux, job_id, others)
         if flux.settings.has_fake_nodes:
             return aimed
+        # They would exit anyway, but start the exit timeout, and not return with their parent.
+        orphans = flux.lifecycle.run.ends.descendants_of(aimed._ranks - {0})
+        aimed = replace(aimed, rank=encode_idset(aimed._ranks | orphans))
         dead = {rank for rank in aimed._ranks_without(others) if not flux.brokers[rank].is_running}
         # Brackets, because the idset may be empty.
         return replace(aimed, rank=encode_idset(aimed._ranks - dead) or "[]")
@@ -153,10 +156,11 @@ class lose(OfNodes):  # noqa: N801
         if flux.settings.has_fake_nodes:
             _switch_fake_nodes(flux, self._ranks, on=False)
             return
-        for rank in sorted(self._ranks):
+        # Children first, so that none exits by itself.
+        for rank in sorted(self._ranks, reverse=True):
             broker = flux.brokers[rank]
             if broker.is_running:
-                broker.kill()
+                broker._lose()
                 broker.wait()
 
     def wait_until_visible(self, flux: Instance, deadline: float) -> None:

@@ -29,7 +29,7 @@ __tracebackhide__ = is_plain
 EMBEDDED = ("auto", "embedded")
 """The values of ``broker`` that allow an embedded instance. Only its clock can be moved."""
 
-_OF_THE_DAY = ("broker", "clock", "exit_timeout")
+_OF_THE_DAY = ("broker", "clock")
 """Settings that are the same on all days with faults, whatever the test requests."""
 
 _TIMEOUT = 2.0
