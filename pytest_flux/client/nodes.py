@@ -99,6 +99,11 @@ def rank_of_job(flux: Flux, job_id: int, index: int | None) -> int:
         if error.errnum != errno.ENOENT:
             raise
         raise ValueError("the job has no nodes: wait until it runs, with job.wait('RUN')") from None
-    if index is not None and not -len(ranks) <= index < len(ranks):
+    return rank_at(ranks, -1 if index is None else index)
+
+
+def rank_at(ranks: list[int], index: int) -> int:
+    """The rank with this index among those of a job. Raises ValueError if there is none."""
+    if not -len(ranks) <= index < len(ranks):
         raise ValueError(f"node={index} is out of range: the job has {len(ranks)} node(s), counted from 0")
-    return ranks[-1 if index is None else index]
+    return ranks[index]

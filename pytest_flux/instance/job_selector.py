@@ -7,6 +7,9 @@ from typing import Any
 FIRST_ID = 1 << 24
 """A job id starts with the milliseconds since the instance started (RFC 19), so smaller integers are job numbers."""
 
+TAKE_STEP = "kill(), lose(), preempt() or time_out()"
+"""The faults that have the keyword ``step``."""
+
 
 class IdOfJob(int):
     """An id that remembers the Job that it was taken from, because each instance has jobs with the same ids."""
@@ -23,7 +26,7 @@ def job_selector(kind: str, name: str, value: Any) -> int | str:  # noqa: ANN401
         if name != "step" and value._enclosing is not None:
             raise ValueError(
                 f"{kind}({name}={value!r}): this job runs inside job {value._enclosing}; select that job or the"
-                " step's hosts, or pass the step as step= to kill(), preempt() or time_out()"
+                f" step's hosts, or pass the step as step= to {TAKE_STEP}"
             )
         found = IdOfJob(found)
         found.job = value

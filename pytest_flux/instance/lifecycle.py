@@ -51,7 +51,7 @@ from pytest_flux.system.unpatched import os
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.client.timeouts import Timeout
-    from pytest_flux.instance.fault_injection.journal import Selection
+    from pytest_flux.instance.fault_injection.known_jobs import Selection
     from pytest_flux.instance.run_command import RunCommand
 
 # The time, in seconds, within which a broker must exit after SIGKILL.

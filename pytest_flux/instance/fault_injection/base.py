@@ -13,7 +13,7 @@ from pytest_flux.client.hints import EMBEDDED_MARKER
 from pytest_flux.clock.clock import Delay, seconds_of
 from pytest_flux.instance.fault_injection.target import Condition, Instance, Settings
 from pytest_flux.instance.history.sources import has_exited
-from pytest_flux.instance.job_selector import IdOfJob, job_selector
+from pytest_flux.instance.job_selector import TAKE_STEP, IdOfJob, job_selector
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.job_state import RUN
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from pytest_flux.client import Flux
     from pytest_flux.client.jobs import HasId
-    from pytest_flux.instance.fault_injection.journal import KnownJob
+    from pytest_flux.instance.fault_injection.known_jobs import KnownJob
     from pytest_flux.instance.job import Job
 
     JobSelector = int | str | HasId
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 REASON = "a bad day"
 """The reason that Flux shows for drained nodes and stopped queues. It distinguishes them from the test's own."""
 
-_WHEN = ("at", "after_job", "when", "lasts")
+_WHEN = ("at", "after_job", "after", "when", "lasts")
 """The fields that all faults have. They are shown last, and only if they are not the default."""
 
 FINISHED, STARTED = "the job had already finished", "the job had already started"
@@ -70,18 +70,29 @@ class Fault:
     value. It is called after each event in the instance, which on a virtual clock includes the events of steps,
     and the start of a wait in a stand-in or ``sleep``. Neither passing time nor a change in the code under test alone
     triggers it.
+
+    ``after`` is a delay that counts from the start of the selected ``step``, or else of the ``job``, or else of
+    ``after_job``. If that step or ``job`` finishes first, the fault is missed; ``after_job`` may have finished.
     """
 
     at: Delay | None = None
     after_job: JobSelector | None = None
+    after: Delay | None = None
     when: Condition | None = None
 
     needs_embedded: ClassVar[bool] = False
     is_default: ClassVar[bool] = True
     """Whether ``bad_days()`` generates this kind unless it is given a list of kinds."""
 
+    def __new__(cls, *_arguments: object, **keywords: object) -> Self:
+        """Explain a misplaced ``step``, which ``__init__`` would only call unexpected."""
+        if "step" in keywords and not issubclass(cls, OfStep):
+            call = f"{cls.__name__}(step={keywords['step']!r})"
+            raise TypeError(f"{call}: this fault cannot select a step; pass step= to {TAKE_STEP}")
+        return super().__new__(cls)
+
     def __post_init__(self) -> None:
-        for name in ("at", "by", "lasts"):
+        for name in ("at", "after", "by", "lasts"):
             if (delay := getattr(self, name, None)) is not None:
                 object.__setattr__(self, name, as_text(delay))
         kind = type(self).__name__
@@ -91,6 +102,11 @@ class Fault:
                 object.__setattr__(self, name, job_selector(kind, name, job))
         if self.when is not None and not callable(self.when):
             raise TypeError(f"{kind}(when={self.when!r}): expected a function that takes the instance")
+        if self.after is not None and not self.needs_journal:
+            raise TypeError(
+                f"{kind}(after={self.after!r}): there is no job from whose start the delay could count; add "
+                "after_job=, or use at= for a time since the start of the test"
+            )
 
     def __repr__(self) -> str:
         own = [(field.name, getattr(self, field.name)) for field in fields(self) if field.name not in _WHEN]
@@ -120,6 +136,10 @@ class Fault:
     def is_fatal(self) -> bool:
         """Whether a job that this fault has hit cannot succeed."""
         return False
+
+    def dooms(self, job: KnownJob) -> bool:
+        """Whether this job or step cannot succeed once the fault has hit it."""
+        return self.is_fatal
 
     def needs_embedded_for(self, settings: Settings) -> bool:
         """Whether only embedded brokers can have this fault in an instance with these settings."""
@@ -237,20 +257,15 @@ class OfJob(Fault):
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
-class OfJobOrStep(OfJob):
-    """A fault that ends a job, or a step: a job inside a batch job or allocation.
+class OfStep(Fault):
+    """A fault that can select a step: a job inside a batch job or allocation.
 
     ``step`` takes the same values as ``job``. Its number counts the steps of all jobs in the order of submission, and
-    a name also selects a step inside another step. With both keywords, only the steps of ``job`` count.
+    a name also selects a step inside another step. With both keywords, only the steps of ``job`` count. Before
+    :meth:`aim`, the plan replaces it by the step's Job.
     """
 
-    job: JobSelector | None = None  # type: ignore[assignment] # the step takes its place
     step: JobSelector | None = None
-
-    def __post_init__(self) -> None:
-        if self.job is None and self.step is None:
-            raise TypeError(f"{type(self).__name__}(): expected job=, step= or both")
-        super().__post_init__()
 
     @property
     def jobs(self) -> list[int | str]:
@@ -261,6 +276,24 @@ class OfJobOrStep(OfJob):
         while outermost._enclosing is not None:
             outermost = outermost._enclosing
         return [*super().jobs, job_selector(type(self).__name__, "job", outermost)]
+
+
+@dataclass(frozen=True, kw_only=True, repr=False)
+class OfJobOrStep(OfStep, OfJob):
+    """A fault that ends a job or a step."""
+
+    job: JobSelector | None = None  # type: ignore[assignment] # the step takes its place
+
+    def __post_init__(self) -> None:
+        if self.job is None and self.step is None:
+            raise TypeError(f"{type(self).__name__}(): expected job=, step= or both")
+        super().__post_init__()
+
+    def aim(self, flux: Instance, job_id: int | None, others: Sequence[Self]) -> Self:
+        """Replace ``job`` by the id, unless the fault has a step."""
+        if self.step is not None:
+            return self
+        return super().aim(flux, job_id, others)
 
     @property
     def job_id(self) -> int:

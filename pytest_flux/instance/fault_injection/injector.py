@@ -22,9 +22,10 @@ from pytest_flux.client.own_requests import own_requests
 from pytest_flux.clock.driving.patches import interrupt
 from pytest_flux.instance.fault_injection import saved_effects
 from pytest_flux.instance.fault_injection.base import Fault, ImpossibleFault
+from pytest_flux.instance.fault_injection.entry import Entry
 from pytest_flux.instance.fault_injection.journal import Journal
 from pytest_flux.instance.fault_injection.owners import Owners
-from pytest_flux.instance.fault_injection.plan import Broken, Entry, History, Invariant, Plan
+from pytest_flux.instance.fault_injection.plan import Broken, History, Invariant, Plan
 from pytest_flux.instance.fault_injection.target import Condition, Instance, has_clock, time_of
 from pytest_flux.instance.fault_injection.watcher import Watcher
 from pytest_flux.instance.job_selector import IdOfJob

@@ -17,7 +17,8 @@ from pytest_flux.clock.conditions import is_true
 from pytest_flux.clock.driving.patches import is_followed
 from pytest_flux.findings.error_chain import chain_of
 from pytest_flux.findings.exceptions import describe
-from pytest_flux.instance.fault_injection.base import Fault, Lasting, OfJob, OfJobOrStep, TooLate
+from pytest_flux.instance.fault_injection.base import Fault, Lasting, OfJob, OfStep, TooLate
+from pytest_flux.instance.fault_injection.entry import ROUNDING, Entry
 from pytest_flux.instance.fault_injection.started_programs import count_started_programs
 from pytest_flux.instance.fault_injection.steps import Steps
 from pytest_flux.instance.fault_injection.target import (
@@ -29,14 +30,12 @@ from pytest_flux.instance.fault_injection.target import (
     may_be_of_flux,
     time_of,
 )
-from pytest_flux.instance.job_selector import IdOfJob
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.system.acting_for import acting_for
 
 if TYPE_CHECKING:
-    from pytest_flux.instance.fault_injection.journal import Journal, KnownJob, Selection
-    from pytest_flux.instance.job import Job
+    from pytest_flux.instance.fault_injection.journal import Journal
 
 History = list[tuple[datetime, str]]
 """What has happened: times, each with a fault and "begins" or "ends"."""
@@ -48,48 +47,6 @@ class Broken(AssertionError, PytestFluxError):
     """A condition of :meth:`Faults.always` was false. The message names the condition and the time."""
 
     __module__ = "pytest_flux.faults"
-
-
-def _as_selector(job: object) -> int | str:
-    """A fault has replaced a Job by its id."""
-    assert isinstance(job, (int, str))
-    return job
-
-
-@dataclass(eq=False)
-class Entry:
-    """A planned fault. ``bound`` is the same fault, aimed at the ``job`` or the nodes that it has hit.
-
-    ``obstacle`` is the reason why it has not happened, and empty once it has. Only faults that are ``expected`` are
-    reported if they never happen. ``idle_mark`` is the value of ``Plan._idle_mark`` when the fault began.
-    """
-
-    fault: Fault
-    bound: Fault
-    is_expected: bool
-    obstacle: str = "its time never came"
-    job: KnownJob | None = None
-    # If ``job`` is a step, the Job through which it is reached.
-    step: Job | None = None
-    place: str = ""
-    idle_mark: int | None = None
-    was_skipped: bool = False
-    # The ids of the jobs that the fault names by id, and of the one that it has hit, as of the last stop.
-    job_ids: tuple[int, ...] = ()
-    has_lost_job: bool = False
-    is_reported: bool = False
-    # The jobs that numbers counted when the fault was planned; None for all.
-    selection: Selection | None = None
-
-    def why_missed(self) -> str:
-        """Why the test has run without this fault; empty if it has not."""
-        if self.obstacle:
-            return f"{self.fault!r} never happened: {self.obstacle}"
-        if self.job is not None and self.job.has_succeeded and self.fault.is_fatal:
-            return f"{self.fault!r} had no effect: the job succeeded first"
-        if self.was_skipped:
-            return f'{self.fault!r} had no effect: clock="auto" jumped over it while the instance had no jobs'
-        return ""
 
 
 @dataclass(eq=False)
@@ -111,7 +68,7 @@ class Plan:
         self.entries: list[Entry] = []
         self.conditions: list[Invariant] = []
         self.journal: Journal | None = None
-        self._steps: Steps | None = None
+        self._steps = Steps(flux)
         self.is_over = False
         self._flux = flux
         # The time from which ``at=`` counts; None until the test uses the faults, and again after a restart.
@@ -125,14 +82,17 @@ class Plan:
 
     @property
     def due(self) -> float | None:
-        """The time of the next timed action, if there is one."""
-        return self._timed[0][0] if self._timed else None
+        """The time of the next timed action or the next end of a delay, if there is one."""
+        times = [entry.delay_end for entry in self._waiting if entry.is_delayed and entry.delay_end is not None]
+        if self._timed:
+            times.append(self._timed[0][0])
+        return min(times, default=None)
 
     @property
     def journals(self) -> list[Journal]:
         """The journal of the instance, if we follow it, and those of the nested instances that faults look into."""
-        journal, steps = self.journal, self._steps
-        return [*([] if journal is None else [journal]), *([] if steps is None else steps.journals)]
+        journal = self.journal
+        return [*([] if journal is None else [journal]), *self._steps.journals]
 
     @property
     def wants_events(self) -> bool:
@@ -179,11 +139,11 @@ class Plan:
     def act(self, now: float) -> bool:
         """Begin and end all faults that are due. Return whether there were any."""
         before = len(self.history)
-        if self.wants_events or (self.due is not None and self.due <= now + 1e-6):
+        if self.wants_events or (self.due is not None and self.due <= now + ROUNDING):
             self.catch_up()
         for journal in self.journals:
             journal.has_events = journal.has_real_events = False
-        while self._timed and self._timed[0][0] <= now + 1e-6:
+        while self._timed and self._timed[0][0] <= now + ROUNDING:
             heapq.heappop(self._timed)[2]()
         for entry in list(self._waiting):
             if entry in self._waiting:
@@ -274,9 +234,8 @@ class Plan:
 
     def forget_steps(self) -> None:
         """Close the journals of nested instances."""
-        steps, self._steps = self._steps, None
-        if steps is not None:
-            steps.close()
+        steps, self._steps = self._steps, Steps(self._flux)
+        steps.close()
 
     def continue_after_restart(self, highest_jobid: float, time_lost: float) -> None:
         """Adapt the plan to new brokers. They have the jobs up to ``highest_jobid``, and their clock has moved on."""
@@ -285,6 +244,8 @@ class Plan:
         self._timed = [(time + time_lost, number, action) for time, number, action in self._timed]
         for entry in self.entries:
             entry.has_lost_job |= any(jobid > highest_jobid for jobid in entry.job_ids)
+            if entry.delay_end is not None:
+                entry.delay_end += time_lost
             if entry.obstacle:
                 # This prepares rank 0 for some kinds. If the fault has become impossible, its beginning reports that.
                 with suppress(ValueError, FluxError):
@@ -314,7 +275,7 @@ class Plan:
     def _begin_if_possible(self, entry: Entry) -> None:
         """Cause a fault, keep it waiting, or drop it because it is too late."""
         try:
-            entry.obstacle = self._find_obstacle(entry)
+            entry.obstacle = entry.find_obstacle(self._flux, self.journal, self._steps)
             if not entry.obstacle:
                 self._stop_waiting(entry)
                 self._begin_fault(entry)
@@ -331,61 +292,20 @@ class Plan:
         with suppress(ValueError):
             self._waiting.remove(entry)
 
-    def _find_obstacle(self, entry: Entry) -> str:
-        """Return what the fault still waits for, if anything. Raises TooLate."""
-        fault = entry.fault
-        if entry.has_lost_job:
-            raise TooLate("the instance was restarted without its job")
-        if fault.after_job is not None and not self._jobs.has_started(_as_selector(fault.after_job), entry.selection):
-            return f"job {fault.after_job!r} never started"
-        if fault.when is not None and not is_true(fault.when(self._flux), f"{type(fault).__name__}(when=)"):
-            return "its condition was never true"
-        if isinstance(fault, OfJobOrStep) and fault.step is not None:
-            return self._find_obstacle_of_step(entry, fault)
-        if (wanted := getattr(fault, "job", None)) is not None:
-            job = self._jobs.find(_as_selector(wanted), entry.selection)
-            if job is None:
-                return f"there was no job {wanted!r} to hit"
-            if not fault.can_hit(job):
-                return "the job never started"
-            entry.job = job
-        return ""
-
-    def _find_obstacle_of_step(self, entry: Entry, fault: OfJobOrStep) -> str:
-        wanted = _as_selector(fault.step)
-        if fault.job is not None:
-            if (job := self._jobs.find(_as_selector(fault.job), entry.selection)) is None:
-                return f"there was no job {fault.job!r} to look into"
-            jobs = [job]
-        elif isinstance(wanted, IdOfJob):
-            jobs = [job for job in [self._jobs.find(fault.jobs[-1])] if job is not None]
-        elif isinstance(wanted, str):
-            jobs = self._jobs.own_jobs()
-        else:
-            jobs = self._jobs.numbered_jobs(entry.selection)
-        self._steps = self._steps or Steps(self._flux.settings.timeout)
-        step = self._steps.find(wanted, [self._flux.job(job.id) for job in jobs if job.is_instance])
-        if step is None:
-            return f"there was no step {wanted!r} to hit"
-        if not fault.can_hit(step.known):
-            return "the step never started"
-        entry.job, entry.step = step.known, step.job
-        return ""
-
     @property
     def _jobs(self) -> Journal:
         assert self.journal is not None
         return self.journal
 
     def _choose_target(self, entry: Entry) -> None:
+        fault, job_id = entry.fault, None
         if entry.step is not None:
-            assert isinstance(entry.fault, OfJobOrStep)
-            entry.bound = replace(entry.fault, step=entry.step)
-            return
+            assert isinstance(fault, OfStep)
+            fault = replace(fault, step=entry.step)
+        elif entry.job is not None:
+            job_id = entry.job.id
         try:
-            entry.bound = entry.fault.aim(
-                self._flux, entry.job.id if entry.job else None, self._lasting_of_same_kind(entry)
-            )
+            entry.bound = fault.aim(self._flux, job_id, self._lasting_of_same_kind(entry))
         except ValueError as error:
             entry.obstacle = str(error)
             raise ValueError(f"{entry.fault!r}: {error}") from None
@@ -408,7 +328,7 @@ class Plan:
         except TooLate:
             self.history.pop()
             raise
-        if entry.job is not None and fault.is_fatal:
+        if entry.job is not None and entry.fault.dooms(entry.job):
             entry.job.is_doomed = True
         if isinstance(fault, Lasting):
             self._lasting.append(entry)

@@ -5,19 +5,19 @@ Each nested instance has a journal of its own, which we start to follow when a f
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple
 
 from pytest_flux.client.control_connection import connect
 from pytest_flux.client.own_requests import own_requests
-from pytest_flux.instance.fault_injection.journal import Journal, KnownJob
+from pytest_flux.instance.fault_injection.journal import Journal
+from pytest_flux.instance.fault_injection.known_jobs import KnownJob, KnownJobs
 from pytest_flux.instance.job_selector import FIRST_ID, IdOfJob
-from pytest_flux.protocol.errors import ProtocolError
-from pytest_flux.protocol.fluid import parse_fluid
-from pytest_flux.protocol.job_state import CLEANUP, INACTIVE
+from pytest_flux.protocol.job_state import INACTIVE
 
 if TYPE_CHECKING:
+    from pytest_flux.instance.fault_injection.target import Instance
     from pytest_flux.instance.job import Job
 
 
@@ -60,18 +60,18 @@ class _NestedJournal(Journal):
 
 
 class Steps:
-    """Finds steps. ``timeout`` limits the wait for each nested instance."""
+    """Finds the steps of an instance's jobs."""
 
-    def __init__(self, timeout: float) -> None:
-        self._timeout = timeout
-        self._journals: dict[Job, _NestedJournal] = {}
-        # The steps of instances that had exited before we looked. They still count in the positions of later steps.
-        self._archived: dict[Job, list[KnownJob]] = {}
+    def __init__(self, flux: Instance) -> None:
+        self._flux = flux
+        # This includes instances that had exited before we looked. They still count in the positions of later steps.
+        self._known: dict[Job, KnownJobs] = {}
+        self._journals: list[_NestedJournal] = []
 
     @property
     def journals(self) -> list[Journal]:
         """The journals of the nested instances that are running."""
-        return [journal for journal in list(self._journals.values()) if journal.is_open]
+        return [journal for journal in self._journals if journal.is_open]
 
     def close(self) -> None:
         """Close the connections."""
@@ -80,43 +80,55 @@ class Steps:
             journal.close()
 
     @own_requests()
-    def find(self, wanted: int | str, jobs: list[Job]) -> Step | None:
+    def find(self, wanted: int | str, jobs: list[KnownJob]) -> Step | None:
         """Return the step of these jobs that has this number, id or name, or None if it has not been submitted yet.
 
-        Numbers count the jobs' own steps. Names and ids also select the steps of steps.
+        Numbers count the jobs' own steps. Names and ids also select the steps of steps, but none that is ending.
         """
-        if isinstance(wanted, int) and wanted < FIRST_ID and not isinstance(wanted, IdOfJob):
-            steps = _in_order([step for job in jobs for step in self._steps_of(job)])
-            return steps[wanted - 1] if wanted <= len(steps) else None
-        steps = _in_order([step for job in jobs for step in self._descendants_of(job)])
+        enclosing = [self._flux.job(job.id) for job in jobs if job.is_instance]
         if isinstance(wanted, IdOfJob):
-            return next((step for step in steps if step.known.id == wanted and step.job == wanted.job), None)
-        live = [step for step in steps if step.known.state < CLEANUP and not step.known.is_doomed]
-        named = [step for step in live if step.known.name == wanted]
-        with suppress(ProtocolError):
-            jobid = wanted if isinstance(wanted, int) else parse_fluid(wanted)
-            named += [step for step in live if step.known.id == jobid]
-        return named[0] if named else None
+            for job in self._with_descendants(enclosing, KnownJobs.instances):
+                if job == wanted.job._enclosing and (known := self._steps_of(job).with_id(wanted)):
+                    return Step(job, known)
+            return None
+        if isinstance(wanted, int) and wanted < FIRST_ID:
+            return self._find_by_number(wanted, enclosing)
+        steps = [
+            Step(job, known)
+            for job in self._with_descendants(enclosing, KnownJobs.running_instances)
+            if (known := self._steps_of(job).find(wanted)) and not known.is_ending
+        ]
+        return min(steps, key=lambda step: (step.known.name != wanted, step.known.t_submit), default=None)
 
-    def _descendants_of(self, job: Job) -> Iterator[Step]:
-        for step in self._steps_of(job):
-            yield step
-            if step.known.is_instance:
-                yield from self._descendants_of(step.job)
+    def _find_by_number(self, number: int, jobs: list[Job]) -> Step | None:
+        lists = {job: self._steps_of(job).numbered_jobs() for job in jobs}
+        if number > sum(map(len, lists.values())):
+            return None
+        steps = [Step(job, known) for job, each in lists.items() for known in each]
+        return sorted(steps, key=lambda step: step.known.t_submit)[number - 1]
 
-    def _steps_of(self, job: Job) -> list[Step]:
-        if job not in self._journals and job not in self._archived:
+    def _with_descendants(self, jobs: list[Job], instances: Callable[[KnownJobs], list[KnownJob]]) -> Iterator[Job]:
+        for job in jobs:
+            yield job
+            inner = [job._inner(known.id) for known in instances(self._steps_of(job))]
+            yield from self._with_descendants(inner, instances)
+
+    def _steps_of(self, job: Job) -> KnownJobs:
+        if job not in self._known:
             try:
-                self._journals[job] = self._follow(job)
+                journal = self._follow(job)
             except TimeoutError:
                 raise
             except OSError, LookupError:
-                self._archived[job] = _read_archive(job)
-        known = self._journals[job].own_jobs() if job in self._journals else self._archived[job]
-        return [Step(job, each) for each in known]
+                self._known[job] = _read_archive(job)
+            else:
+                self._known[job] = journal
+                self._journals = [*(each for each in self._journals if each.is_open), journal]
+        return self._known[job]
 
     def _follow(self, job: Job) -> _NestedJournal:
-        client = connect(job._nested().connect_when_ready(self._timeout).uri, self._timeout)
+        timeout = self._flux.settings.timeout
+        client = connect(job._nested().connect_when_ready(timeout).uri, timeout)
         try:
             return _NestedJournal(client, count_purged=False)
         except BaseException:
@@ -124,12 +136,10 @@ class Steps:
             raise
 
 
-def _read_archive(job: Job) -> list[KnownJob]:
+def _read_archive(job: Job) -> KnownJobs:
+    known = KnownJobs()
     # An instance that was killed may have saved nothing.
     with suppress(OSError):
-        return [KnownJob(step.id, state=INACTIVE, t_submit=step._current().t_submit) for step in job.jobs]
-    return []
-
-
-def _in_order(steps: list[Step]) -> list[Step]:
-    return sorted(steps, key=lambda step: step.known.t_submit)
+        for step in job.jobs:
+            known.update(KnownJob(step.id, state=INACTIVE, t_submit=step._current().t_submit))
+    return known

@@ -11,7 +11,7 @@ from pytest_flux.system.unpatched import subprocess, time
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.clock.clock import InstanceClock
-    from pytest_flux.instance.fault_injection.journal import Selection
+    from pytest_flux.instance.fault_injection.known_jobs import Selection
     from pytest_flux.instance.job import Job
 
 Condition = Callable[[Any], object]

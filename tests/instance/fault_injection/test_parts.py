@@ -15,8 +15,8 @@ from pytest_flux.faults import bad_day, drain, expire, fill_disk, hold, kill, lo
 from pytest_flux.instance.fault_injection import strategies
 from pytest_flux.instance.fault_injection.base import REASON, TooLate
 from pytest_flux.instance.fault_injection.catalog import Catalog
-from pytest_flux.instance.fault_injection.journal import KnownJob
 from pytest_flux.instance.fault_injection.kinds import nodes
+from pytest_flux.instance.fault_injection.known_jobs import KnownJob
 from pytest_flux.instance.job_selector import FIRST_ID
 from pytest_flux.protocol.eventlog import encode_event
 from pytest_flux.protocol.job_state import CLEANUP, NEW, RUN, SCHED

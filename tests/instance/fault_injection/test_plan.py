@@ -11,7 +11,7 @@ import pytest
 from pytest_flux import FluxError
 from pytest_flux.faults import Broken, Faults, ImpossibleFault, expire, kill, preempt, slow
 from pytest_flux.instance.fault_injection import injector
-from pytest_flux.instance.fault_injection.journal import KnownJob
+from pytest_flux.instance.fault_injection.known_jobs import KnownJob
 from pytest_flux.instance.fault_injection.plan import Invariant, Plan
 from pytest_flux.protocol.job_state import RUN
 from tests.instance.fault_injection.fakes import Harmless, Instance
@@ -97,7 +97,7 @@ def test_a_fault_is_dropped_when_its_job_finishes(flux):
 
 @pytest.mark.parametrize(("fault", "is_fatal"), [(preempt(job=1), True), (kill(job=1, signal="USR1"), False)])
 def test_a_job_that_survives_a_fatal_fault_is_reported(flux, fault, is_fatal):
-    job = KnownJob(7, state=RUN, has_started=True)
+    job = KnownJob(7, state=RUN, t_start=0.0)
     [entry] = plan_of(flux, fault, job=job).entries
     assert (job.is_doomed, entry.why_missed()) == (is_fatal, "")
     job.has_succeeded = True

@@ -27,7 +27,7 @@ from pytest_flux.system.unpatched import signal, time
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux
-    from pytest_flux.instance.fault_injection.journal import KnownJob
+    from pytest_flux.instance.fault_injection.known_jobs import KnownJob
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
@@ -111,6 +111,14 @@ class hold(OfJob, Lasting):  # noqa: N801
     """A submitted job is held: it does not start, even if resources are free. Jobs that have started are not held."""
 
     ends_job = False
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if self.after is not None:
+            raise TypeError(
+                f"hold(after={self.after!r}): the delay would count from the start of the job, which is too late to "
+                "hold it; use at=, after_job= or when="
+            )
 
     def can_hit(self, job: KnownJob) -> bool:
         """Whether the job is waiting. Raises TooLate if it has started."""

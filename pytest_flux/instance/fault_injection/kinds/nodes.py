@@ -9,14 +9,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from pytest_flux.client import nodes
 from pytest_flux.client.kvs import PRIMARY, Kvs
 from pytest_flux.client.nodes import Nodes
 from pytest_flux.client.resources import ResourceList
-from pytest_flux.instance.fault_injection.base import REASON, Lasting
+from pytest_flux.instance.fault_injection.base import REASON, Lasting, OfStep
+from pytest_flux.instance.fault_injection.step_nodes import rank_of_step
 from pytest_flux.instance.fault_injection.target import Instance, Settings
+from pytest_flux.instance.job_selector import IdOfJob
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.idset import decode_idset, encode_idset
@@ -26,8 +28,8 @@ if TYPE_CHECKING:
     from typing import Self
 
     from pytest_flux.instance.fault_injection.base import JobSelector
+    from pytest_flux.instance.fault_injection.known_jobs import KnownJob
 
-_SELECTORS = ("rank", "host", "queue", "job")
 _POLL_INTERVAL = 0.005
 
 
@@ -46,15 +48,17 @@ class OfNodes(Lasting):
     node: int | None = None
 
     kills_broker: ClassVar[bool] = False
+    _selectors: ClassVar[tuple[str, ...]] = ("rank", "host", "queue", "job")
 
     def __post_init__(self) -> None:
         super().__post_init__()
         kind = type(self).__name__
-        given = [name for name in _SELECTORS if getattr(self, name) is not None]
-        if len(given) != 1:
+        given = [name for name in self._selectors if getattr(self, name) is not None]
+        if len(given) != 1 and given != ["job", "step"]:
+            *others, last = (f"{name}=" for name in self._selectors)
             got = " and ".join(f"{name}=" for name in given) or "none"
-            raise TypeError(f"{kind}(): expected exactly one of rank=, host=, queue= and job=, got {got}")
-        if self.node is not None and (self.job is None or type(self.node) is not int):
+            raise TypeError(f"{kind}(): expected exactly one of {', '.join(others)} and {last}, got {got}")
+        if self.node is not None and (not self._selects_job or type(self.node) is not int):
             raise TypeError(f"{kind}(node={self.node!r}): expected an index among the nodes of job=; or use host=")
         name, value = given[0], getattr(self, given[0])
         if name == "queue" and not isinstance(value, str):
@@ -68,16 +72,22 @@ class OfNodes(Lasting):
             except (TypeError, ValueError) as error:
                 raise type(error)(f"{kind}({name}={value!r}): {error}") from None
 
+    @property
+    def _selects_job(self) -> bool:
+        """Whether the node is that of a job or step, and so is not known in advance."""
+        return self.rank is None and self.host is None and self.queue is None
+
     def validate(self, flux: Instance) -> None:
         """Raise ValueError if the instance lacks one of the nodes."""
         super().validate(flux)
-        if self.job is None:
+        if not self._selects_job:
             self._select_ranks(flux, None)
 
     def aim(self, flux: Instance, job_id: int | None, others: Sequence[Self]) -> Self:
         """Replace the selector by ranks."""
         ranks = encode_idset(self._select_ranks(flux, job_id))
-        return replace(self, rank=ranks, host=None, queue=None, job=None, node=None)
+        cleared: dict[str, Any] = dict.fromkeys((*self._selectors, "node", "after"))
+        return replace(self, **cleared | {"rank": ranks})
 
     def describe_target(self, flux: Instance) -> str:
         """The hosts, or the ranks if brokers share a host."""
@@ -107,28 +117,44 @@ class OfNodes(Lasting):
 
 
 @dataclass(frozen=True, kw_only=True, repr=False)
-class lose(OfNodes):  # noqa: N801
+class lose(OfStep, OfNodes):  # noqa: N801
     """Nodes die, along with everything that runs on them. They boot again when the fault ends.
 
     Select them with ``rank=2``, ``host="gpu[1-4]"``, ``queue="gpu"``, or ``job=3`` for one node of a job.
     ``rank`` also takes an idset or a list, and ``host`` a list such as ``job.hosts``. ``job`` waits until the job
     runs, and selects its last node, or the one with the index ``node``.
 
+    ``step`` selects a step as for :class:`kill`, and needs embedded brokers. Unless ``node`` is given, the fault
+    takes the step's last node whose loss the allocation survives. If there is none, as for a step that runs only on
+    the allocation's first node, the allocation fails too.
+
+    Without fake nodes, the brokers below a lost one in the overlay tree are lost with it.
+
     `flux resource status` shows a lost node as offline, which takes a real Flux a few seconds. `flux resource list`
     may omit the node instead of listing it as down.
     """
 
     kills_broker = True
+    _selectors = (*OfNodes._selectors, "step")
 
     def needs_embedded_for(self, settings: Settings) -> bool:
-        """Real brokers cannot switch fake nodes off."""
-        return settings.has_fake_nodes
+        """Whether the fault switches fake nodes off, or selects a step."""
+        return settings.has_fake_nodes or self.step is not None
+
+    def dooms(self, job: KnownJob) -> bool:
+        """Whether a step cannot succeed without the node. An instance may."""
+        return self.step is not None and not job.is_instance
 
     def _select_ranks(self, flux: Instance, job_id: int | None) -> list[int]:
+        if isinstance(self.step, IdOfJob):
+            ranks = [rank_of_step(self.step.job, self.node)]
+        elif isinstance(self.rank, int) and not flux.settings.has_fake_nodes:
+            # A broker can be killed even in an instance that has no resource service.
+            ranks = [self.rank]
+        else:
+            ranks = super()._select_ranks(flux, job_id)
         if flux.settings.has_fake_nodes:
-            return super()._select_ranks(flux, job_id)
-        # A broker can be killed even in an instance that has no resource service.
-        ranks = [self.rank] if isinstance(self.rank, int) else super()._select_ranks(flux, job_id)
+            return ranks
         if max(ranks) >= len(flux.brokers):
             valid = encode_idset(range(len(flux.brokers))) or "none, because another process started the instance"
             raise ValueError(f"the instance has no rank {max(ranks)} that can be lost; valid ranks: {valid}")

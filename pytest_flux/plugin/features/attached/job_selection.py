@@ -22,7 +22,7 @@ import pytest
 
 from pytest_flux.client import waiting
 from pytest_flux.instance.connections import Connections
-from pytest_flux.instance.fault_injection.journal import Selection
+from pytest_flux.instance.fault_injection.known_jobs import Selection
 from pytest_flux.plugin import activation
 from pytest_flux.plugin.features.attached.leftover_jobs import AttachedJobs
 from pytest_flux.plugin.session import current, definitions, pytest_private, users_flux
