@@ -8,6 +8,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.faults import kill, preempt, time_out
+from pytest_flux.plugin.features.causes.stand_ins import find_bypassed
 
 pytestmark = pytest.mark.slow
 
@@ -37,6 +38,15 @@ def test_fault_ends_only_the_step(engine, kind, status):
         assert job.wait().status == "COMPLETED"
         assert statuses(job) == ["COMPLETED", status, "COMPLETED"]
         assert flux.faults.missed == []
+
+
+def test_step_that_dies_before_its_stand_in_reports_is_no_bypass(engine):
+    with pytest_flux.start(broker=engine) as flux:
+        flux.program("solver", takes="10m")
+        flux.faults.add(kill(step="solver"))
+        job = batch(flux, "flux run solver")
+        job.wait()
+        assert (statuses(job), list(find_bypassed(flux))) == (["FAILED"], [])
 
 
 @pytest.mark.parametrize("step", ["solver", 2])

@@ -180,10 +180,11 @@ def _examine(
 ) -> Finding | None:
     name = program.name
     never = f"{name} was never called, although job {job} names it"
-    if not is_called and (finding := _examine_commands(job, name, never)):
+    if not is_called:
         # A test, or an earlier one in the same instance, may run the real program before it creates the stand-in.
         is_older = program._lifecycle is instance.lifecycle and _is_older(job, program)
-        return finding._replace(is_guess=True) if is_older else finding
+        if finding := _examine_commands(job, name, never, is_older=is_older):
+            return finding._replace(is_guess=True) if is_older else finding
     paths = (os.path.join(job._directory, path) for path in _candidates(name, words, is_called=is_called))
     real = next((path for path in paths if _is_real_program(path) and not _is_hidden(instance, path)), None)
     if real is None and not is_called and _must_have_run(job, name, words):
@@ -201,7 +202,7 @@ def _is_older(job: Job, program: Program) -> bool:
     return job.id in created.earlier_jobs or bool(end and not created.precedes(end, is_earlier=True))
 
 
-def _examine_commands(job: Job, name: str, never: str) -> Finding | None:
+def _examine_commands(job: Job, name: str, never: str, *, is_older: bool) -> Finding | None:
     """Look for a stand-in that was never called among the commands of a job and its steps."""
     guess = None
     for each in (job, *filterfalse(is_mock, known_steps(job))):
@@ -209,9 +210,10 @@ def _examine_commands(job: Job, name: str, never: str) -> Finding | None:
             # Without resources, it has started no program.
             continue
         command = each.command[0]
-        if command == name and each.status == "FAILED":
+        # A step runs the stand-in whatever its PATH is, but may be killed before that has reported the call.
+        if command == name and each.status == "FAILED" and (is_older or not _was_killed(each)):
             fact = f"{never}; {find_problems(each)[0].fact}"
-            return Finding("stand-in-bypassed", fact, job=job.id, is_guess=_was_killed(each))
+            return Finding("stand-in-bypassed", fact, job=job.id)
         if os.path.basename(command) == os.path.basename(name) and not _starts(each, name):
             cause = f"the command of job {each} is {command}: to replace it, call flux_instance.program({command!r})"
             if "/" not in name:
