@@ -783,7 +783,8 @@ class FluxInstance(Hinting):
         ``job`` is a name, or a position in the order of submission, counting from 1. A name selects the oldest
         unfinished job of that name, or else the last one. Raises JobTimeout, which lists the jobs that have arrived.
         """
-        arrival, history = Arrival(job, lambda: self._new_jobs), self.lifecycle.history
+        history = self.lifecycle.history
+        arrival = Arrival(job, history.ids, self._own_job, history.job_names(self.lifecycle.run.leader_restarts))
         seconds = self.lifecycle.timeout_or_default(timeout)
         if (watch := self._stall_watch()) is not None:
             watch.note_call(None if timeout is None else seconds)

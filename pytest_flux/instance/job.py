@@ -335,7 +335,7 @@ class Job(JobDetails):
         ``job`` is a name or a position, as for :meth:`FluxInstance.wait_job`. Raises JobTimeout, or JobLookupError if
         this job finishes without the step. Both list the steps that have arrived.
         """
-        arrival = Arrival(job, lambda: self.jobs)
+        arrival = Arrival(job, lambda: self._nested().ids(), self._inner, self._nested().job_names())
         try:
             return self._wait(
                 f"had a step {job!r}", timeout, lambda _, left: arrival.wait_in_job(self._nested(), left)

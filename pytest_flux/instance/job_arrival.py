@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator
 from contextlib import closing, nullcontext, suppress
 from typing import TYPE_CHECKING
 
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from pytest_flux.client import Flux
     from pytest_flux.clock.driving.stalls import StallWatch
     from pytest_flux.instance.history.details import JobDetails
+    from pytest_flux.instance.history.job_names import JobNames
     from pytest_flux.instance.history.sources import JobSource, NestedJobs
 
 _POLL_INTERVAL = 0.05
@@ -29,18 +30,29 @@ _MOST_LISTED = 10
 
 
 class Arrival[J: JobDetails]:
-    """The wait for the job that ``wanted`` selects in the result of ``list_jobs``. Raises TypeError or ValueError."""
+    """The wait for the job that ``wanted`` selects. Raises TypeError or ValueError.
 
-    def __init__(self, wanted: int | str, list_jobs: Callable[[], Sequence[J]]) -> None:
+    ``list_ids`` returns the ids of the jobs in order, and ``make_job`` the job with an id.
+    """
+
+    def __init__(
+        self, wanted: int | str, list_ids: Callable[[], list[int]], make_job: Callable[[int], J], names: JobNames
+    ) -> None:
         self._wanted = job_selector("wait_job", "job", wanted)
-        self._list_jobs = list_jobs
-        self._names: dict[J, str] = {}
+        self._list_ids = list_ids
+        self._make_job = make_job
+        self._names = names
+        # For an error, after which the instance may not respond: the number of jobs, and the names of the first.
+        self._count = 0
+        self._listed: dict[int, str] = {}
 
+    @own_requests()
     def wait_in_instance(self, source: JobSource, timeout: float, watch: StallWatch | None) -> J:
         """Wait for a job of the test's instance. Raises TimeoutError."""
         with source.answering_within(timeout), watch.in_background() if watch else nullcontext():
             return self._wait(source.connect(), time.monotonic() + timeout)
 
+    @own_requests()
     def wait_in_job(self, nested: NestedJobs, timeout: float) -> J:
         """Wait for a step. Raises TimeoutError, and LookupError if its instance exits without the step."""
         deadline = time.monotonic() + timeout
@@ -54,7 +66,7 @@ class Arrival[J: JobDetails]:
         return step
 
     def _wait(self, flux: Flux, deadline: float) -> J:
-        with own_requests(), closing(_submissions(flux, deadline)) as submissions:
+        with closing(_submissions(flux, deadline)) as submissions:
             for _ in submissions:
                 if (job := self._find_when_readable(deadline)) is not None:
                     return job
@@ -73,27 +85,37 @@ class Arrival[J: JobDetails]:
             _pause(deadline)
 
     def _find(self) -> J | None:
+        ids = self._list_ids()
+        if (jobid := self._select(ids)) is None:
+            self._count = len(ids)
+            self._listed = {each: self._names.name_of(each, self._make_job) for each in ids[:_MOST_LISTED]}
+            return None
+        # This fails until the job can be read.
+        self._names.name_of(jobid, self._make_job)
+        return self._make_job(jobid)
+
+    def _select(self, ids: list[int]) -> int | None:
         """A name selects the oldest unfinished job, as in a fault. If all have finished, it selects the last one."""
-        jobs, wanted = self._list_jobs(), self._wanted
-        self._names |= {job: job.name for job in jobs if job not in self._names}
-        if isinstance(wanted, int) and wanted < FIRST_ID:
-            return jobs[wanted - 1] if wanted <= len(jobs) else None
-        if named := [job for job in jobs if self._names[job] == wanted]:
-            return next(
-                (job for job in named if job._partial_result().state not in ("CLEANUP", "INACTIVE")), named[-1]
-            )
-        with suppress(ProtocolError):
-            jobid = wanted if isinstance(wanted, int) else parse_fluid(wanted)
-            return next((job for job in jobs if job.id == jobid), None)
-        return None
+        wanted = self._wanted
+        if isinstance(wanted, str):
+            if (jobid := self._names.find(wanted, ids, self._make_job)) is not None:
+                return jobid
+            try:
+                wanted = parse_fluid(wanted)
+            except ProtocolError:
+                return None
+        elif wanted < FIRST_ID:
+            return ids[wanted - 1] if wanted <= len(ids) else None
+        return int(wanted) if wanted in ids else None
 
     def describe(self, noun: str) -> str:
         """List the jobs that have arrived, by position and name."""
-        lines = [f"  {number}: {name} ({job})" for number, (job, name) in enumerate(self._names.items(), start=1)]
+        listed = enumerate(self._listed.items(), start=1)
+        lines = [f"  {number}: {name} ({self._make_job(jobid)})" for number, (jobid, name) in listed]
         if not lines:
             return f"no {noun} has been submitted"
-        if len(lines) > _MOST_LISTED:
-            lines[_MOST_LISTED:] = [f"  and {len(lines) - _MOST_LISTED} more"]
+        if self._count > len(lines):
+            lines.append(f"  and {self._count - len(lines)} more")
         return "\n".join([f"{noun}s that have been submitted:", *lines])
 
     def describe_timeout(self, source: JobSource, timeout: float) -> str:
@@ -108,6 +130,8 @@ class Arrival[J: JobDetails]:
 
 def _submissions(flux: Flux, deadline: float) -> Generator[None]:
     """Yield now, and then whenever jobs may have been submitted, until the deadline."""
+    # The journal begins with all active jobs, so do not open it for a job that exists already.
+    yield
     stream = flux.rpc("job-manager.events-journal", {"allow": {"validate": 1}}, nodeid=0, streaming=True)
     try:
         yield

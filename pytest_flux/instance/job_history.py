@@ -256,6 +256,9 @@ class History(JobSource):
             ids = [jobid for jobid in reversed(self.connect().jobs.last("[:]")) if jobid > beginning[1]]
             return self.own_jobs.select(self.connect(), ids)
         times = self._submit_times()
+        # The usual case needs no look at each job, which matters in a loop over a sweep.
+        if times and self._is_new(min(times), min(times.values()), beginning):
+            return in_order(times)
         new = {jobid: submitted for jobid, submitted in times.items() if self._is_new(jobid, submitted, beginning)}
         if not with_saved or len(new) == len(times):
             return in_order(new)

@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import time
+from contextlib import nullcontext
 
 import pytest
 
 import pytest_flux
 from pytest_flux import AsyncFluxInstance, JobLookupError, JobTimeout
+from pytest_flux.client.connection import Connection
+from tests.findings.support import recorded
 
 pytestmark = pytest.mark.slow
 
@@ -90,3 +93,58 @@ def test_async_twins():
 
     with pytest_flux.start(broker="embedded") as instance:
         asyncio.run(scenario(AsyncFluxInstance(instance)))
+
+
+@pytest.mark.parametrize("is_step", [False, True], ids=["job", "step"])
+def test_requests_do_not_grow_with_the_jobs(monkeypatch, is_step):
+    def topics_with(jobs):
+        for _ in range(jobs):
+            flux.run("flux submit --urgency=0 --cc=1-2 --job-name=case{cc} true", check=True)
+        owner.wait_job("case2")
+        with monkeypatch.context() as patch:
+            patch.setattr(Connection, "rpc", record)
+            topics.clear()
+            assert owner.wait_job("case2") == owner.wait_job(2)
+        return list(topics)
+
+    def record(connection, topic, *arguments, **keywords):
+        topics.append(topic)
+        return rpc(connection, topic, *arguments, **keywords)
+
+    topics, rpc = [], Connection.rpc
+    with pytest_flux.start(broker="embedded") as flux, flux.allocation() if is_step else nullcontext(flux) as owner:
+        few = topics_with(2)
+        assert topics_with(3) == few
+    assert few
+    assert "job-manager.events-journal" not in few
+
+
+def test_name_follows_later_jobs():
+    with pytest_flux.start(broker="embedded") as flux:
+        for _ in range(2):
+            job = flux.submit(["true"], urgency=0)
+            assert flux.wait_job("true") == job
+            job.cancel()
+            assert flux.wait_job("true") == flux.wait_job(str(job)) == job
+
+
+def test_restart_gives_an_id_another_name(flux_instance_factory):
+    flux = flux_instance_factory(broker="embedded", clock="manual")
+    for name in ("before", "after"):
+        job = flux.submit_mock("1m", name=name)
+        assert flux.wait_job(name, timeout=0) == job
+        flux.stop()
+        flux.start()
+
+
+def test_lookups_of_a_wait_lose_no_race():
+    site = {"fake-resources": {"nnodes": 2}, "pytest-flux": {"epilog": "20s"}}
+    with (
+        pytest_flux.start(broker="embedded", clock="manual", pedantic=True, conf=site) as flux,
+        recorded() as found,
+        flux.clock.follow(),
+        flux.allocation(nodes=1, time_limit="10m") as job,
+        pytest.raises(JobLookupError),
+    ):
+        job.wait_job(1)
+    assert "race-lost" not in [finding.code for finding in found]

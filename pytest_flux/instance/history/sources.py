@@ -27,6 +27,7 @@ from pytest_flux.client.job_archive import (
 )
 from pytest_flux.client.own_requests import own_requests
 from pytest_flux.client.uri import local_uri
+from pytest_flux.instance.history.job_names import JobNames
 from pytest_flux.instance.history.purged import PurgedFile, PurgedJobs
 from pytest_flux.protocol import job_archive, job_spool
 from pytest_flux.protocol.errors import FluxError
@@ -92,6 +93,7 @@ class JobSource:
         self.watches_scripts = watches_scripts
         self.late_stand_ins = late_stand_ins
         self._listed_by: Flux | None = None
+        self._names: dict[int, JobNames] = {}
         # For each finished job that was examined: its output files and those of its steps, with their writers.
         self.output_files: dict[int, list[tuple[str, Any]]] = {}
 
@@ -162,6 +164,10 @@ class JobSource:
         """Return the ids of the jobs, in order of submission. Those of a dump or statedir need ``with_saved``."""
         return in_order(self._submit_times())
 
+    def job_names(self, leader_restarts: int = 0) -> JobNames:
+        """Return the names of the jobs. Each new process of rank 0 may give the same ids to other jobs."""
+        return self._names.setdefault(leader_restarts, JobNames())
+
     def is_saved(self, jobid: int, submitted: float) -> bool:
         """Whether the instance has found a job in its dump or statedir."""
         return False
@@ -227,6 +233,7 @@ class JobSource:
         self._purged.close()
         self._purged, self._gone = PurgedJobs(), {}
         self._listed_by, self._times = None, (_NO_JOBS, {})
+        self._names = {}
         self.output_files = {}
         while self._nested:
             self._nested.popitem()[1].close()
@@ -264,6 +271,7 @@ class NestedJobs(JobSource):
         self._uri: str | None = None
         self._clients: dict[int, Flux] = {}
         self._archive: dict[int, job_archive.Record] | None = None
+        self._archived_ids: list[int] | None = None
 
     @property
     def _parent(self) -> JobSource:
@@ -278,7 +286,9 @@ class NestedJobs(JobSource):
         except OSError as error:
             if not has_exited(error):
                 raise
-        return in_order(_times_of(self._read_archive()))
+        if self._archived_ids is None:
+            self._archived_ids = in_order(_times_of(self._read_archive()))
+        return list(self._archived_ids)
 
     def _archived(self, jobid: int, error: OSError) -> job_archive.Record | None:
         return self._read_archive().get(jobid) if has_exited(error) else super()._archived(jobid, error)
@@ -451,4 +461,4 @@ def environment_of(signed: str) -> dict[str, str]:
 
 def in_order(times: dict[int, float]) -> list[int]:
     """Return the ids of jobs in the order of their submission times."""
-    return sorted(times, key=lambda jobid: (times[jobid], jobid))
+    return sorted(sorted(times), key=times.__getitem__)
