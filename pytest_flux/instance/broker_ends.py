@@ -34,6 +34,8 @@ class BrokerEnds:
         self.has_full_disk = False
         """Whether a fault has filled the disk of rank 0, which then loses data and exits with an error."""
         self._restarted: set[int] = set()
+        # The ranks that a fault has killed, and the test has not.
+        self._lost: set[int] = set()
         # The ranks that have lost an ancestor, although that is running again.
         self._orphans: set[int] = set()
         self._parents: dict[int, int] | None = None
@@ -46,9 +48,13 @@ class BrokerEnds:
         """The ranks that are known to reach rank 0 through one of ``ranks``."""
         return {rank for rank in self._parents or () if self._is_below(rank, ranks)}
 
-    def note_kill(self, rank: int, *, is_certain: bool) -> None:
+    def note_kill(self, rank: int, *, is_certain: bool, is_fault: bool = False) -> None:
         """Expect the exit of a rank. ``is_certain`` means that it cannot handle the signal."""
         self.expected.add(rank)
+        if is_fault:
+            self._lost.add(rank)
+        else:
+            self._lost.discard(rank)
         if is_certain:
             self.killed.add(rank)
             self.suspended.discard(rank)
@@ -70,6 +76,11 @@ class BrokerEnds:
     def is_disturbed(self) -> bool:
         """Whether the test has ended a broker or filled its disk, which explains any exit code of the session."""
         return bool(self.expected or self._restarted or self.has_full_disk)
+
+    def is_healthy(self, dead: Collection[int]) -> bool:
+        """Whether nothing has happened to the brokers, except that faults have killed some other than rank 0."""
+        ended = self.expected | self._restarted
+        return self.expected.issuperset(dead) and ended <= self._lost - {0} and not self.has_full_disk
 
     def unexpected(self, exit_codes: Mapping[int, int]) -> dict[int, int]:
         """Return the exit codes that the test has not caused."""

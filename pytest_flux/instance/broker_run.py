@@ -166,7 +166,7 @@ class BrokerRun:
         dead = self.dead_brokers()
         if self.is_running and 0 not in dead and not os.path.isdir(self.long_rundir):
             self._causes.append(f"its run directory {self.long_rundir} had been deleted")
-        is_healthy = not dead and not self.ends.is_disturbed
+        is_healthy = self.ends.is_healthy(dead)
         self.ends.note_stop(dead)
         self._session.terminate(has_deadline=is_patient and is_healthy and math.isfinite(self.timeout))
 

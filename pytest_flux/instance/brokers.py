@@ -150,7 +150,7 @@ class BrokerHandle(Hinting):
 
     def _kill(self, signum: int, *, is_excused: bool) -> None:
         ends = self._lifecycle.run.ends
-        ends.note_kill(self.rank, is_certain=signum == signal.SIGKILL)
+        ends.note_kill(self.rank, is_certain=signum == signal.SIGKILL, is_fault=is_excused)
         is_deadly = signum in _DEADLY or (self.rank > 0 and signum in _DEADLY_FOR_FOLLOWERS)
         if is_deadly and (pid := self._present_pid()) >= 0:
             ends.exiting[self.rank] = pid

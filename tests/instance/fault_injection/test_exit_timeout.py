@@ -17,12 +17,12 @@ def running(flux):
     return [broker.is_running for broker in flux.brokers]
 
 
-def test_instance_outlives_a_lost_node(engine):
-    with pytest_flux.start(3, broker=engine, exit_timeout=2) as flux:
-        flux.faults.add(lose(rank=2, lasts=None))
-        with pytest.raises(TimeoutError):
-            flux.brokers[0].wait(2.5)
-        flux.submit(["true"], nodes=2).check()
+def test_instance_outlives_a_lost_node(engine, flux_instance_factory):
+    """The teardown takes longer than this timeout, and must not be limited by it either."""
+    flux = flux_instance_factory(size=3, broker=engine, exit_timeout=0.01)
+    flux.faults.add(lose(rank=2, lasts=None))
+    flux.submit(["true"], nodes=2).check()
+    assert running(flux) == [True, True, False]
 
 
 def test_children_are_lost_and_return_with_their_parent():
