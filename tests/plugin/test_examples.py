@@ -65,18 +65,27 @@ def test_report_of_a_failure(run_pytest: Run) -> None:
         ('f"-N{nodes}"', '"-N1"', "(1, 'COMPLETED') != (4, 'COMPLETED')"),
         (" in ACTIVE:", " in ACTIVE - {'SCHED'}:", "chunk a has failed 2 times"),
         (" in ACTIVE:", " in ACTIVE - {'CLEANUP'}:", "['flux', 'submit', '-N0', 'solver', 'a']"),
+        ('f"-N{nodes}"', '"-N4"', "FAILED test_tool.py::test_node_failure"),
     ],
-    ids=["correct", "ignores a crash", "runs out of time", "uses one node", "stops at SCHED", "stops at CLEANUP"],
+    ids=[
+        "correct",
+        "ignores a crash",
+        "runs out of time",
+        "uses one node",
+        "stops at SCHED",
+        "stops at CLEANUP",
+        "counts on a lost node",
+    ],
 )
 def test_tool_in_an_allocation(pytester, run_pytest, right, wrong, message):
     shutil.copytree(ROOT / "examples" / "allocation", pytester.path, dirs_exist_ok=True)
     tool = pytester.path / "tool.py"
     tool.write_text(tool.read_text().replace(right, wrong))
-    result = run_pytest(_fail_on_notices(allowed=["clock-jumped"]))
+    result = run_pytest(_fail_on_notices(allowed=["clock-jumped"]), "-x")
     if message is None:
-        result.assert_outcomes(passed=1)
+        result.assert_outcomes(passed=2)
     else:
-        result.assert_outcomes(failed=1)
+        assert result.parseoutcomes()["failed"] == 1
         assert message in result.stdout.str()
 
 
