@@ -54,6 +54,9 @@ VERIFY = Change("0.69", "``--flux-verify``", installed="No request is checked")
 NO_CALIPER = Change("0.70", "Brokers can no longer be built with Caliper")
 UNBUFFERED_EVENTS = Change("0.70", "``flux job wait-event`` prints each line immediately")
 OUTPUT_FOR_EACH_TASK = Change("0.71", "The shell can write an output file for each task or node")
+NO_NATIVE_PMI_KVS = Change(
+    "0.71", "``-o pmi-simple.kvs=native`` is removed", site="``-o pmi-simple.kvs=native`` is accepted."
+)
 PLAIN_PYTHON_PATH = Change("0.71", "Not every command adds to ``PYTHONPATH``")
 RESOURCE_JOURNAL = Change("0.72", "``resource.journal``")
 SUBMISSION_PLUGINS = Change("0.77", "Plugins for the submission commands")

@@ -231,6 +231,9 @@ DIFFERENCES = {
         "They keep running.",
         lost="t2406 21,37,39-40,45",
     ),
+    "an unread terminal fails its job": Difference(
+        INTENDED, "A job with `-o pty.capture=0` fails, unless it has `pty.interactive`.", "It never finishes."
+    ),
     "the terminal of a killed shell closes normally": Difference(
         COSMETIC,
         "If a job shell is killed, a client that is attached to its terminal prints `session exiting`.",

@@ -187,7 +187,7 @@ def _check_pmi(options: dict[str, Any], size: int) -> list[Message]:
         raise plugin_failure("pmi-simple", (ERROR, f"option error: {error}", "pmi-simple")) from None
     pmi_subversion(options)
     kvs = pmi.get("kvs", "exchange")
-    if kvs not in ("exchange", "native"):
+    if kvs != "exchange" and (kvs != "native" or site_environ.has(changes.NO_NATIVE_PMI_KVS)):
         raise plugin_failure("pmi-simple", (ERROR, f"Unknown kvs implementation {kvs}", "pmi-simple"))
     fanout = value_at(pmi, "exchange", "k")
     if not isinstance(fanout, int) or fanout <= 0 or kvs != "exchange":

@@ -86,7 +86,11 @@ def terminal_options(options: dict[str, Any]) -> TerminalOptions | None:
         raise ShellFailure(f"invalid shell pty option: ranks={ranks}{limit_note(error)}", component="pty") from None
     if chosen is not None and interactive:
         chosen |= {0}
-    return TerminalOptions(chosen, bool(value.get("capture", not interactive)), interactive)
+    terminal = TerminalOptions(chosen, bool(value.get("capture", not interactive)), interactive)
+    if terminal.covers(0) and not terminal.capture and not interactive:
+        text = "pty.capture=0 needs pty.interactive, or Flux waits forever for a reader of the first task's terminal"
+        raise ShellFailure(text, component="pty")
+    return terminal
 
 
 def _ranks_of(option: dict[str, Any]) -> str:

@@ -12,6 +12,8 @@ import pytest
 import pytest_flux
 from pytest_flux.client.jobspec import from_command
 from pytest_flux.embedded.broker.exec.options import ShellFailure, check_options, input_limit, signal_options
+from pytest_flux.embedded.broker.exec.terminal import terminal_options
+from pytest_flux.environment import site_environ
 from tests.embedded.broker.exec.conftest import DEADLINE, Runner
 
 _NO_FILE = "shell_init: No such file or directory"
@@ -186,11 +188,27 @@ def test_what_only_flux_core_can_do(options: dict[str, Any]) -> None:
         {},
         {"mpi": "intel", "pmi": "foo", "nosuchoption": 1, "hwloc": {"restrict": 1}, "verbose": 2},
         {"input": {"stdin": {"type": "service"}, "limit": "5K"}, "output": {"mode": "foo"}},
-        {"rexec-shutdown-timeout": "1s", "pmi-simple": {"nomap": 1, "kvs": "native", "exchange": {"k": 1}}},
+        {"rexec-shutdown-timeout": "1s", "pmi-simple": {"nomap": 1, "kvs": "exchange", "exchange": {"k": 0}}},
     ],
 )
 def test_what_is_accepted(options: dict[str, Any]) -> None:
     assert check_options(options, 1) == []
+
+
+def test_the_native_kvs_of_pmi_needs_an_old_release(monkeypatch: pytest.MonkeyPatch) -> None:
+    options = {"pmi-simple": {"kvs": "native"}}
+    with pytest.raises(ShellFailure) as raised:
+        check_options(options, 1)
+    assert raised.value.messages[0][1] == "Unknown kvs implementation native"
+    monkeypatch.setenv(site_environ.VERSION, "0.70.0")
+    assert check_options(options, 1) == []
+
+
+def test_a_terminal_that_nobody_reads_is_refused() -> None:
+    with pytest.raises(ShellFailure, match=r"needs pty\.interactive"):
+        terminal_options({"pty": {"capture": 0}})
+    assert terminal_options({"pty": {"capture": 0, "ranks": 1}}).ranks == {1}
+    assert terminal_options({"pty": {"capture": 0, "interactive": 1}}).interactive
 
 
 def test_a_fanout_that_is_too_large(runner: Runner) -> None:
