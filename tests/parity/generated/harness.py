@@ -52,8 +52,8 @@ class Generator(NamedTuple):
     """A script that runs once in each new instance, and must succeed."""
     settle: Callable[[FluxInstance], Any] | None = None
     """Called after each step, to wait until the instance is at rest. May return its state, as a JSON value."""
-    needs_new_instance: bool = False
-    """Whether each input gets an instance of its own."""
+    reset: Callable[[FluxInstance], None] | None = None
+    """Called after each input, to undo its effect on the instance."""
     known_difference: Callable[[list[str], list[Result], list[Result]], str | None] | None = None
     """Given the steps and the real and embedded results, name the entry of ``DIFFERENCES`` that explains them."""
 
@@ -134,14 +134,13 @@ def report(comparisons: Iterable[Comparison], write: Callable[[str], object]) ->
 
 def run_inputs(generator: Generator, broker: str, inputs: Sequence[list[str]]) -> Iterator[list[Result]]:
     """Yield the results of each input on one engine."""
-    if generator.needs_new_instance:
+    if not inputs:
+        return
+    with _prepared_instance(generator, broker) as instance:
         for steps in inputs:
-            with _prepared_instance(generator, broker) as instance:
-                yield _run_steps(generator, instance, steps)
-    elif inputs:
-        with _prepared_instance(generator, broker) as instance:
-            for steps in inputs:
-                yield _run_steps(generator, instance, steps)
+            yield _run_steps(generator, instance, steps)
+            if generator.reset:
+                generator.reset(instance)
 
 
 @contextmanager

@@ -10,7 +10,7 @@ from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.json_value import unpack
 
 _STREAM = {"type": str, "path": str, "label": bool, "buffer": {"type": str}}
-_TYPES: dict[str, Any] = {
+TYPES: dict[str, Any] = {
     "hwloc": {"xmlfile": int, "restrict": int},
     "input": {"batch-timeout": float, "limit": (int, str), "stdin": {"type": str, "path": str}},
     "mpi": str,
@@ -45,8 +45,8 @@ def check_types(options: dict[str, Any]) -> None:
     """Raise ShellFailure if an option has the wrong type."""
     for name, value in options.items():
         # A Lua script reads `mpi`, and takes these two values for a missing option.
-        if name in _TYPES and not (name == "mpi" and (value is None or value is False)):
-            _check(name, value, _TYPES[name])
+        if name in TYPES and not (name == "mpi" and (value is None or value is False)):
+            _check(name, value, TYPES[name])
 
 
 def _check(path: str, value: Any, expected: Any) -> None:  # noqa: ANN401 - JSON, and an entry of the table
