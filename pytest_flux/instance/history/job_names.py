@@ -5,12 +5,19 @@ from __future__ import annotations
 import threading
 from collections import defaultdict, deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from pytest_flux.instance.history.details import JobDetails
+    from pytest_flux.client.job_follow import JobResult
 
-type MakeJob = Callable[[int], JobDetails]
+
+class _Job(Protocol):
+    @property
+    def name(self) -> str: ...
+    def _partial_result(self) -> JobResult: ...
+
+
+type MakeJob = Callable[[int], _Job]
 
 
 class JobNames:

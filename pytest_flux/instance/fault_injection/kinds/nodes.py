@@ -86,8 +86,9 @@ class OfNodes(Lasting):
     def aim(self, flux: Instance, job_id: int | None, others: Sequence[Self]) -> Self:
         """Replace the selector by ranks."""
         ranks = encode_idset(self._select_ranks(flux, job_id))
-        cleared: dict[str, Any] = dict.fromkeys((*self._selectors, "node", "after"))
-        return replace(self, **cleared | {"rank": ranks})
+        changes: dict[str, Any] = dict.fromkeys((*self._selectors, "node", "after"))
+        changes["rank"] = ranks
+        return replace(self, **changes)
 
     def describe_target(self, flux: Instance) -> str:
         """The hosts, or the ranks if brokers share a host."""
