@@ -62,11 +62,11 @@ def is_full(path: str) -> bool:
     return has_no_blocks or (status.f_files > 0 and status.f_favail < _LEAST_FILES)
 
 
-def make_socket_directory() -> str:
+def make_socket_directory(suffix: str = "") -> str:
     """Make a new directory in :func:`socket_parent`. Raises OSError."""
     from pytest_flux.system.unpatched import tempfile
 
-    return tempfile.mkdtemp(prefix="flux-", dir=socket_parent())
+    return tempfile.mkdtemp(suffix, "flux-", socket_parent())
 
 
 def socket_parent() -> str:

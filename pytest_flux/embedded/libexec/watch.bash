@@ -109,6 +109,8 @@ read_sourced_files
 [[ $time_file ]] && follow_clock "$name" "$script"
 [[ $is_watched ]] || exit 0
 
+[[ $PATH == *@/bin* && ! -v EXECIGNORE ]] && . "${BASH_SOURCE%/*}/hide_programs.bash"
+
 . "${BASH_SOURCE%/*}/trap_exits.bash"
 . "${BASH_SOURCE%/*}/handlers.bash"
 . "${BASH_SOURCE%/*}/variables.bash"

@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 _LISTED_PREFIX = "program-"
 """Job shells look for directories with this prefix among the instance's scratch files, newest first."""
 
+_SUFFIX = "@"
+"""Lets a pattern of bash tell these directories from all others: see ``embedded/libexec/hide_programs.bash``."""
+
 
 class StandInDirectory(NamedTuple):
     """A new directory, the path for a socket, and whether both outlive a stop of the instance."""
@@ -39,28 +42,32 @@ def is_usable(parent: str, run: BrokerRun) -> bool:
 
 def make_lasting_directory(parent: str) -> StandInDirectory:
     """Create a directory in ``parent``, which has room for socket names of ten characters."""
-    directory = tempfile.mkdtemp(prefix=_listed_name(), dir=parent)
-    return StandInDirectory(directory, f"{parent}/p{directory[-8:]}", is_lasting=True)
+    directory = tempfile.mkdtemp(_SUFFIX, _listed_name(), parent)
+    return StandInDirectory(directory, f"{parent}/{_socket_name(directory)}", is_lasting=True)
 
 
 def make_directory_in(run: BrokerRun, *, is_exclusive: bool) -> StandInDirectory:
     """Create a directory among the files of a run, or beside an instance that was not started for tests."""
     if run.engine() is None:
-        directory = make_socket_directory()
+        directory = make_socket_directory(suffix=_SUFFIX)
         return StandInDirectory(directory, f"{directory}/socket", is_lasting=True)
     # In a shared instance, a job may be another test's, so job shells must not find the directory by themselves.
     prefix = _listed_name() if is_exclusive else "shared-"
     if os.pathsep in run.rundir:
         # PATH cannot name a directory in this rundir.
-        directory = tempfile.mkdtemp(prefix=prefix, dir="/tmp")
+        directory = tempfile.mkdtemp(_SUFFIX, prefix, "/tmp")
         scratch.record(run.rundir, directory)
         return StandInDirectory(directory, f"{directory}/socket", is_lasting=True)
     # The rundir has room for socket names of ten characters.
-    directory = tempfile.mkdtemp(prefix=prefix, dir=scratch.directory_of(run.rundir))
-    address = f"{run.rundir}/p{directory[-8:]}"
+    directory = tempfile.mkdtemp(_SUFFIX, prefix, scratch.directory_of(run.rundir))
+    address = f"{run.rundir}/{_socket_name(directory)}"
     scratch.record(run.rundir, address)
     # If another process has started the brokers, a stop only disconnects from them.
     return StandInDirectory(directory, address, is_lasting=run.pid is None)
+
+
+def _socket_name(directory: str) -> str:
+    return f"p{directory.removesuffix(_SUFFIX)[-8:]}"
 
 
 def _listed_name() -> str:

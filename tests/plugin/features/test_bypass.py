@@ -51,7 +51,7 @@ def test_module_load(engine, apps):
         flux.program("solver", stdout="stand-in\n")
         flux.run(f"HOME={apps} flux batch -n1 --output=out job.sh", cwd=apps, check=True)
         flux.wait_all()
-    assert (apps / "out").read_text().split() == ["real", "stand-in"]
+    assert (apps / "out").read_text().split() == ["stand-in", "stand-in"]
 
 
 @pytest.mark.slow
@@ -177,4 +177,16 @@ def test_a_step_without_resources_is_no_bypass_and_hides_none(engine, apps, shel
         flux.run("flux batch -n1 job.sh", cwd=apps, check=True)
         flux.wait_all()
         facts = [each.fact for each in stand_ins.find_bypassed(flux)]
-    assert ["may have run the real program" in fact for fact in facts] == [True] * is_bypass
+    # Bash finds the stand-in even after the change of PATH.
+    assert ["may have run the real program" in fact for fact in facts] == [True] * (is_bypass and shell == "sh")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("prefix", "is_bypass"), [("", False), ("timeout 60", True), ("env A=1", True)])
+def test_only_another_program_misses_the_stand_in_after_activate(apps, prefix, is_bypass):
+    (apps / "activate").write_text(f"PATH={apps}:$PATH\n")
+    (apps / "job.sh").write_text(f"source {apps}/activate\n{prefix} solver\n")
+    with pytest_flux.start(broker="embedded") as flux:
+        flux.program("solver", stdout="stand-in\n")
+        is_real = flux.submit(["bash", "job.sh"], cwd=apps).output().stdout == b"real\n"
+        assert (is_real, len(list(stand_ins.find_bypassed(flux)))) == (is_bypass, is_bypass)
