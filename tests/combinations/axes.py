@@ -45,6 +45,7 @@ SETTINGS = {
     "scenario": {
         "retry": {},
         "stand_in": {},
+        "wrapper": {},
         "leftovers": {},
         "recovery": {"recovery": "{here}/earlier.tar"},
         "outage": {"broker": "embedded"},

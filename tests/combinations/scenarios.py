@@ -55,6 +55,16 @@ def stand_in(flux, client, directory):
     assert [call.argv[-1] for call in solver.calls] == ["first", "second"]
 
 
+def wrapper(flux, client, directory):
+    """One stand-in executes another, which spies on the real program."""
+    flux.program("numactl", exec=lambda call: call.argv[2:])
+    mkdir = flux.program("mkdir", exec=lambda call: call.argv)
+    command = ["numactl", "--localalloc", "mkdir", str(directory / "output")]
+    assert [_finish(flux, client, command) for _ in range(2)] == ["COMPLETED", "FAILED"]
+    assert [call.argv for call in mkdir.calls] == [command[2:]] * 2
+    assert (directory / "output").is_dir()
+
+
 def leftovers(flux, client, directory):
     """Leave a job and a program running, with locks that the next test needs."""
     for name in ("job", "program"):

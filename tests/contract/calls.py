@@ -271,6 +271,7 @@ REPLACES = {"host": "rank"}
 """Parameters that exclude an extra argument."""
 
 SEQUENCES = {
+    "FluxInstance.program.exec": lambda w: ["echo", "done"],
     "FluxInstance.program.on_signal": lambda w: [{"USR1": {"status": 75}}, {}],
     "FluxInstance.program.status": lambda w: [1, 2],
     "FluxInstance.program.std*": lambda w: ["a", "b"],

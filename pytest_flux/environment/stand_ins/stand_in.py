@@ -29,6 +29,9 @@ LINK_SUFFIX = ".stand-in"
 RANKS_SUFFIX = ".ranks"
 """Beside each stand-in executable, a file with this suffix lists the ranks that have a behavior of their own."""
 
+ALL_RANKS = b"all"
+"""The content of that file if every task must run."""
+
 SIGNALS_SUFFIX = ".signals"
 """Beside each stand-in executable, a file with this suffix lists the signals that are known to have a reaction."""
 
@@ -56,8 +59,8 @@ _LONGEST_DEFERRAL = 2.0
 _Environ = dict[bytes, bytes] | dict[str, str]
 _Part = tuple[str, bytes, float, int, bytes, bytes, dict[str, bytes], bool]
 """The run or a reaction: the clock's socket, the request for it, takes, status, stdout, stderr, writes and resume."""
-_Answer = tuple[str, _Part, dict[int, _Part]]
-"""The path of a real program to execute instead, if any; the run; and the reactions by signal."""
+_Answer = tuple[list[str], list[str], _Part, dict[int, _Part]]
+"""The possible paths of a program to become, and its arguments; the run, if none exists; the reactions by signal."""
 
 
 def main(
@@ -76,7 +79,7 @@ def main(
         environ = _initial_environ()
     try:
         answer = _ask(address, argv, environ, handlers, may_react=may_react)
-        status = answer if isinstance(answer, int) else _follow_answer(answer, argv, environ, handlers)
+        status = answer if isinstance(answer, int) else _follow_answer(answer, environ, handlers)
     except (OSError, EOFError) as error:
         sys.stderr.write(f"{argv[0]} (stand-in from flux_instance.program): {error}\n")
         return CANNOT_RUN
@@ -85,13 +88,31 @@ def main(
     return status
 
 
-def _follow_answer(answer: _Answer, argv: list[str], environ: _Environ, handlers: "_Handlers") -> int:
-    real_program, run, reactions = answer
+def _follow_answer(answer: _Answer, environ: _Environ, handlers: "_Handlers") -> int:
+    paths, argv, run, reactions = answer
     handlers.catch(set(reactions))
-    if real_program:
-        _signal.signal(_signal.SIGXFSZ, _signal.SIG_DFL)
-        posix.execve(real_program, argv, environ)
+    if paths:
+        _execute_first(paths, argv, environ)
     return _perform(run, reactions, handlers.wakeup, []) or 0
+
+
+def _execute_first(paths: list[str], argv: list[str], environ: _Environ) -> None:
+    """Like ``system/execute.py``, which we cannot import, but return if none of the paths exists."""
+    import errno
+
+    _signal.signal(_signal.SIGXFSZ, _signal.SIG_DFL)
+    errors = []
+    for path in paths:
+        try:
+            posix.execve(path, argv, environ)
+        except OSError as error:
+            if error.errno == errno.ENOEXEC:
+                posix.execve("/bin/sh", ["/bin/sh", path, *argv[1:]], environ)
+            # A directory on PATH that we may not search causes EACCES too.
+            if posix.access(path, posix.F_OK):
+                errors.append(error)
+    if errors:
+        raise errors[0]
 
 
 def encode(value: "Any") -> bytes:  # noqa: ANN401

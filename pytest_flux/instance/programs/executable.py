@@ -62,7 +62,7 @@ def file_name(name: str) -> str:
 def write_executable(
     path: str,
     address: str,
-    special_ranks: Iterable[int],
+    special_ranks: Iterable[int] | None,
     python: str | None = None,
     *,
     signals: Collection[int] = (),
@@ -70,7 +70,8 @@ def write_executable(
 ) -> None:
     """Write the script that reports to the socket ``address``, and the files that job shells look for.
 
-    ``signals`` and ``may_react`` are passed to :func:`stand_in.main`.
+    ``special_ranks`` is None if every task must run. ``signals`` and ``may_react`` are passed to
+    :func:`stand_in.main`.
     """
     directory, name = os.path.split(path)
     os.mkdir(directory)
@@ -86,7 +87,10 @@ def write_executable(
     with open(path, "wb") as file:
         file.write(os.fsencode(_make_script(path, make_main(function="main"), python)))
     with open(path + stand_in.RANKS_SUFFIX, "wb") as file:
-        file.write(b" ".join(b"%d" % rank for rank in special_ranks))
+        if special_ranks is None:
+            file.write(stand_in.ALL_RANKS)
+        else:
+            file.write(b" ".join(b"%d" % rank for rank in special_ranks))
     with open(path + stand_in.SIGNALS_SUFFIX, "wb") as file:
         file.write(b" ".join(b"%d" % signum for signum in signals))
     # For job shells, and for login.bash, which removes a function of this name.

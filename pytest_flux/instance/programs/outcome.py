@@ -10,7 +10,9 @@ from typing import Any, NamedTuple, TypedDict
 
 from pytest_flux.client.hints import nearest
 from pytest_flux.instance.programs.call import Call
+from pytest_flux.instance.programs.reentry import check_not_itself
 from pytest_flux.instance.programs.values import CONVERTERS, convert_signal, is_deadly
+from pytest_flux.system.unpatched import os
 
 type Varying[T] = T | Sequence[T] | Callable[[Call], T]
 
@@ -55,6 +57,7 @@ class ProgramKeywords(RankKeywords, total=False):
 
     ranks: Mapping[int, RankKeywords]
     reads_stdin: bool
+    exec: Sequence[str | os.PathLike[str]] | Callable[[Call], Sequence[str | os.PathLike[str]]] | None
 
 
 class Outcome(NamedTuple):
@@ -67,6 +70,8 @@ class Outcome(NamedTuple):
     writes: Mapping[str, bytes] = {}
     on_signal: Mapping[int, Outcome] = {}
     resume: bool = False
+    exec: tuple[str, ...] | None = None
+    """The program that the process becomes, with its arguments."""
 
     def without_results(self) -> Outcome:
         """The same for a task that neither prints nor writes."""
@@ -142,7 +147,15 @@ class Behaviour:
         if not isinstance(ranks, Mapping) or not all(map(_is_rank_with_keywords, ranks.items())):
             expected = "a mapping from task ranks to keywords, such as {3: {'status': 1}}"
             raise TypeError(f"{prefix}: ranks={ranks!r}: expected {expected}")
+        command = common.pop("exec", None)
+        self.executes = command is not None
+        """Whether each process becomes another program."""
+        if self.executes:
+            # This list is one value, not a value for each launch.
+            common["exec"] = [command]
         self._common = _Keywords(prefix, common, ProgramKeywords)
+        if self.executes:
+            self._check_exec(name, keywords)
         self._by_rank = {
             rank: _Keywords(f"{prefix}, rank {rank}", each, RankKeywords) for rank, each in ranks.items()
         }
@@ -154,6 +167,19 @@ class Behaviour:
         """The signals that are known to have a reaction, in some launch and rank."""
         self.may_react = function is not None or any(map(callable, series))
         """Whether a function may return reactions to further signals."""
+
+    def _check_exec(self, name: str, keywords: Mapping[str, Any]) -> None:
+        others = [f"{key}=" for key in keywords if key != "exec"]
+        if self._function is not None:
+            others.append("a function")
+        if others:
+            problem = (
+                f"exec= and {others[0]} are mutually exclusive, because the executed program decides what happens"
+            )
+            raise TypeError(f"{self._prefix}: {problem}; remove one of them")
+        [argv] = self._common.values("exec")
+        if not callable(argv):
+            check_not_itself(name, argv[0], os.getcwd())
 
     def decide(
         self,
@@ -290,5 +316,6 @@ _OTHER_NAMES = {
     "'takes'": "duration runtime wait sleep time",
     "'status'": "returncode exit_code exit_status",
     "'writes'": "files creates outputs",
+    "'exec'": "wraps passthrough command argv spy",
     "a function as the second argument": "callback side_effect function",
 }

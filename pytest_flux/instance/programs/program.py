@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from pytest_flux.client import waiting
 from pytest_flux.client.hints import EMBEDDED_MARKER, Hinting
 from pytest_flux.clock.thresholds import LONGEST_KILL
+from pytest_flux.embedded.broker.exec.task_command import with_path_stand_in
 from pytest_flux.environment.stand_ins import shell_list, stand_in
 from pytest_flux.instance import peers
 from pytest_flux.instance.programs.call import Call
@@ -33,12 +34,18 @@ from pytest_flux.instance.programs.directory import (
 )
 from pytest_flux.instance.programs.executable import check_name, file_name, write_executable
 from pytest_flux.instance.programs.launches import Launch, Launches
-from pytest_flux.instance.programs.messages import make_answer
+from pytest_flux.instance.programs.messages import make_answer, make_exec_answer
 from pytest_flux.instance.programs.missing_path import find_missing_path
 from pytest_flux.instance.programs.moment import find_moment
 from pytest_flux.instance.programs.offering import add_programs, remove_programs
 from pytest_flux.instance.programs.outcome import Behaviour, Outcome, Plan
-from pytest_flux.instance.programs.reentry import find_callers, find_real_program, running_function
+from pytest_flux.instance.programs.reentry import (
+    Executed,
+    check_not_itself,
+    find_callers,
+    has_real_program,
+    running_function,
+)
 from pytest_flux.instance.programs.server import Request, Server
 from pytest_flux.instance.programs.stdin import Input
 from pytest_flux.instance.programs.venues import Venues
@@ -130,6 +137,7 @@ class Program(Hinting):
         self._reinstalling = _thread.RLock()
         self._launches = Launches(self.calls)
         self._venues = Venues(lifecycle.run, instance.job)
+        self._executed = Executed()
         self._inputs: list[Input] = []
         self._most_tasks = 0
         self._has_reported_path = False
@@ -184,7 +192,7 @@ class Program(Hinting):
         write_executable(
             self.path,
             self._directory.address,
-            behaviour.special_ranks,
+            None if behaviour.executes else behaviour.special_ranks,
             self._python,
             signals=behaviour.signals,
             may_react=behaviour.may_react,
@@ -308,9 +316,11 @@ class Program(Hinting):
 
     def _answer_request(self, request: Request) -> tuple[Any, ...]:
         callers = find_callers(request.pid)
-        if self.name in callers:
-            return self._pass_to_real_program(request)
+        if self.name in callers or self._executed.includes(request.pid):
+            return self._pass_to_real_program(request, is_of_function=self.name in callers)
         stdin = Input(self.name, request.stdin, request.pid, self._lifecycle.settings.timeout)
+        if self._behaviour.executes:
+            stdin.leave_to_program()
         self._inputs.append(stdin)
         is_recorded = False
         try:
@@ -333,13 +343,16 @@ class Program(Hinting):
             stdin.release(is_recorded=is_recorded)
             for lifecycle in (self._lifecycle, *peers.running()):
                 lifecycle.run.connections.close_own()
+        if outcome.exec is not None:
+            self._executed.add(request.pid)
+            return make_exec_answer(request, self.name, with_path_stand_in(outcome.exec, request.env, request.cwd))
         return make_answer(request, outcome, socket, or_real=or_real)
 
-    def _pass_to_real_program(self, request: Request) -> tuple[Any, ...]:
+    def _pass_to_real_program(self, request: Request, *, is_of_function: bool) -> tuple[Any, ...]:
         if request.stdin is not None:
             os.close(request.stdin)
-        if path := find_real_program(self.name, request.env, request.cwd):
-            return path, None, {}
+        if not is_of_function or has_real_program(self.name, request.env, request.cwd):
+            return make_exec_answer(request, self.name, [self.name, *request.argv[1:]])
         problem = f"the function has called {self.name}, but there is no real program to run"
         remedy = "install it, or return its results from the function, as in {'stdout': 'text'}"
         error = FileNotFoundError(f"program({self.name!r}): {problem}; {remedy}")
@@ -363,12 +376,15 @@ class Program(Hinting):
         try:
             with self._originals.guarding() if self._originals else nullcontext():
                 around_function = partial(self._sharing_waits, launch, task)
-                return self._behaviour.decide(launch.call, launch.number, launch.size, around_function)
+                plan = self._behaviour.decide(launch.call, launch.number, launch.size, around_function)
+            if plan.common.exec is not None:
+                check_not_itself(self.name, plan.common.exec[0], launch.call.cwd)
         except TaskEnded:
             # As in a parallel application, the other tasks wait for the lost one until Flux ends them.
             return launch.early_plan.without_end()
         except BaseException as error:  # noqa: BLE001 - also pytest.fail(); check() raises it again
             return Plan(self._fail(error), {})
+        return plan
 
     @contextmanager
     def _sharing_waits(self, launch: Launch, first: Task, early_plan: Plan) -> Iterator[None]:

@@ -35,13 +35,24 @@ class Input:
         self._lock = _thread.allocate_lock()
         self._pieces: list[bytes] = []
         self._size = 0
-        self.was_read = self.is_awaited = self._is_complete = self._is_abandoned = False
+        self.was_read = self.is_awaited = self._is_complete = self._is_abandoned = self._is_left = False
         mode = stat.S_IFCHR if descriptor is None else os.fstat(descriptor).st_mode
         self._is_file = stat.S_ISREG(mode)
         self._is_stream = stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)
 
+    def leave_to_program(self) -> None:
+        """Neither read nor record the input, because the process becomes a program that needs it."""
+        self._is_left = True
+        self._lock.acquire()
+        self._close_and_unlock()
+        self._is_stream = self._is_file = False
+
     def read(self) -> bytes:
         """Return the whole input. Raises TimeoutError if it does not end, RuntimeError if it was not recorded."""
+        if self._is_left:
+            raise RuntimeError(
+                f"{self._prefix}: with exec=, the input goes to the executed program, and is not recorded"
+            )
         self.was_read = True
         too_late = TimeoutError(f"{self._prefix}: the input did not end within {self._timeout:g} s")
         if not self._lock.acquire(timeout=self._timeout):

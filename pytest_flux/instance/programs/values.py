@@ -56,6 +56,17 @@ def _convert_files(value: object) -> dict[str, bytes]:
     return {str(os.fspath(path)): _convert_data(data) for path, data in value.items()}
 
 
+def _convert_argv(value: object) -> tuple[str, ...]:
+    if not isinstance(value, (list, tuple)) or not all(isinstance(each, (str, bytes, os.PathLike)) for each in value):
+        raise TypeError("expected a list with a program and its arguments, such as ['echo', 'done']")
+    argv = tuple(map(os.fsdecode, value))
+    if not argv or not argv[0]:
+        raise ValueError("expected a program to run; to run nothing, use ['true']")
+    if any("\0" in word for word in argv):
+        raise ValueError("an argument cannot contain a NUL character")
+    return argv
+
+
 CONVERTERS: dict[str, Callable[[Any], object]] = {
     "takes": seconds_of,
     "status": _convert_status,
@@ -63,4 +74,5 @@ CONVERTERS: dict[str, Callable[[Any], object]] = {
     "stderr": _convert_data,
     "writes": _convert_files,
     "resume": _convert_flag,
+    "exec": _convert_argv,
 }

@@ -39,7 +39,7 @@ def test_an_interpreter_that_does_not_fit_into_the_first_line(tmp_path, monkeypa
 
     def answer(request):
         os.close(request.stdin)
-        return "", ("", b"", 0, 3, repr(request.argv).encode(), b"", {}, False), {}
+        return [], [], ("", b"", 0, 3, repr(request.argv).encode(), b"", {}, False), {}
 
     directory = make_socket_directory()
     server = Server(f"{directory}/socket", answer, print)

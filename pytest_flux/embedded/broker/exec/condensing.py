@@ -3,7 +3,7 @@
 A job of 1,000 nodes and 96,000 tasks cannot have a process for each task. For two kinds of commands it need not:
 
 * The tasks of a stand-in all do the same, except those whose ranks the test has singled out. So only these ranks get
-  a process, and one more that represents all others.
+  a process, and one more that represents all others. That does not hold for a stand-in with ``exec=``.
 * A nested instance needs only its rank 0, which treats the other nodes as fake nodes (``boot/condensed.py``).
 
 Such a job is *condensed*. Its R, task map, environment and exit status are those of the whole job, and losing any of
@@ -23,7 +23,7 @@ from pytest_flux.embedded.broker.exec.placement import Placement
 from pytest_flux.embedded.broker.exec.task_command import program_of, with_path_stand_in
 from pytest_flux.environment.stand_ins.links import find_executable
 from pytest_flux.environment.stand_ins.shell_list import add_late_stand_ins
-from pytest_flux.environment.stand_ins.stand_in import RANKS_SUFFIX
+from pytest_flux.environment.stand_ins.stand_in import ALL_RANKS, RANKS_SUFFIX
 from pytest_flux.protocol.json_value import value_at
 
 _TAG_OF_TASK_OR_NODE = r"\{\{(task|node\.|tmpdir)"
@@ -55,7 +55,7 @@ def representatives(
 
 
 def _special_ranks(jobspec: dict[str, Any], job_id: int, rundir: str) -> set[int] | None:
-    """The ranks with a behavior of their own, if the job's command is a stand-in."""
+    """The ranks with a behavior of their own, if the job's command is a stand-in whose other tasks are alike."""
     system = jobspec["attributes"].get("system", {})
     cwd, given = str(system.get("cwd") or ""), system.get("environment")
     environ = {name: str(value) for name, value in given.items()} if isinstance(given, dict) else {}
@@ -68,7 +68,8 @@ def _special_ranks(jobspec: dict[str, Any], job_id: int, rundir: str) -> set[int
         try:
             if os.access(path, os.X_OK) and os.path.isfile(path):
                 with open((find_executable(path) or os.path.realpath(path)) + RANKS_SUFFIX, "rb") as file:
-                    return set(map(int, file.read().split()))
+                    ranks = file.read()
+                return None if ranks == ALL_RANKS else set(map(int, ranks.split()))
         except OSError, ValueError:
             return None
     return None
