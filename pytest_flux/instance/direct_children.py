@@ -14,10 +14,11 @@ from weakref import WeakValueDictionary
 from pytest_flux.environment.environ_changes import IMPLICIT
 from pytest_flux.environment.ownership.rule import STARTED_BY
 from pytest_flux.system import process_table
+from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.unpatched import os, subprocess
 
-# The position of ``env`` among the arguments of Popen.
-_ENV = 10
+# The positions of ``cwd`` and ``env`` among the arguments of Popen.
+_CWD, _ENV = 9, 10
 
 
 class Watcher(Protocol):
@@ -39,11 +40,12 @@ def count_plain_starts() -> int:
 def watch(mark: str, watcher: Watcher) -> None:
     """For as long as ``watcher`` exists, tell it of each child whose STARTED_BY is ``mark``."""
     _watchers[mark] = watcher
-    _wrap_popen()
+    wrap_popen()
 
 
 @cache
-def _wrap_popen() -> None:
+def wrap_popen() -> None:
+    """From now on, note each child, and let ``acting_for.default_cwd`` choose its directory."""
     # A test may have replaced the class by now. That of our private copy derives from the original.
     popen: Any = subprocess.Popen.__mro__[-2]
     start = popen.__init__
@@ -52,6 +54,8 @@ def _wrap_popen() -> None:
     def start_and_note(child: subprocess.Popen[Any], /, *arguments: Any, **keywords: Any) -> None:  # noqa: ANN401
         __tracebackhide__ = True
         global _plain_starts  # noqa: PLW0603 - there is one Popen
+        if acting_for.default_cwd is not None and len(arguments) <= _CWD and keywords.get("cwd") is None:
+            keywords["cwd"] = acting_for.default_cwd(arguments[0] if arguments else keywords.get("args"), False)
         start(child, *arguments, **keywords)
         environ = arguments[_ENV] if len(arguments) > _ENV else keywords.get("env")
         _plain_starts += IMPLICIT in (os.environ if environ is None else list(environ))

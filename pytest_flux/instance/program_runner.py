@@ -30,8 +30,11 @@ class ProgramRunner:
         """Run a program of the test, in the sandbox if there is one. ``options`` has its complete ``env``."""
         check = options.pop("check", False)
         options = _with_defaults(argv, options)
+        sandbox = self._lifecycle.run.sandbox
+        if acting_for.default_cwd is not None and options.get("cwd") is None:
+            options["cwd"] = acting_for.default_cwd(argv, sandbox is not None)
         try:
-            if (sandbox := self._lifecycle.run.sandbox) is None:
+            if sandbox is None:
                 done = self.execute(argv, options)
             else:
                 from pytest_flux.sandbox.access import run_inside

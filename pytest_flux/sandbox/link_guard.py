@@ -7,7 +7,8 @@ a place that jobs cannot change. That concerns the links in the sandbox's own di
 has returned. Elsewhere, as in the rest of ``tmp_path``, the test uses real names and links of its own.
 
 The hook also tells ``read_only.py`` when the test is about to change a directory, and lets ``originals.py`` and
-``existing_files.py`` refuse the changes that the function of a stand-in and the test itself make.
+``existing_files.py`` refuse the changes that the function of a stand-in and the test itself make. Even without
+a sandbox, a function may have a check of its own (``instance/programs/launch_directory.py``).
 
 A hook cannot be removed. It returns immediately once all sandboxes are gone, and their tests have ended.
 
@@ -33,6 +34,7 @@ from pytest_flux.sandbox.mounts import MAX_LINKS
 from pytest_flux.sandbox.policy import is_within
 from pytest_flux.sandbox.read_only import keep_permissions
 from pytest_flux.sandbox.view import Sandbox
+from pytest_flux.system.acting_for import acting_for
 from pytest_flux.system.unpatched import _thread, os
 
 _DESCRIPTORS = "/proc/self/fd"
@@ -141,7 +143,11 @@ class _Guard:
         # raises and discards an AttributeError, which takes longer than the call.
         def hook(event: str, arguments: tuple[Any, ...]) -> None:
             # An exiting Python sets our globals to None, and then nothing here can run.
-            if _EVENTS and event in _EVENTS and (self._sandboxes or existing_files.guarded):
+            if (
+                _EVENTS
+                and event in _EVENTS
+                and (self._sandboxes or existing_files.guarded or acting_for.check_change)
+            ):
                 self._audit(event, arguments, sys._getframe().f_back)
 
         self._is_installed = True
@@ -172,6 +178,8 @@ class _Guard:
                 originals.check_change(route.place)
                 for files in [*existing_files.guarded]:
                     files.check_change(event, route.place)
+                if acting_for.check_change is not None:
+                    acting_for.check_change(event, route.place)
             if event == "os.symlink":
                 self._note_link(route.place)
             if event == "os.chmod":

@@ -13,6 +13,10 @@ class _ActingFor(_local):
     """Replaces the ``time.sleep`` of ``follow()`` in this thread."""
     hold: Callable[[bool], None] | None = None
     """Sets whether not even ``advance()`` may jump over this thread."""
+    default_cwd: Callable[[object, bool], str | None] | None = None
+    """Chooses the directory for a command that is started without one, and is told whether it runs in a sandbox."""
+    check_change: Callable[[str, str], None] | None = None
+    """Gets the audit event and the real path of each file that this thread is about to change, and may refuse."""
     plugin = False
     """Whether the requests of this thread are ours: see ``own_requests.py``."""
     has_failed_program = False

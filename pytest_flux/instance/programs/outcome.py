@@ -167,6 +167,10 @@ class Behaviour:
         """The signals that are known to have a reaction, in some launch and rank."""
         self.may_react = function is not None or any(map(callable, series))
         """Whether a function may return reactions to further signals."""
+        self.has_function = function is not None or any(
+            each.has_function() for each in (self._common, *self._by_rank.values())
+        )
+        """Whether :meth:`decide` may run code of the test."""
 
     def _check_exec(self, name: str, keywords: Mapping[str, Any]) -> None:
         others = [f"{key}=" for key in keywords if key != "exec"]
@@ -232,6 +236,12 @@ class _Keywords:
     def values(self, key: str) -> list[Any]:
         """Return the values and functions of a keyword, for all launches."""
         return self._series.get(key, [])
+
+    def has_function(self) -> bool:
+        """Whether a function computes any value, also in a reaction."""
+        if any(callable(each) for series in self._series.values() for each in series):
+            return True
+        return any(reaction.has_function() for each in self.values("on_signal") for reaction in each.values())
 
     def pick(self, call: Call, number: int) -> dict[str, Any]:
         """Return the values for a launch. The last value of a list repeats."""

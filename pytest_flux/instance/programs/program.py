@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -33,6 +33,7 @@ from pytest_flux.instance.programs.directory import (
     make_lasting_directory,
 )
 from pytest_flux.instance.programs.executable import check_name, file_name, write_executable
+from pytest_flux.instance.programs.launch_directory import LaunchDirectory
 from pytest_flux.instance.programs.launches import Launch, Launches
 from pytest_flux.instance.programs.messages import make_answer, make_exec_answer
 from pytest_flux.instance.programs.missing_path import find_missing_path
@@ -374,7 +375,11 @@ class Program(Hinting):
 
     def _make_plan(self, launch: Launch, task: Task) -> Plan:
         try:
-            with self._originals.guarding() if self._originals else nullcontext():
+            with ExitStack() as guards:
+                if self._originals is not None:
+                    guards.enter_context(self._originals.guarding())
+                if self._behaviour.has_function:
+                    guards.enter_context(LaunchDirectory(launch.call, task.request.sandbox).applying())
                 around_function = partial(self._sharing_waits, launch, task)
                 plan = self._behaviour.decide(launch.call, launch.number, launch.size, around_function)
             if plan.common.exec is not None:
