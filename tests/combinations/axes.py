@@ -45,7 +45,6 @@ SETTINGS = {
     "scenario": {
         "retry": {},
         "stand_in": {},
-        "wrapper": {},
         "leftovers": {},
         "recovery": {"recovery": "{here}/earlier.tar"},
         "outage": {"broker": "embedded"},

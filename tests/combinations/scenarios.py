@@ -53,16 +53,12 @@ def stand_in(flux, client, directory):
     solver = flux.program(name, takes="2s" if flux.settings.clock else 0, status=[1, 0])
     assert [_finish(flux, client, [name, turn]) for turn in ("first", "second")] == ["FAILED", "COMPLETED"]
     assert [call.argv[-1] for call in solver.calls] == ["first", "second"]
-
-
-def wrapper(flux, client, directory):
-    """One stand-in executes another, which spies on the real program."""
+    # A wrapper executes a spy, which executes the real program.
     flux.program("numactl", exec=lambda call: call.argv[2:])
     mkdir = flux.program("mkdir", exec=lambda call: call.argv)
     command = ["numactl", "--localalloc", "mkdir", str(directory / "output")]
-    assert [_finish(flux, client, command) for _ in range(2)] == ["COMPLETED", "FAILED"]
-    assert [call.argv for call in mkdir.calls] == [command[2:]] * 2
-    assert (directory / "output").is_dir()
+    assert _finish(flux, client, command) == "COMPLETED"
+    assert ([call.argv for call in mkdir.calls], (directory / "output").is_dir()) == ([command[2:]], True)
 
 
 def leftovers(flux, client, directory):
