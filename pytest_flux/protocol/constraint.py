@@ -148,7 +148,7 @@ def _any(parts: list[Matcher]) -> Matcher:
     return lambda node: not parts or any(part(node) for part in parts)
 
 
-_OPERATORS = {"": "properties", "host": "hostlist", "hosts": "hostlist", "rank": "ranks"}
+_OPERATORS = {"host": "hostlist", "hosts": "hostlist", "rank": "ranks"}
 _TOKEN = r"""\s*(?: (?P<and>&{1,2}|and\b) | (?P<or>\|{1,2}|or\b) | (?P<not>not\b) | (?P<open>\() | (?P<close>\))
     | (?P<negate>-) | (?P<quoted>(?P<mark>['"])[^'"]*) | (?P<term>[^()|&\s"']+) )"""
 
@@ -267,7 +267,7 @@ class _Parser:
 def _term(text: str) -> Constraint:
     operator, colon, value = text.partition(":")
     if not colon:
-        operator, value = "", text
+        operator, value = "properties", text
     if match := re.search(r"[^\w.+@-]", operator):
         raise ProtocolError(f"invalid character '{match[0]}' in operator '{operator}:'")
     name = _OPERATORS.get(operator, operator)

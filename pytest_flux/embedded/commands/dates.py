@@ -1,4 +1,4 @@
-"""Parse dates as users write them: ``now``, ``+10m``, ``3pm``, ``2030-01-31 12:00``; and format durations."""
+"""Parse dates as users write them: ``now``, ``+10m``, ``3pm``, ``2030-01-31 12:00``; parse and format durations."""
 
 from __future__ import annotations
 
@@ -8,6 +8,22 @@ from contextlib import suppress
 from pytest_flux.environment import site_environ
 from pytest_flux.protocol import changes
 from pytest_flux.protocol.duration import format_duration, parse_duration
+
+_LONGEST = 999_999_999 * 86400.0
+"""The longest duration in seconds that flux-core's Python programs accept with a unit: that of a timedelta."""
+
+
+def parse_fsd(text: str) -> float:
+    """Parse a duration. Raises ValueError with the error message of Flux's Python programs."""
+    try:
+        # Unlike C programs, Flux's Python programs require a decimal number. They allow a space before the unit.
+        number = text.rstrip("smhd")
+        seconds = parse_duration(f"{float(number)}{text[len(number) :]}")
+    except ValueError:
+        seconds = float("inf")
+    if seconds > _LONGEST:
+        raise ValueError("invalid Flux standard duration")
+    return seconds
 
 
 def parse_date(text: str, now: float) -> float:
@@ -19,10 +35,7 @@ def parse_date(text: str, now: float) -> float:
     if text == "now":
         return now
     if text[:1] in ("+", "-"):
-        try:
-            offset = parse_duration(text[1:])
-        except ValueError:
-            raise ValueError("invalid Flux standard duration") from None
+        offset = parse_fsd(text[1:])
         return now + offset if text[0] == "+" else now - offset
 
     if _is_basic_date(text):

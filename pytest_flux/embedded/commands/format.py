@@ -506,7 +506,9 @@ def load_file(path: str) -> dict[str, Any]:
             config = _load_yaml(text) if path.endswith(".yaml") else load_toml(text)
         except ValueError as error:
             raise ValueError(f"{path}: {error}") from None
-    return config if isinstance(config, dict) else {}
+    if config and not isinstance(config, dict):
+        raise ValueError(f"{path}: expected an object with keys, got {type(config).__name__}")
+    return config or {}
 
 
 def _load_yaml(text: str) -> Any:  # noqa: ANN401 - YAML

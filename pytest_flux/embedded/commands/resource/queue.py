@@ -9,6 +9,7 @@ from pytest_flux.client.resources import STATES, ResourceList, Resources, in_que
 from pytest_flux.embedded.commands.argument_values import queue_names
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect
 from pytest_flux.embedded.commands.command import CommandError, explaining
+from pytest_flux.embedded.commands.dates import parse_fsd
 from pytest_flux.embedded.commands.format import Format, find_format
 from pytest_flux.embedded.commands.timeouts import wait_for_response
 from pytest_flux.protocol.config_tables import queue_table
@@ -286,8 +287,6 @@ def idle(options: Options, context: Context) -> int:
 
 
 def _wait(options: Options, method: str) -> dict[str, Any]:
-    from pytest_flux.embedded.commands.submit.request import parse_fsd
-
     text = options.get("timeout")
     timeout = None if text is None or text in _FOREVER else parse_fsd(text)
     with connect() as flux, explaining(method):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterable, Mapping
-from fnmatch import translate
+from fnmatch import fnmatchcase, translate
 
 from pytest_flux.embedded.text_file import read_text
 from pytest_flux.protocol.text import find_look_alike, numbered_lines
@@ -139,8 +139,7 @@ def filter_limits(rules: Iterable[str]) -> dict[str, int]:
 
 
 def _matching_limits(name: str, limits: dict[str, int]) -> dict[str, int]:
-    matches = _matcher(name.lower())
-    found = {key: value for key, value in limits.items() if matches(key)}
+    found = {key: value for key, value in limits.items() if fnmatchcase(key, name.lower())}
     if not found:
         raise ValueError(f'No corresponding rlimit matching "{name.lower()}"')
     return found

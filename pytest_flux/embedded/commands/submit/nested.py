@@ -23,7 +23,7 @@ from pytest_flux.embedded.commands.submit.request import (
     NEST,
     Request,
     apply_options,
-    has_own_resources,
+    nodes_of,
     without_separator,
 )
 from pytest_flux.embedded.commands.submit.submit import attach, print_jobspec, submit_one
@@ -60,21 +60,19 @@ def _request(options: Options, context: Context, table: Sequence[Option]) -> Req
 
 def make_nested(request: Request, build: Callable[..., Jobspec], **how: Any) -> Jobspec:  # noqa: ANN401
     """Make a jobspec from the common options of batch and alloc. Raises ValueError."""
-    slots, nodes, exclusive = request.number("nslots"), request.number("nodes"), request.has("exclusive")
-    if has_own_resources(request):
-        # ``apply_options`` will replace the resources. Until then, the jobspec needs a valid number of nodes.
-        nodes = 1
+    slots, nodes, exclusive = request.number("nslots"), nodes_of(request), request.has("exclusive")
     if not slots:
         if not nodes:
             raise ValueError("Number of slots to allocate must be specified")
         slots, exclusive = nodes, True
     config = _config(request)
     brokers = request.number("add-brokers") or 0
-    if brokers:
+    if brokers > 0:
         _add_brokers(request, config := config or {}, brokers, nodes)
-    options = [word for text in request.all("broker-opts") for word in text.split(",")]
+    texts = list(request.all("broker-opts"))
     if request.has("dump") and request.get("dump") != "":
-        options.append(f"-Scontent.dump={request.get('dump') or _DUMP}")
+        texts.append(f"-Scontent.dump={request.get('dump') or _DUMP}")
+    options = [word for text in texts for word in text.split(",")]
     # Unlike `flux submit`, flux-core's `flux batch` and `flux alloc` do not take 0 for the default.
     cores = request.number("cores-per-slot")
     jobspec = build(
@@ -92,7 +90,7 @@ def make_nested(request: Request, build: Callable[..., Jobspec], **how: Any) -> 
         environment={},
         **how,
     )
-    if brokers:
+    if brokers > 0:
         assert nodes is not None
         jobspec["tasks"][0]["count"] = {"total": nodes + brokers}
         del jobspec["attributes"]["system"]["shell"]["options"]["per-resource"]
@@ -106,7 +104,10 @@ def _add_brokers(request: Request, config: dict[str, Any], brokers: int, nodes: 
         raise ValueError("--add-brokers may only be specified with -N, --nnodes")
     request.values["taskmap"] = [f"manual:[[0,1,{1 + brokers},1],[1,{nodes - 1},1,1]]"]
     resource = config.setdefault("resource", {})
-    excluded = decode_site_idset(resource.get("exclude", ""))
+    if not isinstance(resource, dict):
+        raise ValueError(f"--add-brokers: --conf has set resource to {resource!r}, which is not a table")  # noqa: TRY004
+    # A single rank is a number in ``--conf=resource.exclude=0``.
+    excluded = decode_site_idset(str(resource.get("exclude", "")))
     resource["exclude"] = encode_idset({*excluded, *range(1, brokers + 1)})
 
 

@@ -5,19 +5,20 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 
 from pytest_flux.client import jobspec as make
 from pytest_flux.client.handle import present_time
 from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.commands.argument_values import json_or_text
 from pytest_flux.embedded.commands.command import CommandError
+from pytest_flux.embedded.commands.dates import parse_date, parse_fsd
 from pytest_flux.embedded.commands.submit.inheritance import filter_environment, filter_limits
 from pytest_flux.embedded.extraction import split_path
 from pytest_flux.embedded.text_file import parse_json, read_text
 from pytest_flux.environment import site_environ
 from pytest_flux.environment.site_idset import decode_site_idset
 from pytest_flux.protocol import changes
-from pytest_flux.protocol.duration import parse_duration
 from pytest_flux.protocol.job_state import NAMED_VARIABLES
 from pytest_flux.protocol.options import Option, OptionExit
 
@@ -117,8 +118,6 @@ NEST = (
 
 
 def _begin_time(text: str) -> str:
-    from pytest_flux.embedded.commands.dates import parse_date
-
     return f"begin-time:{parse_date(text, present_time())}"
 
 
@@ -231,7 +230,9 @@ class Request:
                 values[name] = [_fill_resources(name, text, wrapped, names) for text in texts]
             else:
                 values[name] = [_fill_option(name, text, wrapped, names) for text in texts]
-            if values[name] != texts or name == "cc":
+            # flux-core also counts an option with a mustache template as changed.
+            has_template = name in _ORDER and any("{{" in text or "}}" in text for text in texts)
+            if values[name] != texts or name == "cc" or has_template:
                 changed.add(name)
         copy = Request(values, self.flags, command)
         copy.changed = frozenset(changed)
@@ -241,7 +242,7 @@ class Request:
     def __str__(self) -> str:
         order = {name: place for place, name in enumerate(_ORDER)}
         names = sorted(self.changed, key=lambda name: order.get(name, len(order)))
-        changes = [f"{_FORMS.get(name, f'--{name}=')}{self._shown(name)}" for name in names]
+        changes = [f"{_FORMS.get(name, f'--{name}=')}{self._shown(name)}" for name in names if self._shown(name)]
         return " ".join([*changes, *self.command])
 
     def _shown(self, name: str) -> str:
@@ -349,7 +350,15 @@ _PER_TASK = ("ntasks", "cores-per-task", "gpus-per-task")
 _PER_RESOURCE = ("tasks-per-node", "tasks-per-core", "gpus-per-node", "cores")
 
 
-def has_own_resources(request: Request) -> bool:
+def nodes_of(request: Request) -> int | None:
+    """Return the number of nodes. Raises ValueError."""
+    if _has_own_resources(request):
+        # ``apply_options`` will replace the resources. Until then, the jobspec needs a valid number of nodes.
+        return 1
+    return request.number("nodes")
+
+
+def _has_own_resources(request: Request) -> bool:
     """Return whether the user gives complete resources, so that options for numbers of nodes etc. are ignored."""
     return bool(request.get("resources-shape") or request.get("resources-json"))
 
@@ -388,10 +397,8 @@ def make_jobspec(request: Request) -> Jobspec:
         command = list(make.MOCK_COMMAND)
     if not command:
         raise ValueError("job command and arguments are missing")
-    numbers = {name: request.number(name) for name in ("nodes", *_PER_TASK, *_PER_RESOURCE)}
-    if has_own_resources(request):
-        # ``apply_options`` will replace the resources. Until then, the jobspec needs a valid number of nodes.
-        numbers["nodes"] = 1
+    numbers = {name: request.number(name) for name in (*_PER_TASK, *_PER_RESOURCE)}
+    numbers["nodes"] = nodes_of(request)
     if numbers["tasks-per-node"] is not None and numbers["tasks-per-core"] is not None:
         raise ValueError("Do not specify both the number of tasks per node and per core")
     for name in ("tasks-per-node", "tasks-per-core"):
@@ -468,7 +475,7 @@ def is_idset(text: str) -> bool:
 
 def apply_options(jobspec: Jobspec, request: Request) -> None:
     """Apply the common options of all jobs: environment, limits, dependencies, ... Raises ValueError."""
-    if has_own_resources(request):
+    if _has_own_resources(request):
         jobspec["resources"] = _own_resources(request)
     environment, templates, literal = request.once("env", lambda rules: filter_environment(rules, os.environ))
     jobspec["attributes"]["system"]["environment"] = dict(environment)
@@ -515,30 +522,12 @@ def _time_limit(text: str) -> float:
         return parse_fsd(text)
 
 
-_LONGEST = 999_999_999 * 86400.0
-"""The longest duration in seconds that flux-core's Python programs accept with a unit: that of a timedelta."""
-
-
-def parse_fsd(text: str) -> float:
-    """Parse a duration. Raises ValueError with the error message of Flux's Python programs."""
-    try:
-        # Unlike C programs, Flux's Python programs require a decimal number. They allow a space before the unit.
-        number = text.rstrip("smhd")
-        float(number)
-        seconds = parse_duration(number.strip() + text[len(number) :])
-    except ValueError:
-        seconds = float("inf")
-    if seconds > _LONGEST:
-        raise ValueError("invalid Flux standard duration")
-    return seconds
-
-
 def _set_signal(jobspec: Jobspec, text: str) -> None:
     from pytest_flux.embedded.commands.jobs.common import parse_signal
 
     name, _, time = text.partition("@")
     try:
-        number = parse_signal(name or "USR1")
+        number = parse_signal(str(_try_number(name or "USR1")))
         left = _number(time or "60")
     except ValueError as error:
         raise ValueError(f"--signal={text}: {error}") from None
@@ -556,9 +545,9 @@ def _number(text: str) -> float:
 
 
 def _uri(text: str, name: str) -> dict[str, Any]:
-    """Parse ``SCHEME[:VALUE][?KEY=VALUE&...]`` (RFC 26)."""
+    """Parse ``SCHEME[:VALUE][?KEY=VALUE&...]`` (RFC 26). As in any URI, ``#`` begins a fragment, which is dropped."""
     scheme, _, rest = text.partition(":")
-    value, _, query = rest.partition("?")
+    value, _, query = rest.partition("#")[0].partition("?")
     if (
         not scheme
         or not scheme[0].isalpha()
@@ -606,20 +595,22 @@ def _key_and_value(option: str, setting: str) -> tuple[str, Any]:
 
 
 def _add_file(jobspec: Jobspec, argument: str) -> None:
-    name, equals, data = argument.replace("\\n", "\n").partition("=")
+    name, _, data = argument.replace("\\n", "\n").partition("=")
+    mode = 0o600
     if not data:
         if "\n" in name:
             raise ValueError("--add-file: file name missing")
         name, data = os.path.basename(name), name
-    base, _, digits = name.partition(":")
-    mode = int(digits, 8) if equals and digits and set(digits) <= set("01234567") else 0
-    name = base if mode else name
+    else:
+        base, _, digits = name.partition(":")
+        with suppress(ValueError):
+            name, mode = base, int(digits, 8)
     parts = split_path(name)
     if name.startswith("/") or not parts or ".." in parts:
         raise ValueError(f"--add-file={argument}: invalid file name: {name}")
     name = "/".join(parts)
     if "\n" in data:
-        make.add_file(jobspec, name, data, mode=mode or 0o600)
+        make.add_file(jobspec, name, data, mode=mode)
         return
     try:
         make.add_path(jobspec, name, data)

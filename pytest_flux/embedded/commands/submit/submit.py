@@ -130,17 +130,17 @@ class SubmitSession:
                 raise CommandError("per-task input not supported for submit")
             if copy is not None and not request.get("bcc"):
                 jobspec["attributes"]["system"]["environment"]["FLUX_JOB_CC"] = str(copy)
+            destination = self._destination(filled)
             if request.has("dry-run"):
                 print_jobspec(jobspec)
                 # A dry run ends after the first jobspec.
                 raise OptionExit(0, "")
-            self._send(filled, jobspec, "" if copy is None else f"cc={copy}: ")
+            self._send(filled, jobspec, destination, "" if copy is None else f"cc={copy}: ")
 
-    def _send(self, request: Request, jobspec: dict[str, Any], label: str) -> None:
+    def _send(self, request: Request, jobspec: dict[str, Any], destination: Destination, label: str) -> None:
         flags, urgency = submission_flags(request), urgency_of(request)
         flux = self._connect()
         rpc = _begin_submit(flux, jobspec, urgency, flags)
-        destination = self._destination(request)
         rpc.then(lambda rpc: self._submitted(rpc, request, destination, label))
         self._outstanding += 1
         self._unanswered += 1
@@ -225,7 +225,12 @@ SUBMIT_OPTIONS = (*COMMON, *TASKS, *BULK)
 def submit(options: Options, context: Context) -> int:
     """Submit a job, or several copies. With --wait or --watch, return the highest exit code of the jobs."""
     request = Request.of(options, SUBMIT_OPTIONS)
-    session = SubmitSession(request, len(copies_of(request)), context)
+    total = len(copies_of(request))
+    if not total:
+        raise ValueError(
+            f"the idset {request.get('cc') or request.get('bcc')} is empty, so there is no job to submit"
+        )
+    session = SubmitSession(request, total, context)
     session.submit(request)
     return session.finish()
 

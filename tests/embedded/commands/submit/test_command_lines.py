@@ -23,6 +23,7 @@ def dry_run(monkeypatch, capsys, tmp_path):
         code = main([command, "--dry-run", *words])
         return code, "".join(capsys.readouterr())
 
+    (tmp_path / "list.json").write_text("[1]")
     monkeypatch.chdir(tmp_path)
     return run
 
@@ -91,6 +92,12 @@ def test_bundle_at_an_older_site_with_plugins(tmp_path, monkeypatch):
         "alloc -n1 --broker-opts '-S a=1'",
         "alloc -n two -n 2",
         "bulksubmit -t {a} app ::: 1",
+        "run --rlimit=/^c/ app",
+        "run --begin-time=+ app",
+        "submit --log=. app",
+        "submit --cc=[] app",
+        "alloc -n1 --conf=list.json",
+        "alloc -N1 --conf=resource=1 --add-brokers=1",
     ],
 )
 def test_rejected(dry_run, line):
@@ -126,3 +133,37 @@ def test_separator(jobspec, line, command):
 
 def test_overridden_argument_is_not_filled_in(dry_run):
     assert dry_run("bulksubmit -t {a} -t {} app ::: 1") == (0, "bulksubmit: submit -t1 app\n")
+
+
+def test_template_is_shown(dry_run):
+    assert dry_run("bulksubmit --output={{id}} app ::: 1") == (0, "bulksubmit: submit --output={{id}} app\n")
+
+
+@pytest.mark.parametrize(
+    ("line", "plain"),
+    [
+        ("run -t1_0s app", "run -t10s app"),
+        ("run --signal=+10 app", "run --signal=10 app"),
+        ("run --dependency=afterok:1#a app", "run --dependency=afterok:1 app"),
+        ("run -N1,2 --resources-shape=slot/core app", "run --resources-shape=slot/core app"),
+        ("alloc -N1 --add-brokers=-1", "alloc -N1"),
+        (
+            "alloc -N2 --add-brokers=1 --conf=resource.exclude=0",
+            "alloc -N2 --add-brokers=1 --conf=resource.exclude=0-1",
+        ),
+        ("alloc -n1 --dump=a,b", "alloc -n1 --broker-opts=-Scontent.dump=a,b"),
+        ("run --debug-emulate app", "run -o stop-tasks-in-exec app"),
+    ],
+)
+def test_same_jobspec(jobspec, line, plain):
+    assert jobspec(line) == jobspec(plain)
+
+
+@pytest.mark.parametrize(("given", "name", "mode"), [("a:0o644", "a", 0o644), ("a:0", "a", 0), ("a:9", "a:9", 0o600)])
+def test_mode_of_a_file(jobspec, given, name, mode):
+    files = jobspec(f"run '--add-file={given}=text\\n' app")["attributes"]["system"]["files"]
+    assert files[name]["mode"] == 0o100000 | mode
+
+
+def test_empty_operator_is_not_a_property(jobspec):
+    assert jobspec("run --requires=:a app")["attributes"]["system"]["constraints"] == {"": ["a"]}
