@@ -1,7 +1,13 @@
 """Lines and directives of the five submission commands: their acceptance and their jobspecs.
 
 Most lines have ``--dry-run``. The others go to a stopped queue, so that the broker judges them but no job runs.
-docs/maintaining/generated.rst lists the inputs that are left out.
+`flux run` and `flux alloc` would wait there, so they have only dry runs.
+
+These inputs are left out, because their result on real Flux varies:
+
+* a bundle with an equals sign (``-xN=2``), and ``--`` as the value of an option, which depend on Flux's Python;
+* a date without a time of day, which takes that from the present;
+* the field ``{0!r}``, which prints an address.
 """
 
 import json
@@ -50,7 +56,6 @@ def spell(random, option, table, has_fields):
     argument = argument_of(random, option, has_fields)
     if random.random() < 0.4:
         return [name, argument]
-    # What ``-xN=2`` means depends on the Python that runs flux-core.
     if is_short and (len(name) > 2 or random.random() < 0.9):
         return [name + argument]
     return [f"{name}={argument}"]
