@@ -141,7 +141,7 @@ class JobDetails(Hinting):
     def _system(self) -> dict[str, Any]:
         return system_attributes(self._current().jobspec)
 
-    def _allocation(self) -> ResourceSet | None:
+    def _allocated_resources(self) -> ResourceSet | None:
         return None if self._current().t_run is None else ResourceSet.decode(json.loads(self._lookup("R")["R"]))
 
     @property
@@ -171,7 +171,7 @@ class JobDetails(Hinting):
     def nodes(self) -> int | None:
         """The number of nodes. If the job did not ask for a number, this is None until resources are allocated."""
         nodes = job_request.requested(self._current().jobspec).nodes
-        if nodes is None and (allocation := self._allocation()) is not None:
+        if nodes is None and (allocation := self._allocated_resources()) is not None:
             return len(allocation)
         return nodes
 
@@ -184,7 +184,7 @@ class JobDetails(Hinting):
     def cores(self) -> int:
         """The total number of cores requested. A job that only asks for whole nodes gets all cores of those."""
         jobspec = self._current().jobspec
-        if job_request.wants_whole_nodes(jobspec) and (allocation := self._allocation()) is not None:
+        if job_request.wants_whole_nodes(jobspec) and (allocation := self._allocated_resources()) is not None:
             return allocation.count("core")
         return job_request.requested(jobspec).cores
 
@@ -193,20 +193,20 @@ class JobDetails(Hinting):
         """The total number of GPUs requested. A job that only asks for whole nodes gets all GPUs of those."""
         jobspec = self._current().jobspec
         gpus = job_request.requested(jobspec).gpus
-        if not gpus and jobspec_counts(jobspec).exclusive and (allocation := self._allocation()) is not None:
+        if not gpus and jobspec_counts(jobspec).exclusive and (allocation := self._allocated_resources()) is not None:
             return allocation.count("gpu")
         return gpus
 
     @property
     def hosts(self) -> list[str]:
         """The host name of each allocated node; empty until resources are allocated."""
-        allocation = self._allocation()
+        allocation = self._allocated_resources()
         return [] if allocation is None else list(allocation.hosts)
 
     @property
     def ranks(self) -> list[int]:
         """The rank of each allocated node, in the order of ``hosts``; empty until resources are allocated."""
-        return sorted(self._allocation() or ())
+        return sorted(self._allocated_resources() or ())
 
     @property
     def runtime(self) -> timedelta | None:

@@ -163,7 +163,7 @@ def _find_warning_that_took_nodes(step: JobDetails, result: JobResult, enclosing
 
 def _needs_other_nodes(step: JobDetails, enclosing: JobDetails) -> bool:
     """Whether a request fits the enclosing job, but not its first node."""
-    allocation = enclosing._allocation()
+    allocation = enclosing._allocated_resources()
     if allocation is None:
         return False
     first = allocation.without(set(sorted(allocation)[1:]))

@@ -435,7 +435,7 @@ def _describe_own_limit(job: JobDetails) -> str:
 def _size(job: JobDetails) -> str:
     counts = {"node": job.nodes, "core": job.cores, "GPU": job.gpus}
     # An exclusive job has more than it has requested.
-    if (allocation := job._allocation()) is not None:
+    if (allocation := job._allocated_resources()) is not None:
         counts |= {"core": allocation.count("core"), "GPU": allocation.count("gpu")}
     return ", ".join(counted(count, noun) for noun, count in counts.items() if count)
 
