@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any
 from weakref import WeakSet
 
 from pytest_flux.environment import uri_author
@@ -20,8 +19,8 @@ class Change:
     """The instance that the change enters, if it is a block."""
     is_implicit = False
     """Whether the block was entered for the user, instead of with ``environ()``."""
-    allocation: Any = None
-    """The Allocation that the block enters, inside the instance ``lifecycle``."""
+    is_allocation = False
+    """Whether the block enters an allocation inside the instance ``lifecycle``."""
 
     def __init__(self, before: Mapping[str, str], after: Mapping[str, str]) -> None:
         self.original = {name: before.get(name) for name, _ in before.items() ^ after.items()}
@@ -78,12 +77,6 @@ def open_blocks() -> list[Change]:
     return [change for change in in_effect[:] if change.lifecycle is not None]
 
 
-def open_allocation(lifecycle: object) -> Any:  # noqa: ANN401 - a class of a higher layer
-    """The newest Allocation that is open in an instance, or None."""
-    blocks = [block for block in open_blocks() if block.lifecycle is lifecycle and block.allocation]
-    return blocks[-1].allocation if blocks else None
-
-
 def outside_blocks(environ: Mapping[str, str] | None = None) -> dict[str, str]:
     """A copy of ``environ``, by default ``os.environ``, without the changes of the open blocks.
 
@@ -97,7 +90,7 @@ def outside_implicit_blocks(environ: Mapping[str, str]) -> dict[str, str]:
 
     These must not affect the jobs of other instances, or of the instance around an allocation.
     """
-    result = _without(environ, [block for block in open_blocks() if block.is_implicit or block.allocation])
+    result = _without(environ, [block for block in open_blocks() if block.is_implicit or block.is_allocation])
     result.pop(IMPLICIT, None)
     result.pop(uri_author.VARIABLE, None)
     return result

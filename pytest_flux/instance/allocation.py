@@ -126,7 +126,7 @@ def inside(job: Job, how: Mapping[str, Any], lifecycle: Lifecycle, add_outer: Ad
                 allocation = Allocation(job, _wait_until_ready(job, lifecycle), lifecycle, add_outer)
             if how.get("cwd") is not None:
                 _enter_directory(stack, how["cwd"], job._directory)
-            stack.enter_context(entering(lifecycle, make_environ)).allocation = allocation
+            stack.enter_context(entering(lifecycle, make_environ, allocation=allocation))
         except BaseException:
             _cancel(job, lifecycle)
             raise

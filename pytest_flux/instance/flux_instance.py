@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     from pytest_flux.clock.clock import InstanceClock
     from pytest_flux.clock.driving.stalls import StallWatch
     from pytest_flux.findings.rejection_log import Rejection
-    from pytest_flux.instance.allocation import Allocation
+    from pytest_flux.instance.environ_blocks.block import OpenAllocation
     from pytest_flux.instance.fault_injection.injector import Faults
     from pytest_flux.instance.other_users.users import OtherUsers
     from pytest_flux.instance.programs.outcome import ProgramKeywords
@@ -342,10 +342,17 @@ class FluxInstance(Hinting):
         """
         return self._for_programs(without_inherited(os.environ))
 
+    def _find_open_allocation(self) -> OpenAllocation | None:
+        if not environ_changes.open_blocks():
+            return None
+        from pytest_flux.instance.environ_blocks import open_allocation
+
+        return open_allocation(self.lifecycle)
+
     @property
-    def _allocation(self) -> Allocation | None:
+    def _allocation(self) -> OpenAllocation | None:
         """The open allocation in which the programs of this object run. Those of the owner stay outside."""
-        return None if self._is_owner else environ_changes.open_allocation(self.lifecycle)
+        return None if self._is_owner else self._find_open_allocation()
 
     def _for_programs(self, environ: Mapping[str, str]) -> dict[str, str]:
         """Add the variables of the open allocation to ``environ``, or else those of the instance."""
@@ -753,7 +760,7 @@ class FluxInstance(Hinting):
         from pytest_flux.instance.all_jobs import NoJobs, wait_all
 
         lifecycle = self.lifecycle
-        if (allocation := environ_changes.open_allocation(lifecycle)) is not None:
+        if (allocation := self._find_open_allocation()) is not None:
             raise RuntimeError(
                 f"wait_all() would wait for the allocation {allocation.job} itself, whose block is still open; "
                 "wait for the steps in job.jobs, or call wait_all() after the block"

@@ -14,7 +14,7 @@ from pytest_flux import _host, bindings
 from pytest_flux.environment import environ_changes
 from pytest_flux.environment.mpi_variables import with_flags
 from pytest_flux.instance.environ_blocks import restarts
-from pytest_flux.instance.environ_blocks.block import Block
+from pytest_flux.instance.environ_blocks.block import Block, OpenAllocation
 from pytest_flux.instance.environ_blocks.fake_hosts import FakeHosts
 from pytest_flux.instance.environ_blocks.guarded_uri import GuardedUri
 from pytest_flux.instance.process_pools import watching_pools
@@ -42,7 +42,12 @@ class _Blocks:
 
     @contextmanager
     def entering(
-        self, lifecycle: Lifecycle, make_environ: Callable[[], dict[str, str]], *, is_implicit: bool = False
+        self,
+        lifecycle: Lifecycle,
+        make_environ: Callable[[], dict[str, str]],
+        *,
+        is_implicit: bool = False,
+        allocation: OpenAllocation | None = None,
     ) -> Iterator[environ_changes.Change]:
         """Set ``os.environ`` to the result of ``make_environ``, which derives it from the present one.
 
@@ -53,7 +58,7 @@ class _Blocks:
                 before, inside = dict(os.environ), with_flags(make_environ())
                 if is_implicit:
                     inside[environ_changes.IMPLICIT] = "1"
-                block = Block(lifecycle, before, inside)
+                block = Block(lifecycle, before, inside, allocation)
                 block.make_environ, block.is_implicit = make_environ, is_implicit
                 stack.callback(self._forget, block)
                 stack.push(block.stack)
@@ -68,6 +73,13 @@ class _Blocks:
             except BaseException as error:
                 self._last_error = (block.test, id(error))
                 raise
+
+    def open_allocation(self, lifecycle: Lifecycle) -> OpenAllocation | None:
+        """The newest allocation that is open in an instance, or None."""
+        for block in self._open[::-1]:
+            if block.lifecycle is lifecycle and block.is_allocation:
+                return block.allocation
+        return None
 
     def is_inside(self, errors: Iterable[BaseException]) -> bool:
         """Whether a block is open, or was ended by one of these errors of the current test."""
@@ -177,6 +189,7 @@ class _Blocks:
 
 _blocks = _Blocks()
 entering = _blocks.entering
+open_allocation = _blocks.open_allocation
 is_inside = _blocks.is_inside
 follow_restart = _blocks.follow_restart
 make_finalizer = _blocks.make_finalizer

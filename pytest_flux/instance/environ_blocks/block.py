@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from pytest_flux import _host
 from pytest_flux.environment import environ_changes, uri_author
@@ -14,7 +14,17 @@ from pytest_flux.instance.programs.offering import add_programs, remove_programs
 from pytest_flux.system.unpatched import os
 
 if TYPE_CHECKING:
+    from pytest_flux.instance.job import Job
     from pytest_flux.instance.lifecycle import Lifecycle
+
+
+class OpenAllocation(Protocol):
+    """The allocation that a block of ``allocation()`` enters."""
+
+    job: Job
+
+    def add_variables(self, environ: Mapping[str, str]) -> dict[str, str]:
+        """Return ``environ`` for a program that starts in the allocation."""
 
 
 class Block(environ_changes.Change):
@@ -22,9 +32,17 @@ class Block(environ_changes.Change):
 
     lifecycle: Lifecycle | None
 
-    def __init__(self, lifecycle: Lifecycle | None, before: Mapping[str, str], inside: dict[str, str]) -> None:
+    def __init__(
+        self,
+        lifecycle: Lifecycle | None,
+        before: Mapping[str, str],
+        inside: dict[str, str],
+        allocation: OpenAllocation | None = None,
+    ) -> None:
         super().__init__(before, inside)
         self.lifecycle = lifecycle
+        self.allocation = allocation
+        self.is_allocation = allocation is not None
         self.inside = inside
         self.make_environ: Callable[[], dict[str, str]] = inside.copy
         self.test = _host.current().current_test()
