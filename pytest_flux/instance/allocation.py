@@ -21,12 +21,10 @@ from pytest_flux.embedded.broker.lifecycle.runat import program_environ
 from pytest_flux.environment import child_environment, fake_node, following
 from pytest_flux.instance.all_jobs import run_clock
 from pytest_flux.instance.environ_blocks import entering
-from pytest_flux.instance.job import Job, JobLookupError, JobTimeout
+from pytest_flux.instance.job import Job, JobInstance, JobLookupError, JobTimeout
 from pytest_flux.instance.job_sync import GRACE
 from pytest_flux.instance.settings import Path, Settings
 from pytest_flux.instance.submission import AllocationKeywords, Submission, SubmitKeywords
-from pytest_flux.protocol.errors import FluxError
-from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.protocol.hidden_values import Environment
 from pytest_flux.protocol.site_model import TABLE, check_model, delays_in
 from pytest_flux.protocol.stdlog import LOG_ERR
@@ -120,26 +118,27 @@ def inside(job: Job, how: Mapping[str, Any], lifecycle: Lifecycle, add_outer: Ad
         given = how.get("environment")
         return allocation.enter({**os.environ, **(how.get("env") or {})} if given is None else given)
 
+    instance = JobInstance(job)
     with contextlib.ExitStack() as stack:
         try:
             with own_requests():
-                allocation = Allocation(job, _wait_until_ready(job, lifecycle), lifecycle, add_outer)
+                allocation = Allocation(job, _wait_until_ready(instance, lifecycle), lifecycle, add_outer)
             if how.get("cwd") is not None:
-                _enter_directory(stack, how["cwd"], job._directory)
+                _enter_directory(stack, how["cwd"], instance.directory)
             stack.enter_context(entering(lifecycle, make_environ, allocation=allocation))
         except BaseException:
-            _cancel(job, lifecycle)
+            _cancel(instance, lifecycle)
             raise
         # End the job inside the block, so that a thread which is still at work cannot reach the outer instance.
         try:
             yield
         except BaseException as error:
             try:
-                _end(job, lifecycle)
+                _end(instance, lifecycle)
             except (OSError, ClockError) as second:
                 error.add_note(str(second))
             raise
-        _end(job, lifecycle)
+        _end(instance, lifecycle)
 
 
 def _enter_directory(stack: contextlib.ExitStack, cwd: Path, directory: str) -> None:
@@ -152,42 +151,19 @@ def _enter_directory(stack: contextlib.ExitStack, cwd: Path, directory: str) -> 
         raise type(error)(f"allocation(): cwd={os.fspath(cwd)!r}: {problem}; {remedy}") from None
 
 
-def _wait_until_ready(job: Job, lifecycle: Lifecycle) -> Flux:
-    def has_left_queue() -> bool:
-        names = {event["name"] for event in decode_eventlog(job._lookup("eventlog")["eventlog"])}
-        return not names.isdisjoint({"start", "clean"})
-
-    def connect(outer: Flux, seconds: float) -> Flux:
-        with contextlib.suppress(ConnectionError, FileNotFoundError):
-            nested = job._nested().connect_when_ready(seconds)
-            if _is_running(nested):
-                return nested
-        # The error shows the job's output, which has the reason.
-        with contextlib.suppress(LookupError, TimeoutError):
-            outer.jobs.wait_event(job.id, "finish", timeout=seconds)
-        raise LookupError("its instance has exited before it was ready")
-
-    _move_clock(job, lifecycle, has_left_queue, "cannot start")
+def _wait_until_ready(instance: JobInstance, lifecycle: Lifecycle) -> Flux:
+    _move_clock(instance, lifecycle, instance.has_left_queue, "cannot start")
     try:
         # The start of an instance takes no virtual time.
         with waiting.real_time:
-            return job._wait("started an instance", None, connect)
+            return instance.connect_when_ready()
     except (JobLookupError, JobTimeout) as error:
         raise type(error)(f"allocation(): {error}") from None
 
 
-def _is_running(nested: Flux) -> bool:
-    """A real broker still answers for a moment after its start has failed, as with an invalid configuration."""
-    try:
-        nested.rpc("state-machine.wait").get()
-    except FluxError:
-        return False
-    return True
-
-
-def _move_clock(job: Job, lifecycle: Lifecycle, is_done: Callable[[], bool], problem: str) -> bool:
+def _move_clock(instance: JobInstance, lifecycle: Lifecycle, is_done: Callable[[], bool], problem: str) -> bool:
     """Move a virtual clock until ``is_done()``. Return whether there is such a clock. Raises JobTimeout."""
-    flux, timeout = lifecycle.client, lifecycle.settings.timeout
+    job, flux, timeout = instance.job, lifecycle.client, lifecycle.settings.timeout
     if "clock.mode" not in flux.lsattr():
         return False
     clock = InstanceClock(lambda: flux, timeout)
@@ -198,38 +174,39 @@ def _move_clock(job: Job, lifecycle: Lifecycle, is_done: Callable[[], bool], pro
         raise
     except ClockError as error:
         reason = getattr(error, "_reason", "") or error
-        raise JobTimeout(f"allocation(): job {job} {problem} ({reason})\n{job._story('holds')}") from None
+        raise JobTimeout(f"allocation(): job {job} {problem} ({reason})\n{instance.describe_wait()}") from None
     if not is_done():
-        raise JobTimeout(f"allocation(): job {job} {problem} within {timeout:g} s\n{job._story('holds')}")
+        raise JobTimeout(f"allocation(): job {job} {problem} within {timeout:g} s\n{instance.describe_wait()}")
     return True
 
 
 @own_requests()
-def _end(job: Job, lifecycle: Lifecycle) -> None:
-    """Shut the nested instance down, which cancels its jobs, and wait for the end of ``job``."""
-    if not _is_reachable(job, lifecycle):
+def _end(instance: JobInstance, lifecycle: Lifecycle) -> None:
+    """Shut the nested instance down, which cancels its jobs, and wait for the end of its job."""
+    job = instance.job
+    if not _is_reachable(instance, lifecycle):
         return
     # The instance may have exited, or be about to.
     with waiting.real_time, contextlib.suppress(OSError):
-        job._nested().connect().rpc("shutdown.start", {"loglevel": LOG_ERR}, nodeid=0).get()
+        instance.connect().rpc("shutdown.start", {"loglevel": LOG_ERR}, nodeid=0).get()
     try:
-        if not _move_clock(job, lifecycle, lambda: job.state == "INACTIVE", "cannot finish"):
+        if not _move_clock(instance, lifecycle, lambda: job.state == "INACTIVE", "cannot finish"):
             with contextlib.suppress(JobLookupError):
                 job.wait_event("finish")
             # Like `flux alloc`, do not wait for a long epilog.
             with contextlib.suppress(TimeoutError):
                 job.result(GRACE)
     except BaseException:
-        _cancel(job, lifecycle)
+        _cancel(instance, lifecycle)
         raise
 
 
-def _is_reachable(job: Job, lifecycle: Lifecycle) -> bool:
+def _is_reachable(instance: JobInstance, lifecycle: Lifecycle) -> bool:
     """The test may have stopped, killed or restarted the outer instance."""
-    return lifecycle.is_running and lifecycle.may_respond and job._source is lifecycle.history
+    return lifecycle.is_running and lifecycle.may_respond and instance.belongs_to(lifecycle.history)
 
 
-def _cancel(job: Job, lifecycle: Lifecycle) -> None:
+def _cancel(instance: JobInstance, lifecycle: Lifecycle) -> None:
     with own_requests(), contextlib.suppress(OSError):
-        if _is_reachable(job, lifecycle):
-            job.cancel()
+        if _is_reachable(instance, lifecycle):
+            instance.job.cancel()

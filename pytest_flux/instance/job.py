@@ -1,4 +1,4 @@
-"""A job of an instance, and a list of jobs. The two are in one module because a job has a list of inner jobs."""
+"""A job, the instance inside it, and a list of jobs. They share a module because a job has a list of inner jobs."""
 
 from __future__ import annotations
 
@@ -24,6 +24,7 @@ from pytest_flux.instance.job_arrival import Arrival
 from pytest_flux.protocol.base_error import PytestFluxError
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.escaping import escape
+from pytest_flux.protocol.eventlog import decode_eventlog
 from pytest_flux.system.unpatched import time
 
 if TYPE_CHECKING:
@@ -419,6 +420,51 @@ class Job(JobDetails):
             raise JobTimeout(text) from None
         except LookupError as error:
             raise JobLookupError(f"job {self.f58}: {error}\n{self.story()}") from None
+
+
+class JobInstance:
+    """The instance inside a job, with the operations that ``allocation()`` needs and users of a Job do not."""
+
+    def __init__(self, job: Job) -> None:
+        self.job = job
+
+    @property
+    def directory(self) -> str:
+        """The absolute path of the job's working directory."""
+        return self.job._directory
+
+    def belongs_to(self, history: JobSource) -> bool:
+        """Whether the job is still one of this history. A restart of the outer instance may have lost it."""
+        return self.job._source is history
+
+    def has_left_queue(self) -> bool:
+        """Whether the job has started its brokers, or has finished without."""
+        names = {event["name"] for event in decode_eventlog(self.job._lookup("eventlog")["eventlog"])}
+        return not names.isdisjoint({"start", "clean"})
+
+    def describe_wait(self) -> str:
+        """The job's story, with the processes that hold the clock."""
+        return self.job._story("holds")
+
+    def connect(self) -> Flux:
+        """Connect to the instance. Raises OSError unless it is running."""
+        return self.job._nested().connect()
+
+    def connect_when_ready(self) -> Flux:
+        """Wait until the instance has started. Raises JobTimeout, and JobLookupError if its start fails."""
+        return self.job._wait("started an instance", None, self._wait_until_running)
+
+    def _wait_until_running(self, outer: Flux, seconds: float) -> Flux:
+        with suppress(ConnectionError, FileNotFoundError):
+            nested = self.job._nested().connect_when_ready(seconds)
+            # A real broker still answers for a moment after its start has failed, as with an invalid configuration.
+            with suppress(FluxError):
+                nested.rpc("state-machine.wait").get()
+                return nested
+        # The error shows the job's output, which has the reason.
+        with suppress(LookupError, TimeoutError):
+            outer.jobs.wait_event(self.job.id, "finish", timeout=seconds)
+        raise LookupError("its instance has exited before it was ready")
 
 
 class JobList(list[Job]):
