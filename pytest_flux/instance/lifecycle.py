@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 from pytest_flux import _host, findings
@@ -35,7 +35,7 @@ from pytest_flux.instance.file_protection import FileProtection
 from pytest_flux.instance.history.epochs import Epoch
 from pytest_flux.instance.job_history import History
 from pytest_flux.instance.log import InstanceLog, tail
-from pytest_flux.instance.other_releases import report_imitated_release, report_real_release
+from pytest_flux.instance.other_releases import report_release
 from pytest_flux.instance.preparation import Preparation, prepare
 from pytest_flux.instance.programs.offering import add_programs
 from pytest_flux.instance.recovery import recovery_advice
@@ -234,11 +234,7 @@ class Lifecycle:
         self.history.begin(self.uri, self.engine(), exclusive=self.can_be_restored, earlier=earlier)
         if self.engine() is not None:
             self.findings.open(self.uri, exclusive=self.can_be_restored)
-        with suppress(OSError):
-            if self.engine() == "embedded":
-                report_imitated_release(self.run.variables())
-            else:
-                report_real_release(self.client)
+        report_release(self.run)
         if skip_existing:
             self.history.skip_existing(has_own_time=self.settings.clock is not None)
             self.file_protection = FileProtection()

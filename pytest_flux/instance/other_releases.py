@@ -9,7 +9,8 @@ from __future__ import annotations
 import functools
 import sys
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from typing import TYPE_CHECKING, Protocol
 
 from pytest_flux import _host, findings
 from pytest_flux.client.releases import version_without
@@ -26,7 +27,27 @@ if TYPE_CHECKING:
     from pytest_flux.launcher.spec import LaunchSpec
 
 
-def report_imitated_release(variables: Mapping[str, str]) -> None:
+class _Run(Protocol):
+    """The members of ``BrokerRun`` that show its release."""
+
+    @property
+    def client(self) -> Flux: ...
+
+    def engine(self) -> str | None: ...
+
+    def variables(self) -> Mapping[str, str]: ...
+
+
+def report_release(run: _Run) -> None:
+    """Report the release of running brokers, if it matters. Brokers that do not answer are left to other checks."""
+    with suppress(OSError):
+        if run.engine() == "embedded":
+            _report_imitated_release(run.variables())
+        else:
+            _report_real_release(run.client)
+
+
+def _report_imitated_release(variables: Mapping[str, str]) -> None:
     """Report an embedded instance, with these variables, that may not imitate the release that the user means."""
     declared = variables.get(site_environ.VERSION)
     if declared:
@@ -43,7 +64,7 @@ def report_imitated_release(variables: Mapping[str, str]) -> None:
         )
 
 
-def report_real_release(flux: Flux) -> None:
+def _report_real_release(flux: Flux) -> None:
     """Report a running instance whose release we do not know, or do not support. Raises OSError."""
     _show(describe_newer("the installed Flux", parse_release(flux.getattr("version"))))
     if version := version_without(flux, SUPPORT):
