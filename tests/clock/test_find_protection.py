@@ -14,9 +14,10 @@ from unittest import mock
 import pytest
 
 import pytest_flux
-from pytest_flux.clock.commands import find
-from pytest_flux.clock.commands.find_arguments import parse_search
+from pytest_flux.clock.commands import find, find_protection
+from pytest_flux.clock.commands.find_arguments import Search
 from pytest_flux.clock.commands.find_protection import Protection
+from pytest_flux.instance.file_protection import mark_moment
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs the GNU commands")
 
@@ -79,16 +80,26 @@ def test_a_file_counts_by_the_place_to_which_a_link_leads(outside, tmp_path):
     assert names_from(expected, "", tmp_path) == expected
 
 
-def test_exceptions_whose_inode_numbers_lie_between_those_of_protected_files(tmp_path):
-    directories = [tmp_path / str(number) for number in range(40)]
-    for directory in directories:
-        directory.mkdir()
-    directories.sort(key=lambda each: each.stat().st_ino)
-    own = {str(each) for index, each in enumerate(directories) if index % 5 in (0, 1, 3)}
-    files = SimpleNamespace(start=2**62, is_own=lambda path: path.rstrip("/") in own)
-    protection = Protection(parse_search([str(tmp_path)]), SimpleNamespace(protected_files=lambda: files))
-    found = subprocess.check_output(["find", tmp_path, *protection.choose(["-false"], ["-true"])], text=True)
-    assert set(found.splitlines()) == own
+@pytest.mark.parametrize("is_long", [False, True])
+def test_exceptions_whose_inode_numbers_lie_between_those_of_protected_files(tmp_path, monkeypatch, is_long):
+    monkeypatch.setattr(find_protection, "_FLAT_RANGES", 2)
+    monkeypatch.setattr(find_protection, "_LONG_TEST", 0 if is_long else 10_000)
+    paths = [tmp_path / str(number) for number in range(40)]
+    for path in paths:
+        path.mkdir()
+    paths.sort(key=lambda path: path.stat().st_ino)
+    own = {str(path) for index, path in enumerate(paths) if index % 5 in (0, 1, 3)}
+    files = SimpleNamespace(start=mark_moment(), is_own=lambda path: path.rstrip("/") in own)
+    for path in paths[::3]:
+        path.chmod(0o700)
+    changed = mark_moment()
+    monkeypatch.setattr(find_protection, "read_file_clock", lambda: changed)
+    protection = Protection(Search([str(tmp_path)]), SimpleNamespace(protected_files=lambda: files))
+    test = protection.choose(["-false"], ["-true"])
+    # These change between the two passes.
+    for path in set(map(str, paths[::2])) - own:
+        os.chmod(path, 0o750)
+    assert set(subprocess.check_output(["find", tmp_path, *test], text=True).splitlines()) == own
 
 
 @pytest.fixture
@@ -98,8 +109,8 @@ def visited(outside, monkeypatch):
     files = SimpleNamespace(start=2**62, is_own=lambda _: False)
 
     def visited(line):
-        protection = Protection(parse_search(line.split()), SimpleNamespace(protected_files=lambda: files))
-        return sorted(path for *_, path in protection._list_files()), protection.choose(["real"], ["virtual"])
+        protection = Protection(Search(line.split()), SimpleNamespace(protected_files=lambda: files))
+        return sorted(file.path for file in protection._list_files()), protection.choose(["real"], ["virtual"])
 
     return visited
 

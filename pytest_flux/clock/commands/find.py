@@ -9,7 +9,7 @@ from typing import NoReturn
 
 from pytest_flux.clock.commands.common import run_real_command
 from pytest_flux.clock.commands.converter import SECOND, Converter
-from pytest_flux.clock.commands.find_arguments import ACTION, AGE_TEST, DATE_TEST, Search, parse_search
+from pytest_flux.clock.commands.find_arguments import ACTION, AGE_TEST, DATE_TEST, Search
 from pytest_flux.clock.commands.find_protection import Protection
 from pytest_flux.clock.commands.marked_times import MARK, mark, run_and_fill_in
 from pytest_flux.clock.commands.parsing import as_date, is_literal, parse_date
@@ -30,7 +30,7 @@ _TOUCH = 'true 2>/dev/null >>"$0" || true'
 
 def run(arguments: list[str], converter: Converter) -> NoReturn:
     """Run the system's command with tests for the real stamps."""
-    search, terms, origin = parse_search(arguments), [], converter.now + _AHEAD
+    search, terms, origin = Search(arguments), [], converter.now + _AHEAD
     protection = Protection(search, converter)
     for term in search.terms:
         match = re.fullmatch(AGE_TEST, term[0])
@@ -54,7 +54,7 @@ def run(arguments: list[str], converter: Converter) -> NoReturn:
 
 def run_in_real_time(arguments: list[str], converter: Converter) -> NoReturn:
     """Run the system's command outside jobs, and convert only the dates that a job may have recorded."""
-    search = parse_search(arguments)
+    search = Search(arguments)
     protection = Protection(search, converter)
     terms: list[list[str]] = []
     for term in search.terms:
@@ -71,7 +71,7 @@ def run_in_real_time(arguments: list[str], converter: Converter) -> NoReturn:
 
 def _run_with(terms: list[list[str]], search: Search, converter: Converter) -> NoReturn:
     """Run the system's command with another expression."""
-    words = search._replace(terms=terms).arguments()
+    words = search.with_terms(terms)
     try:
         if not any(MARK in word for word in words):
             run_real_command("find", words)

@@ -17,11 +17,28 @@ from pytest_flux.clock.commands.common import find_real_command
 from pytest_flux.clock.commands.converter import Converter
 from pytest_flux.clock.commands.find_arguments import ACTION, AGE_TEST, DATE_TEST, Search
 from pytest_flux.clock.commands.parsing import as_date
+from pytest_flux.clock.following.file_times import read_file_clock
 from pytest_flux.system.birth_time import birth_time
 from pytest_flux.system.unpatched import open, os, subprocess
 
 _REACH = ("-mindepth", "-maxdepth", "-mount", "-xdev", "-follow", "-noleaf", "-files0-from")
 """The options in an expression that decide which files find visits."""
+
+_LONG_TEST = 1000
+"""find needs quadratic time to parse its expression, which begins to show at this number of words."""
+
+_FLAT_RANGES = 64
+"""Parentheses are the slowest part to parse, so a binary search stops at this number of ranges."""
+
+
+class _File:
+    """Not a ``typing.NamedTuple``, whose imports would add a tenth to the time of each command."""
+
+    def __init__(self, inode: int, path: str, *, has_changed: bool, is_protected: bool) -> None:
+        self.inode = inode
+        self.path = path
+        self.has_changed = has_changed
+        self.is_protected = is_protected
 
 
 class Protection:
@@ -48,19 +65,18 @@ class Protection:
         """A test that is true for the protected files; empty if this search cannot reach any."""
         if self._stays_in_own_directories():
             return []
-        protected: set[int] = set()
-        exceptions: list[tuple[int, str]] = []
-        for inode, marks, path in self._list_files():
-            if self._is_protected(path, marks):
-                protected.add(inode)
-            else:
-                exceptions.append((inode, path))
-        test = ["(", *_outside(_ranges({inode for inode, _ in exceptions} - protected, protected))]
-        for inode, path in exceptions:
-            # This is a hard link to a protected file, or another file system has the same number.
-            if inode in protected:
-                test += ["!", "-path", re.sub(r"[\\*?[]", r"\\\g<0>", path)]
-        return [*test, ")"]
+        listed = read_file_clock() - 1
+        files = list(self._list_files())
+        test = _by_inode(files)
+        if len(test) < _LONG_TEST:
+            return test
+        # New files have filled the gaps between the numbers of old ones. Their change times tell most of them apart.
+        # If a file changes after we have listed it, we can no longer tell, and protect it.
+        changed = _by_inode([file for file in files if file.has_changed])
+        unchanged = _by_inode([file for file in files if not file.has_changed])
+        has_changed = ["-newerct", as_date(self._files.start)]
+        is_late = ["-newerct", as_date(listed)]
+        return ["(", *is_late, "-o", *has_changed, *changed, "-o", "!", *has_changed, *unchanged, ")"]
 
     def _stays_in_own_directories(self) -> bool:
         if self._follows_links or self._search.has("-files0-from"):
@@ -68,25 +84,23 @@ class Protection:
         roots = self._search.roots or ["."]
         return all(self._files.is_own(root) and self._files.is_own(os.path.realpath(root)) for root in roots)
 
-    def _list_files(self) -> Iterator[tuple[int, str, str]]:
-        """Yield the inode number, marks and path of each file that the search may visit.
-
-        The marks are its type as in ``-type``, "+" if it has changed since the start, and "@" for a followed link.
-        """
+    def _list_files(self) -> Iterator[_File]:
+        """The files that the search may visit."""
+        # The marks of a file are "+" if it has changed since the start, "@" for a followed link, and its type.
         search = self._search
         terms = [term for term in search.terms if term[0] in _REACH]
         terms.append(["(", "-newerct", as_date(self._files.start), "-printf", "+", "-o", "-true", ")"])
         if self._follows_links:
             terms.append(["(", "!", "-type", "l", "-xtype", "l", "-printf", "@", "-o", "-true", ")"])
         terms += [["-printf", r"%y %i %p\0"], *_pruning(search)]
-        argv = [find_real_command("find") or "find", *search._replace(terms=terms).arguments()]
+        argv = [find_real_command("find") or "find", *search.with_terms(terms)]
         # The search itself reports any errors.
         listing = subprocess.run(
             argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, close_fds=False, check=False
         )
         for entry in os.fsdecode(listing.stdout).split("\0")[:-1]:
             marks, inode, path = entry.split(" ", 2)
-            yield int(inode), marks, path
+            yield _File(int(inode), path, has_changed="+" in marks, is_protected=self._is_protected(path, marks))
 
     def _is_protected(self, path: str, marks: str) -> bool:
         try:
@@ -145,6 +159,18 @@ def _pruning(search: Search) -> list[list[str]]:
     return [[","], *terms, [")"] * (terms.count(["("]) - terms.count([")"]))]
 
 
+def _by_inode(files: list[_File]) -> list[str]:
+    """A test that is true for the protected ones among ``files``."""
+    protected = {file.inode for file in files if file.is_protected}
+    exceptions = [file for file in files if not file.is_protected]
+    test = ["(", "!", *_inside(_ranges({file.inode for file in exceptions} - protected, protected))]
+    for file in exceptions:
+        # This is a hard link to a protected file, or another file system has the same number.
+        if file.inode in protected:
+            test += ["!", "-path", re.sub(r"[\\*?[]", r"\\\g<0>", file.path)]
+    return [*test, ")"]
+
+
 def _ranges(included: set[int], excluded: set[int]) -> list[tuple[int, int]]:
     """The first and last numbers of the fewest ranges that cover ``included``, but nothing of ``excluded``."""
     groups = groupby(sorted(included | excluded), key=included.__contains__)
@@ -152,11 +178,16 @@ def _ranges(included: set[int], excluded: set[int]) -> list[tuple[int, int]]:
     return [(run[0], run[-1]) for run in runs]
 
 
-def _outside(ranges: list[tuple[int, int]]) -> list[str]:
-    """A test that a file's inode number is in none of these sorted ranges. It is a binary search."""
-    if not ranges:
-        return ["-true"]
-    middle = len(ranges) // 2
-    first, last = ranges[middle]
-    below, above = _outside(ranges[:middle]), _outside(ranges[middle + 1 :])
-    return ["(", "-inum", f"-{first}", *below, "-o", "-inum", f"+{last}", *above, ")"]
+def _inside(ranges: list[tuple[int, int]]) -> list[str]:
+    """A test that a file's inode number is in one of these sorted ranges."""
+    if len(ranges) > _FLAT_RANGES:
+        middle = len(ranges) // 2
+        is_below = ["-inum", f"-{ranges[middle][0]}"]
+        return ["(", *is_below, *_inside(ranges[:middle]), "-o", "!", *is_below, *_inside(ranges[middle:]), ")"]
+    words = []
+    for first, last in ranges:
+        if first == last:
+            words += ["-inum", str(first), "-o"]
+        else:
+            words += ["-inum", f"+{first - 1}", "-inum", f"-{last + 1}", "-o"]
+    return ["(", *words, "-false", ")"]
