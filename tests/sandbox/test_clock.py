@@ -39,13 +39,19 @@ def test_blocked_programs_are_noticed():
         site.settings = settings
 
 
+@pytest.fixture
+def project():
+    """A directory with a file that predates the test."""
+    with tempfile.TemporaryDirectory() as name:
+        Path(name, "result").touch()
+        yield name
+
+
 @pytest.mark.slow
-def test_only_the_copies_of_real_files_age_with_the_clock():
+def test_only_the_copies_of_real_files_age_with_the_clock(project):
     pytest.importorskip("time_machine")
-    with tempfile.TemporaryDirectory() as project:
-        Path(project, "result").touch()
-        command = ["find", project, "-type", "f", "-mmin", "+60"]
-        with pytest_flux.start(clock="manual", sandbox_copy=project) as site, site.clock.follow(processes=True):
-            site.clock.advance("2h")
-            assert site.run(command, check=True).stdout == f"{project}/result\n"
-            assert subprocess.check_output(command, env=site.env) == b""
+    command = ["find", project, "-type", "f", "-mmin", "+60"]
+    with pytest_flux.start(clock="manual", sandbox_copy=project) as site, site.clock.follow(processes=True):
+        site.clock.advance("2h")
+        assert site.run(command, check=True).stdout == f"{project}/result\n"
+        assert subprocess.check_output(command, env=site.env) == b""
