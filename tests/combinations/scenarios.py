@@ -105,11 +105,16 @@ def allocation(flux, client, directory):
     held = flux.submit(["true"], urgency=0)
     flux.program("solver", takes="10m")
     flux.faults.add(faults.kill(step="solver"))
-    with flux.allocation() as job:
+    conf = {"policy": {"jobspec": {"defaults": {"system": {"duration": "1h"}}}}}
+    # Real brokers reject delays, and nothing would move a manual clock past them.
+    if flux.lifecycle.engine() == "embedded" and flux.settings.clock != "manual":
+        conf["pytest-flux"] = {"state-wait": "0.1s"}
+    with flux.allocation(conf=conf) as job:
         assert instance_uri(os.environ) != flux.uri
         flux.run("flux run solver || flux run true; flux cancel --all", check=True)
         assert job.wait_job(2).name == "true"
     assert [step.status for step in job.jobs] == ["FAILED", "COMPLETED"]
+    assert job.jobs[1].time_limit.total_seconds() == 3600
     assert (flux.wait_job(1), job.status, held.state) == (outside, "COMPLETED", "SCHED")
     held.cancel()
 
