@@ -104,7 +104,8 @@ def allocation(flux, client, directory):
     flux.wait_all()
     held = flux.submit(["true"], urgency=0)
     flux.program("solver", takes="10m")
-    flux.faults.add(faults.kill(step="solver"))
+    # Nothing moves a manual clock during run().
+    flux.faults.add(faults.kill(step="solver", after=0 if flux.settings.clock == "manual" else "0.1s"))
     conf = {"policy": {"jobspec": {"defaults": {"system": {"duration": "1h"}}}}}
     # Real brokers reject delays, and nothing would move a manual clock past them.
     if flux.lifecycle.engine() == "embedded" and flux.settings.clock != "manual":
@@ -117,6 +118,17 @@ def allocation(flux, client, directory):
     assert job.jobs[1].time_limit.total_seconds() == 3600
     assert (flux.wait_job(1), job.status, held.state) == (outside, "COMPLETED", "SCHED")
     held.cancel()
+    if flux.lifecycle.engine() == "embedded" and (flux.settings.has_fake_nodes or flux.size > 1):
+        _lose_node_of_step(flux)
+
+
+def _lose_node_of_step(flux):
+    """The node is lost for the rest of the test, and must be back for the next one."""
+    flux.faults.add(faults.lose(step="solver", after="0.1s", lasts=None))
+    script = "#!/bin/sh\nflux run -N2 solver || flux run true\n"
+    flux.run("flux batch -N2 --output=none", input=script, check=True)
+    job = flux.wait_all()[-1]
+    assert [each.status for each in (job, *job.jobs)] == ["COMPLETED", "FAILED", "COMPLETED"]
 
 
 def failure(flux, client, directory):
