@@ -119,6 +119,11 @@ SIMPLE_GPUS = Change(
     "0.84", "GPUs with sched-simple", installed="Such jobs are denied; ``--flux-verify`` does not check GPUs"
 )
 NO_HOST_PROPERTIES = Change("0.84", "A host's name is not a property", site="``--requires=NAME`` selects a host.")
+BULK_DROPS_OPTIONS = Change(
+    "0.84",
+    "A bug: ``flux bulksubmit``, ``--cc`` and ``--bcc`` ignore ``--add-file`` and ``--rlimit``",
+    site="``--add-file`` and ``--rlimit`` work with ``flux bulksubmit``, ``--cc`` and ``--bcc``.",
+)
 LISTED_DURATION = Change("0.84", "A running job is listed with its updated duration")
 LARGE_IDS = Change("0.84", "The decoder of idsets rejects huge ids instead of aborting")
 FIFO_SCHEDULER = Change("0.84", "The module ``sched-fifo``")

@@ -11,7 +11,7 @@ from pytest_flux.client import jobspec as make
 from pytest_flux.client.handle import present_time
 from pytest_flux.embedded import pedantic
 from pytest_flux.embedded.commands.argument_values import json_or_text
-from pytest_flux.embedded.commands.command import CommandError
+from pytest_flux.embedded.commands.command import CommandError, explain
 from pytest_flux.embedded.commands.dates import parse_date, parse_fsd
 from pytest_flux.embedded.commands.submit.inheritance import filter_environment, filter_limits
 from pytest_flux.embedded.extraction import split_path
@@ -136,7 +136,9 @@ REWRITES: dict[str, tuple[str, Callable[[str], str]]] = {
 _LIST_SEPARATOR = "::list::"
 _MAY_BE_EMPTY = ("ntasks", "cores-per-task")
 """Options that an empty argument, as in ``-n "$UNSET"``, sets to the default. Other numbers must not be empty."""
-_NOT_FILLED_IN = frozenset(("add-file", "rlimit", "define", "sep", "conf", "broker-opts"))
+_DROPPED_IN_BULK = ("add-file", "rlimit")
+"""Of the options that amend a jobspec, flux-core applies only those that may have fields to the jobs of a bulk."""
+_NOT_FILLED_IN = frozenset((*_DROPPED_IN_BULK, "define", "sep", "conf", "broker-opts"))
 OWN_RESOURCES = ("resources-shape", "resources-json")
 
 
@@ -222,6 +224,9 @@ class Request:
         values: dict[str, list[str]] = {}
         changed = set()
         for name, given in self.values.items():
+            if name in _DROPPED_IN_BULK and site_environ.has(changes.BULK_DROPS_OPTIONS):
+                _explain_dropped(name)
+                continue
             # An argument that a later one overrides may have invalid fields.
             texts = given if name in _LISTS or name in _NOT_FILLED_IN else given[-1:]
             if name in _NOT_FILLED_IN:
@@ -329,10 +334,19 @@ _reported: set[str] = set()
 
 
 def _report_resources(name: str) -> None:
-    """Report an option once for all jobs. Ignoring it is a bug of one release, so we do not imitate that."""
+    """Report an option once for all jobs. flux-core would ignore it, and request one node."""
     if name not in _reported:
         _reported.add(name)
         pedantic.mention("bulksubmit accepts more", option=f"--{name}")
+
+
+def _explain_dropped(name: str) -> None:
+    if name not in _reported:
+        _reported.add(name)
+        explain(
+            f"since flux-core {changes.BULK_DROPS_OPTIONS.since}, `flux bulksubmit`, --cc and --bcc ignore --{name}; "
+            "submit each job with its own `flux submit`"
+        )
 
 
 def _fill_resources(name: str, text: str, inputs: Sequence[Input], names: Mapping[str, object]) -> str:

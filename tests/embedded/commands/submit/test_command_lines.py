@@ -8,6 +8,7 @@ import pytest
 import pytest_flux
 from pytest_flux.embedded.commands.flux import main
 from pytest_flux.environment import site_environ
+from tests.findings.support import recorded
 
 COMMANDS = ("alloc", "batch", "bulksubmit", "run", "submit")
 
@@ -167,3 +168,18 @@ def test_mode_of_a_file(jobspec, given, name, mode):
 
 def test_empty_operator_is_not_a_property(jobspec):
     assert jobspec("run --requires=:a app")["attributes"]["system"]["constraints"] == {"": ["a"]}
+
+
+@pytest.mark.parametrize("option", ["--add-file=job.sh", "--rlimit=core=17"])
+def test_copies_lose_files_and_limits(jobspec, option):
+    assert jobspec(f"submit --cc=1 {option} app") == jobspec("submit --cc=1 app")
+    assert jobspec(f"submit --bcc=1 {option} app", version="0.83.0") == jobspec(
+        f"submit {option} app", version="0.83.0"
+    )
+
+
+def test_lost_file_is_explained_once():
+    with pytest_flux.start(broker="embedded") as flux, recorded() as found:
+        done = flux.run(r"flux bulksubmit --wait --add-file='a=b\n' test -e {{tmpdir}}/a ::: 1 2")
+    assert done.returncode == 1
+    assert sum("ignore --add-file" in finding.fact for finding in found) == 1
