@@ -1,6 +1,8 @@
-"""Values of output fields that look like text, but treat a format spec as flux-core's objects do."""
+"""Values of output fields that treat a format spec as flux-core's objects do, unlike plain text."""
 
 from __future__ import annotations
+
+from pytest_flux.protocol.fluid import encode_fluid
 
 
 class _Missing(str):
@@ -18,8 +20,17 @@ class _Missing(str):
 MISSING = _Missing()
 
 
+class JobId(int):
+    """The field ``id``: F58 without a format spec, and a number with one."""
+
+    __slots__ = ()
+
+    def __str__(self) -> str:
+        return encode_fluid(self, "f58")
+
+
 class Composite(str):
-    """The text of a list, table or set, which takes a width only after ``!s`` or with the suffix ``h``."""
+    """The text of a list, table, set or URI, which takes a width only after ``!s`` or with the suffix ``h``."""
 
     __slots__ = ()
 

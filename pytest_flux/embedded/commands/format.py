@@ -278,9 +278,7 @@ class Format:
         """Return the items in the order of the format's sort keys."""
         result = list(items)
         for key, reverse in reversed(self.sort_keys):
-            # Ids are printed as F58, but sorted by number.
-            name = "id.dec" if key == "id" else key
-            result.sort(key=lambda item: sort_value(item.field(name)), reverse=reverse)
+            result.sort(key=lambda item: sort_value(item.field(key)), reverse=reverse)
         return result
 
     def print(

@@ -197,7 +197,7 @@ def test_every_format(name: str, capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_every_field_of_a_pending_job() -> None:
     record = JobRecord({"id": 1, "state": 8, "userid": 0, "urgency": 0, "t_submit": time.time()})
-    values = {name: record.field(name) for name in HEADINGS if name != "success"}
+    values = {name: record.field(name) for name in HEADINGS if name not in ("success", "uri.local")}
     assert values["contextual_info"] == "held"
     assert values["status"] == "SCHED"
     assert values["id"] == "ƒ2"

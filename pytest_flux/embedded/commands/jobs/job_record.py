@@ -6,7 +6,7 @@ import json
 import pwd
 from collections.abc import Callable, Iterable
 
-from pytest_flux.embedded.commands.field_values import MISSING, Composite
+from pytest_flux.embedded.commands.field_values import MISSING, Composite, JobId
 from pytest_flux.protocol.duration import short_duration
 from pytest_flux.protocol.errors import ProtocolError
 from pytest_flux.protocol.fluid import encode_fluid
@@ -103,7 +103,7 @@ class JobRecord:
         """The value of the field that `flux jobs -o` calls ``name``. Raises AttributeError for an unknown name."""
         first, _, rest = name.partition(".")
         if first == "id":
-            return encode_fluid(self.id, rest or "f58")
+            return encode_fluid(self.id, rest) if rest else JobId(self.id)
         if first == "exception":
             return self.values.get(f"exception_{rest}", "")
         if first in ("annotations", "sched", "user"):
@@ -115,7 +115,11 @@ class JobRecord:
         if name == "uri.local":
             from pytest_flux.client.uri import local_uri
 
-            return local_uri(self.uri) if self.uri else ""
+            if not self.uri:
+                raise ValueError(
+                    "the field uri.local fails for a job that is not an instance: use uri, or name the job"
+                )
+            return local_uri(self.uri)
         computed = _COMPUTED.get(name)
         if computed is not None:
             return computed(self)
@@ -320,5 +324,5 @@ _COMPUTED: dict[str, Callable[[JobRecord], Any]] = {
         record.values["duration"] if record.values["state"] & PENDING else record.runtime
     ),
     "inactive_reason": lambda record: record.reason,
-    "uri": lambda record: record.uri,
+    "uri": lambda record: record.uri and Composite(record.uri),
 }

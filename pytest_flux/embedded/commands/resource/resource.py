@@ -15,6 +15,7 @@ from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, wa
 from pytest_flux.embedded.commands.command import CommandError, reason
 from pytest_flux.embedded.commands.event_format import OPTIONS as FORMAT_OPTIONS
 from pytest_flux.embedded.commands.event_format import EventFormatter
+from pytest_flux.embedded.commands.field_values import Composite
 from pytest_flux.embedded.commands.format import Format, find_format, hidden_queues
 from pytest_flux.embedded.text_file import parse_json, read_stdin, read_text
 from pytest_flux.environment.site_idset import decode_site_idset
@@ -74,8 +75,8 @@ class ResourceLine:
         properties = list(resources.properties)
         values = {
             "state": self.state,
-            "ranks": resources.ranks,
-            "nodelist": resources.nodelist,
+            "ranks": Composite(resources.ranks),
+            "nodelist": Composite(resources.nodelist),
             "rlist": resources.summary() if len(resources) else "",
             "properties": ",".join(properties),
             "propertiesx": ",".join(name for name in properties if not self._marks_queue(name)),

@@ -61,3 +61,17 @@ def test_a_list_or_table_takes_a_width_only_as_text(field):
     assert len(show(f"{{{field}!s:>30}}", **values)) == len(show(f"{{{field}:>30h}}", **values)) == 30
     with pytest.raises(ValueError, match="convert the field with !s"):
         show(f"{{{field}:>30}}", **values)
+
+
+def test_an_id_with_a_spec_is_a_number():
+    line = show("{id} {id:>4} {id:x} {id!s:>4} {id.f58:>4} {id:>4h}", id=255)
+    assert line.replace("ƒ", "f") == "f5Q  255 ff  f5Q  f5Q  f5Q"
+
+
+def test_fields_of_a_uri():
+    instance = {"annotations": {"user": {"uri": "local:///run/a"}}}
+    assert show("{uri} {uri.local:.5}", **instance) == "local:///run/a local"
+    with pytest.raises(ValueError, match="convert the field with !s"):
+        show("{uri:>30}", **instance)
+    with pytest.raises(ValueError, match="not an instance"):
+        show("{uri.local}")

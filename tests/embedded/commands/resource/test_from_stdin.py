@@ -52,6 +52,14 @@ def test_including_a_host_with_several_ranks_selects_its_first_rank(
     assert capsys.readouterr().out == "1 b\n"
 
 
+@pytest.mark.parametrize("field", ["ranks", "nodelist"])
+def test_a_list_takes_a_width_only_as_text(place, monkeypatch, capsys, field) -> None:
+    assert resource(monkeypatch, {"all": R}, "list", "-s", "all", "-no", f"{{{field}!s:>20}}") == 0
+    assert len(capsys.readouterr().out) == 21
+    assert resource(monkeypatch, {"all": R}, "list", "-s", "all", "-no", f"{{{field}:>20}}") == 1
+    assert "convert the field with !s" in capsys.readouterr().err
+
+
 def test_status(place: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
     status = {
         "R": R,
