@@ -453,7 +453,7 @@ class FluxInstance(Hinting):
         With ``reads_stdin=True``, the program waits for the end of its input before it starts.
 
         With ``exec``, every task records its call, and then becomes another program. Pass its ``argv``, or a function
-        that computes that from the Call, once for each launch. The stand-in's own name means the real program on PATH,
+        that computes it from the Call, once for each launch. The stand-in's own name means the real program on PATH,
         and a missing program gives exit code 127. ``exec`` excludes ``function`` and the other keywords.
         """
         from pytest_flux.instance.programs.program import Program
