@@ -354,9 +354,9 @@ def test_conf_that_the_broker_rejects(engine):
         pass
 
 
-def test_missing_directory(engine, tmp_path):
+def test_missing_directory(tmp_path):
     message = r"^allocation\(\): cwd='.*/missing': the block cannot run in "
-    with pytest_flux.start(broker=engine) as site:
+    with pytest_flux.start(broker="embedded") as site:
         before = os.getcwd(), dict(os.environ)
         with pytest.raises(FileNotFoundError, match=message), site.allocation(cwd=tmp_path / "missing"):
             pass
