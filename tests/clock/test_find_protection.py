@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -100,6 +101,20 @@ def test_exceptions_whose_inode_numbers_lie_between_those_of_protected_files(tmp
     for path in set(map(str, paths[::2])) - own:
         os.chmod(path, 0o750)
     assert set(subprocess.check_output(["find", tmp_path, *test], text=True).splitlines()) == own
+
+
+def test_a_tree_of_hard_links_needs_one_pattern(tmp_path):
+    for number in range(100):
+        (tmp_path / str(number)).mkdir()
+        (tmp_path / f"{number}/data").touch()
+    tree = tmp_path / "copy[1]"
+    shutil.copytree(tmp_path, tree, copy_function=os.link)
+    files = SimpleNamespace(start=2**62, is_own=lambda path: Path(path).is_relative_to(tree))
+    protection = Protection(Search([str(tmp_path)]), SimpleNamespace(protected_files=lambda: files))
+    test = protection.choose(["-false"], ["-true"])
+    assert len({word for word in test if word.startswith(str(tmp_path))}) == 1
+    found = subprocess.check_output(["find", tmp_path, *test], text=True).splitlines()
+    assert set(map(Path, found)) == {tree, *tree.rglob("*")}
 
 
 @pytest.fixture

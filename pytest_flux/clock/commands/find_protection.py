@@ -164,11 +164,30 @@ def _by_inode(files: list[_File]) -> list[str]:
     protected = {file.inode for file in files if file.is_protected}
     exceptions = [file for file in files if not file.is_protected]
     test = ["(", "!", *_inside(_ranges({file.inode for file in exceptions} - protected, protected))]
-    for file in exceptions:
-        # This is a hard link to a protected file, or another file system has the same number.
-        if file.inode in protected:
-            test += ["!", "-path", re.sub(r"[\\*?[]", r"\\\g<0>", file.path)]
+    # These are hard links to protected files, or another file system has the same numbers.
+    if ambiguous := [file.path for file in exceptions if file.inode in protected]:
+        for pattern in _patterns(ambiguous, [file.path for file in files if file.is_protected]):
+            test += ["!", "-path", pattern]
     return [*test, ")"]
+
+
+def _patterns(included: list[str], excluded: list[str]) -> set[str]:
+    """Patterns for ``-path`` that match ``included``, but nothing of ``excluded``. One may cover a whole tree."""
+    mixed = {directory for path in excluded for directory in _directories_above(path)}
+    patterns = set()
+    for path in included:
+        tree = next((each for each in _directories_above(path) if each not in mixed), None)
+        patterns.add(_escape(path) if tree is None else f"{_escape(tree)}*")
+    return patterns
+
+
+def _directories_above(path: str) -> Iterator[str]:
+    """The prefixes of a path that end with a slash, from the shortest on."""
+    return (path[: slash.end()] for slash in re.finditer("/", path))
+
+
+def _escape(path: str) -> str:
+    return re.sub(r"[\\*?[]", r"\\\g<0>", path)
 
 
 def _ranges(included: set[int], excluded: set[int]) -> list[tuple[int, int]]:
