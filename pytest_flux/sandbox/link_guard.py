@@ -176,8 +176,10 @@ class _Guard:
                 )
             if _can_happen(event, route.place):
                 originals.check_change(route.place)
-                for files in [*existing_files.guarded]:
-                    files.check_change(event, route.place)
+                # With O_EXCL, an existing file stays as it is, and callers expect a FileExistsError.
+                if not (event == "open" and arguments[2] & os.O_EXCL):
+                    for files in [*existing_files.guarded]:
+                        files.check_change(event, route.place)
                 if acting_for.check_change is not None:
                     acting_for.check_change(event, route.place)
             if event == "os.symlink":

@@ -111,6 +111,8 @@ def late():
 def test_it(tidy, request, flux_instance):
     request.getfixturevalue("late")
     os.makedirs(SITE / "run", exist_ok=True)
+    with pytest.raises(FileExistsError):
+        DATA.open("x")
     tempfile.NamedTemporaryFile(dir=SITE).close()
     subprocess.run(["mkdir", SITE / "new"], check=True)
     Path(shutil.copy2(DATA, SITE / "new")).write_text("own")
