@@ -310,10 +310,13 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
 
 
 def _may_start_instance(item: pytest.Item) -> bool:
-    """Whether a test has the factory, or its module has imported the package."""
+    """Whether a test has the factory, or its module has imported the package or ``start()``."""
     if not isinstance(item, pytest.Function):
         return False
-    return "flux_instance_factory" in item.fixturenames or "pytest_flux" in getattr(item.module, "__dict__", ())
+    names = getattr(item.module, "__dict__", {})
+    if "flux_instance_factory" in item.fixturenames or "pytest_flux" in names:
+        return True
+    return getattr(names.get("start"), "__module__", None) == "pytest_flux.instance.standalone"
 
 
 @pytest.hookimpl(wrapper=True)

@@ -68,6 +68,17 @@ def test_it(before, top):
     run(SUPPORT + source).assert_outcomes(passed=1)
 
 
+def test_an_imported_start_function_gets_an_exact_start(run):
+    source = """
+from pytest_flux import start
+from pytest_flux.plugin.session.state import state_of
+
+def test_it(pytestconfig):
+    assert state_of(pytestconfig).start_of_test is not None
+"""
+    run(source).assert_outcomes(passed=1)
+
+
 def test_an_instance_that_keeps_its_state_keeps_its_start(run):
     source = """
 import pytest_flux
