@@ -23,6 +23,9 @@ VARIABLE = "PYTEST_FLUX_CLOCK"
 BORROWED = "PYTEST_FLUX_BORROWED_CLOCK"
 """Set if an environment has the clock without being the instance's. The instance does not own such a daemon."""
 
+UNDER_RUN = "PYTEST_FLUX_UNDER_RUN"
+"""Set for the programs of ``FluxInstance.run()``: see ``clock/commands/recorded_dates.py``."""
+
 SLEEP_DIRECTORY = child_environment.CLOCK_COMMANDS
 
 PLAIN, FOR_FILES = "plain", "files"
@@ -126,6 +129,7 @@ def with_clock(environ: Mapping[str, str], broker: Mapping[str, str]) -> dict[st
     result = dict(environ)
     result.pop(VARIABLE, None)
     result.pop(BORROWED, None)
+    result.pop(UNDER_RUN, None)
     if VARIABLE in broker:
         result[VARIABLE] = broker[VARIABLE]
         result.setdefault("PYTEST_FLUX_PYTHON", sys.executable)

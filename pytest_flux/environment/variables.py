@@ -59,6 +59,7 @@ INTERNAL = {
     "Virtual time": {
         "PYTEST_FLUX_CLOCK": "The socket of the virtual clock.",
         "PYTEST_FLUX_BORROWED_CLOCK": "Set if ``follow(processes=True)`` has added the clock to a saved environment.",
+        "PYTEST_FLUX_UNDER_RUN": "Lets ``find`` and ``touch`` convert the dates of jobs in a program of ``run()``.",
         "PYTEST_FLUX_FOLLOW": "The directory through which new Python processes connect to the virtual clock.",
         "PYTEST_FLUX_JOB_PATH": "In a job on a virtual clock, the ids of the job and of the enclosing jobs.",
         "PYTEST_FLUX_ENVIRON": (

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from pytest_flux import findings
 from pytest_flux.client.timeouts import optional_seconds
+from pytest_flux.environment import clock_socket
 from pytest_flux.instance.errors import ProgramFailed, ProgramTimeout, of_failed_program
 from pytest_flux.protocol.hidden_values import Environment
 from pytest_flux.system import pipes
@@ -30,6 +31,8 @@ class ProgramRunner:
         """Run a program of the test, in the sandbox if there is one. ``options`` has its complete ``env``."""
         check = options.pop("check", False)
         options = _with_defaults(argv, options)
+        if clock_socket.VARIABLE in options["env"]:
+            options["env"] = Environment({**options["env"], clock_socket.UNDER_RUN: "1"})
         sandbox = self._lifecycle.run.sandbox
         if acting_for.default_cwd is not None and options.get("cwd") is None:
             options["cwd"] = acting_for.default_cwd(argv, sandbox is not None)

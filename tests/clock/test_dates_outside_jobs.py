@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 import tempfile
 import time
@@ -69,6 +70,12 @@ def test_other_dates_are_real(results, tmp_path):
     with pytest_flux.start(broker="embedded", clock="manual") as flux:
         flux.clock.advance("10d")
         assert lines_of(flux, script, tmp_path) == ["old", "recent", "old recent", "946684700", "947700000"]
+
+
+def test_only_run_converts_dates(results, tmp_path):
+    script = SEARCH + "search ! -newermt @946684800; touch -d @946684800 mark; stat -c %Y mark"
+    with pytest_flux.start(broker="embedded", clock="manual") as flux:
+        assert subprocess.check_output(["bash", "-ec", script], cwd=tmp_path, env=flux.env) == b"\n946684800\n"
 
 
 def test_a_relative_date_is_real_although_the_clock_has_passed_it(results, tmp_path):

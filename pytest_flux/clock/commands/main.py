@@ -19,9 +19,9 @@ _OUTSIDE_JOBS = {"find": find.run_in_real_time, "touch": touch.run_in_real_time}
 def main(name: str, mode: str, now: str, arguments: list[str]) -> NoReturn:
     """Run the system's command. Of the commands for files, only those of GNU are converted.
 
-    ``mode`` is "clock" in jobs and under ``follow(processes=True)``. Elsewhere, it is "recorded" if the arguments may
-    hold a date that a job has recorded, and otherwise "real". ``now`` is the time in seconds with nine decimals, if
-    the shell part has read it.
+    ``mode`` is "clock" in jobs and under ``follow(processes=True)``. Under ``run()``, it is "recorded" if the
+    arguments may hold a date that a job has recorded. Otherwise it is "real". ``now`` is the time in seconds with
+    nine decimals, if the shell part has read it.
     """
     if name == "find" and "PYTEST_FLUX_ENVIRON" in os.environ:
         environ = original_environ()

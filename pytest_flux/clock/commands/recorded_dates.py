@@ -1,7 +1,9 @@
-"""Recognize a date that a job may have recorded, for ``find`` and ``touch`` outside jobs, where time is real.
+"""Recognize a date that a job may have recorded, for ``find`` and ``touch`` under ``run()``, where time is real.
 
 Every file is newer than a date of the clock, so a cleanup such as ``find -newermt "@$(cat started)" -delete`` would
 remove them all, and so would a comparison with a file that ``touch -d`` has dated.
+
+The test's other subprocesses get no conversion: the clock starts at 2000-01-01, a popular date for making a file old.
 """
 
 from __future__ import annotations
