@@ -58,6 +58,10 @@ def _request(options: Options, context: Context, table: Sequence[Option]) -> Req
     return Request.of(options, table)
 
 
+def _check_arguments(options: Options, context: Context) -> None:
+    _config(_request(options, context, NEST))
+
+
 def make_nested(request: Request, build: Callable[..., Jobspec], **how: Any) -> Jobspec:  # noqa: ANN401
     """Make a jobspec from the common options of batch and alloc. Raises ValueError."""
     slots, nodes, exclusive = request.number("nslots"), nodes_of(request), request.has("exclusive")
@@ -336,6 +340,7 @@ COMMANDS = (
         usage="[OPTIONS...] [SCRIPT] [ARGS...]",
         summary="Submit a script to run in a new instance",
         options=BATCH_OPTIONS,
+        check=_check_arguments,
     ),
     SubmissionCommand(
         "flux alloc",
@@ -343,6 +348,7 @@ COMMANDS = (
         usage="[OPTIONS...] COMMAND [ARGS...]",
         summary="Start an instance as a job",
         options=ALLOC_OPTIONS,
+        check=_check_arguments,
     ),
 )
 

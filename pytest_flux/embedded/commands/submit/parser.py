@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, ArgumentParser
 from pytest_flux.embedded.commands.submit.request import OWN_RESOURCES, REWRITES
@@ -40,20 +40,34 @@ class SubmissionParser(ArgumentParser):
 
 
 class SubmissionCommand(ArgumentCommand):
-    """A command that submits jobs."""
+    """A command that submits jobs.
+
+    ``check`` rejects the arguments that flux-core converts while it parses, and so even with ``--help``.
+    """
 
     __slots__ = ()
     parser_class = SubmissionParser
 
-    def __init__(self, program: str, run: Run, *, usage: str, summary: str, options: Sequence[Option]) -> None:
+    def __init__(
+        self,
+        program: str,
+        run: Run,
+        *,
+        usage: str,
+        summary: str,
+        options: Sequence[Option],
+        check: Callable[[Options, Context], None] | None = None,
+    ) -> None:
         def inform_or_run(given: Options, context: Context) -> int:
+            if not given.has("help") and not given.has("list-plugins"):
+                return run(given, context)
+            if check is not None:
+                check(given, context)
             if given.has("help"):
                 _check_help_topic(given.get("help"))
                 sys.stdout.write(self.parser().help())
-            elif given.has("list-plugins"):
-                print("Options provided by plugins:", *(f"  --{name}" for name in OWN_RESOURCES), sep="\n")
             else:
-                return run(given, context)
+                print("Options provided by plugins:", *(f"  --{name}" for name in OWN_RESOURCES), sep="\n")
             return 0
 
         super().__init__(

@@ -90,6 +90,8 @@ def test_bundle_at_an_older_site_with_plugins(tmp_path, monkeypatch):
         "run -h",
         "run --help app",
         "run --help --wrong",
+        "alloc -n two --help",
+        "batch --conf=missing.toml --list-plugins",
         "alloc -n1 --broker-opts '-S a=1'",
         "alloc -n two -n 2",
         "bulksubmit -t {a} app ::: 1",
