@@ -214,7 +214,7 @@ class _Listing:
             if self._stats_only:
                 return 0 if active else 1
         records, errors = fetch(flux, self._query, ids, self._names)
-        truncated = self._query.truncate(records) if not ids else False
+        truncated = self._query.truncate(records)
         add_instances(records, self._format.fields)
         print_error("".join(f"{line}\n" for line in errors))
         return self.show(records, ids, truncated=truncated)
@@ -373,7 +373,10 @@ def find(flux: Flux, options: Options, context: Context, query: Query) -> list[J
     query.count = integer(options, context, "max-entries", _SEARCHED)
     records, _ = fetch(flux, query, [])
     query.truncate(records)
-    return [record for record in records if expression.match(record)][: integer(options, context, "count", _PRINTED)]
+    count = integer(options, context, "count", _PRINTED)
+    if count < 0:
+        raise CommandError(f"invalid --count={count}: expected an integer >= 0")
+    return [record for record in records if expression.match(record)][:count]
 
 
 def _query_of(options: Options, context: Context, fields: Sequence[str]) -> Query:
@@ -401,9 +404,10 @@ def pgrep(options: Options, context: Context) -> int:
     query = _query_of(options, context, output.fields)
     with connect() as flux:
         records = find(flux, options, context, query)
-        add_instances(records, output.fields)
     if not records:
         return 1
+    if fields := [field for field in output.fields if field.startswith("instance.")]:
+        raise CommandError(f"flux-core's pgrep lacks the field {fields[0]}: pass the ids to `flux jobs`")
     output.print(records, header=not options.has("no-header") and form != _DEFAULT)
     return 0
 

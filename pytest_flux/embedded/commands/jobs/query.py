@@ -100,9 +100,12 @@ class Query:
         return {"and": parts}
 
     def truncate(self, records: list[JobRecord]) -> bool:
-        """Shorten the list to ``count`` jobs. Return whether there were more (the request asks for ``count`` + 1)."""
+        """Drop the last job if there are more than ``count``, and return whether there were.
+
+        A request asks for ``count`` + 1 jobs. Like flux-core, drop only one even from a longer list of job ids.
+        """
         if self.count > 0 and len(records) > self.count:
-            del records[self.count :]
+            del records[-1]
             return True
         return False
 

@@ -1,0 +1,42 @@
+"""Which jobs `flux jobs` and `flux pgrep` list, and what they refuse."""
+
+import pytest
+
+import pytest_flux
+from pytest_flux.embedded.commands.flux import main
+
+
+@pytest.fixture(scope="module")
+def site():
+    with pytest_flux.start(broker="embedded") as site:
+        for name in "abc":
+            site.submit(["true"], name=name, urgency=0).wait("SCHED")
+        yield site
+
+
+@pytest.fixture
+def flux(site, monkeypatch, capsys):
+    monkeypatch.setenv("FLUX_URI", site.uri)
+
+    def flux(line):
+        return main(line.split()), capsys.readouterr().out.split()
+
+    return flux
+
+
+@pytest.mark.parametrize(("count", "names"), [(3, "abc"), (2, "ab"), (1, "ab")])
+def test_a_count_drops_only_the_last_of_the_named_jobs(site, flux, count, names):
+    ids = " ".join(str(int(job.id)) for job in site.jobs)
+    assert flux(f"jobs -c{count} -no {{name}} {ids}") == (0, list(names))
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("pgrep --count=1 -no {name} .", (0, ["a"])),
+        ("pgrep --count=-1 -no {name} .", (1, [])),
+        ("pgrep -o {instance.stats.total} a", (1, [])),
+    ],
+)
+def test_lines(flux, line, expected):
+    assert flux(line) == expected
