@@ -323,6 +323,9 @@ DIFFERENCES = {
     "no values below values": Difference(
         STRICT, "`flux config set a.b.c` fails if `a.b` is a string.", since=changes.VALUES_BELOW_VALUES
     ),
+    "names of keys have no empty part": Difference(
+        STRICT, "`flux config set a. 1` fails.", "It creates the table `a`, and drops the value."
+    ),
     "units of cron": Difference(STRICT, "`flux cron` rejects malformed arguments."),
     "byte order marks are rejected": Difference(
         STRICT,
