@@ -15,8 +15,9 @@ import pytest_flux
 from pytest_flux import FluxInstance
 from pytest_flux.faults import kill
 
-SITE = {"fake-resources": {"nnodes": 100}}
-SUBMIT = "flux submit --setattr=system.exec.test.run_duration=1m"
+SITE = {"fake-resources": {"nnodes": 1, "cores-per-node": 100}}
+SUBMIT = "flux submit --setattr=system.exec.test.run_duration={cc}s"
+MORE = 20
 
 type Rows = Iterator[tuple[str, float]]
 
@@ -33,7 +34,7 @@ def cpu_time(action: Callable[[], object], repeats: int) -> float:
 
 
 def sweep(flux: FluxInstance, jobs: int) -> None:
-    """Submit mock jobs with different names. Inside an allocation, they are steps."""
+    """Submit mock jobs with different names and runtimes. Inside an allocation, they are steps."""
     flux.run(f"{SUBMIT} --cc=1-{jobs} --job-name=case{{cc}} true", check=True)
 
 
@@ -53,7 +54,7 @@ def wait_for_jobs(flux: FluxInstance, jobs: int, repeats: int) -> Rows:
 
 def wait_for_steps(flux: FluxInstance, jobs: int, repeats: int) -> Rows:
     """Measure ``Job.wait_job()`` for steps that exist."""
-    with flux.allocation(nodes=100) as job:
+    with flux.allocation(nodes=1) as job:
         sweep(flux, jobs)
         yield "job.wait_job(position)", cpu_time(lambda: job.wait_job(jobs), repeats)
         yield "job.wait_job(name)", cpu_time(lambda: job.wait_job(f"case{jobs}"), repeats)
@@ -64,21 +65,25 @@ def fault_of_job(flux: FluxInstance, jobs: int, repeats: int) -> Rows:
     """Measure one more job while a fault waits for its job."""
     flux.faults.add(kill(job="other"), optional=True)
     sweep(flux, jobs)
-    yield 'a job, with kill(job="name") pending', cpu_time(lambda: run_one(flux), repeats)
+    yield 'a job, with kill(job="name") pending', cost_of_one_more(flux, repeats)
 
 
 def fault_of_step(flux: FluxInstance, jobs: int, repeats: int) -> Rows:
     """Measure one more step while a fault waits for its step."""
     flux.faults.add(kill(step="other"), optional=True)
-    with flux.allocation(nodes=100):
+    with flux.allocation(nodes=1):
         sweep(flux, jobs)
-        yield 'a step, with kill(step="name") pending', cpu_time(lambda: run_one(flux), repeats)
+        yield 'a step, with kill(step="name") pending', cost_of_one_more(flux, repeats)
 
 
-def run_one(flux: FluxInstance) -> None:
-    """Submit a mock job, and move the clock past the end of all jobs."""
-    flux.run(f"{SUBMIT} true", check=True)
-    flux.clock.advance("1d")
+def cost_of_one_more(flux: FluxInstance, repeats: int) -> float:
+    """Run several jobs with each command, because starting that costs more than their events."""
+
+    def run_more() -> None:
+        sweep(flux, MORE)
+        flux.clock.advance("1d")
+
+    return cpu_time(run_more, repeats) / MORE
 
 
 def main() -> None:
