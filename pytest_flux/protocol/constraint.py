@@ -279,16 +279,9 @@ def _either(first: Constraint, second: Constraint) -> Constraint:
 
 
 def _both(first: Constraint, second: Constraint) -> Constraint:
-    """Combine two constraints with "and". Lists of properties are merged."""
-    entries = [*first["and"], second] if "and" in first else [first, second]
-    parts: list[Constraint] = []
-    together: list[str] | None = None
-    for entry in entries:
-        if "properties" not in entry:
-            parts.append(entry)
-        elif together is None:
-            together = list(entry["properties"])
-            parts.append({"properties": together})
-        else:
-            together += entry["properties"]
-    return parts[0] if len(parts) == 1 else {"and": parts}
+    """Combine two constraints with "and". As in flux-core, only two plain lists of properties are merged."""
+    if "and" in first:
+        return {"and": [*first["and"], second]}
+    if "properties" in first and "properties" in second:
+        return {"properties": [*first["properties"], *second["properties"]]}
+    return {"and": [first, second]}

@@ -185,3 +185,8 @@ def test_lost_file_is_explained_once():
         done = flux.run(r"flux bulksubmit --wait --add-file='a=b\n' test -e {{tmpdir}}/a ::: 1 2")
     assert done.returncode == 1
     assert sum("ignore --add-file" in finding.fact for finding in found) == 1
+
+
+def test_only_leading_properties_are_merged(jobspec):
+    constraints = jobspec("run --requires='a b rank:0 c' app")["attributes"]["system"]["constraints"]
+    assert constraints == {"and": [{"properties": ["a", "b"]}, {"ranks": ["0"]}, {"properties": ["c"]}]}
