@@ -190,22 +190,3 @@ def test_only_another_program_misses_the_stand_in_after_activate(apps, prefix, i
         flux.program("solver", stdout="stand-in\n")
         is_real = flux.submit(["bash", "job.sh"], cwd=apps).output().stdout == b"real\n"
         assert (is_real, len(list(stand_ins.find_bypassed(flux)))) == (is_bypass, is_bypass)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("script", "is_bypass"),
-    [
-        ("source ./activate; solver; timeout 60 solver", True),
-        ("solver; PATH=$PWD:$PATH; A=1 nice -n 1 env B=2 solver | cat", True),
-        ("timeout 60 solver; source ./activate; command solver; timeout 60 echo solver", False),
-    ],
-)
-def test_a_call_of_the_stand_in_does_not_hide_a_wrapper(apps, script, is_bypass):
-    (apps / "activate").write_text(f"PATH={apps}:$PATH\n")
-    (apps / "job.sh").write_text(script)
-    with pytest_flux.start(broker="embedded") as flux:
-        solver = flux.program("solver")
-        is_real = b"real" in flux.submit(["bash", "job.sh"], cwd=apps).output().stdout
-        assert solver.calls
-        assert (is_real, len(list(stand_ins.find_bypassed(flux)))) == (is_bypass, is_bypass)

@@ -2,17 +2,17 @@
 
 A shell that runs the real program leaves no trace in Flux, and "never called" is just as true of a stand-in that the
 test does not need. So this is the one place that looks at the words of a script. They are never enough: a
-finding also needs the real program in a place that the job names, or a missing call and a script without branches
-that has run to its end.
+finding also needs a missing call, and either the real program in a place that the job names, or a script without
+branches that has run to its end.
 """
 
 from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
-from itertools import filterfalse, groupby, pairwise
+from itertools import filterfalse, pairwise
 from string import Template
 from typing import TYPE_CHECKING, cast
 
@@ -23,7 +23,6 @@ from pytest_flux.findings import Finding
 from pytest_flux.instance import peers
 from pytest_flux.instance.history.endings import has_lost_node
 from pytest_flux.instance.history.missing_programs import only_tasks
-from pytest_flux.instance.history.scripts.ordinary_statuses import programs_of
 from pytest_flux.instance.history.stderr import lineage
 from pytest_flux.plugin.features.causes.jobs import (
     find_problems,
@@ -48,7 +47,6 @@ _FIRST_OF_SIGNALS = 128
 _BEFORE_COMMANDS = {";", "&", "&&", "|", "||", "(", "{", "exec", "time", "if", "then", "else", "do"}
 _BRANCHES = {"if", "case", "for", "while", "until", "&", "&&", "||", "{", "<<", "exit", "exec", "goto", "alias"}
 _ASSIGNMENT = re.compile(r"(\w+)=(.*)")
-_REMEDY = "a call by path misses a stand-in, and so may one after a change of PATH: use its .path or `flux run`"
 
 
 def find_unused(instance: FluxInstance) -> Iterator[Finding]:
@@ -105,13 +103,10 @@ def find_bypassed(instance: FluxInstance) -> Iterator[Finding | Unknown]:
                 if finding := _examine_miss(instance, job, unmissed[name]):
                     del unmissed[name]
                     yield finding
-            names = [name for name in callers if not _starts(job, name)]
-            words = _words_of(job) if names else []
-            for name in names:
-                if job in callers[name]:
-                    finding = _examine_wrappers(instance, job, name, words)
-                else:
-                    finding = _examine(instance, job, programs[name], words, is_called=bool(callers[name]))
+            silent = [name for name, jobs in callers.items() if job not in jobs and not _starts(job, name)]
+            words = _words_of(job) if silent else []
+            for name in silent:
+                finding = _examine(instance, job, programs[name], words, is_called=bool(callers[name]))
                 if finding is None or (finding.is_guess and name in guessed):
                     continue
                 # Only a certain finding fails the test, so a guess must not end the search.
@@ -190,34 +185,15 @@ def _examine(
         is_older = program._lifecycle is instance.lifecycle and _is_older(job, program)
         if finding := _examine_commands(job, name, never, is_older=is_older):
             return finding._replace(is_guess=True) if is_older else finding
-    real = _find_real(instance, job, _candidates(name, words, is_called=is_called))
+    paths = (os.path.join(job._directory, path) for path in _candidates(name, words, is_called=is_called))
+    real = next((path for path in paths if _is_real_program(path) and not _is_hidden(instance, path)), None)
     if real is None and not is_called and _must_have_run(job, name, words):
         real = "the real program"
     if real is not None:
         fact = f"job {job} may have run the real {name}" if is_called else f"{never}; it may have run {real}"
-        return Finding("stand-in-bypassed", fact, only_tasks(name) if "/" in name else _REMEDY, job.id, is_guess=True)
+        remedy = "a call by path misses a stand-in, and so may one after a change of PATH: use its .path or `flux run`"
+        return Finding("stand-in-bypassed", fact, only_tasks(name) if "/" in name else remedy, job.id, is_guess=True)
     return None
-
-
-def _examine_wrappers(instance: FluxInstance, job: Job, name: str, words: list[str]) -> Finding | None:
-    """After a change of PATH, bash still calls the stand-in, but a wrapper in the same script does not."""
-    places: list[str] = []
-    for _, group in groupby(words, _BEFORE_COMMANDS.__contains__):
-        command = list(group)
-        first, *wrapped = programs_of(list(filterfalse(_ASSIGNMENT.match, command))) or [""]
-        # `command` is a part of bash, and ssh gives its command another PATH.
-        if name in wrapped and name in command and first not in ("command", "ssh"):
-            if _find_real(instance, job, places):
-                fact = f"job {job} may have run the real {name} through {first}"
-                return Finding("stand-in-bypassed", fact, _REMEDY, job.id, is_guess=True)
-            places.clear()
-        places += _first_on_path(name, command)
-    return None
-
-
-def _find_real(instance: FluxInstance, job: Job, candidates: Iterable[str]) -> str | None:
-    paths = (os.path.join(job._directory, path) for path in candidates)
-    return next((path for path in paths if _is_real_program(path) and not _is_hidden(instance, path)), None)
 
 
 def _is_older(job: Job, program: Program) -> bool:
@@ -276,13 +252,9 @@ def _candidates(name: str, words: list[str], *, is_called: bool) -> Iterator[str
     # If other jobs have called the stand-in, an argument is likely to be the command of a step.
     used = _commands(words) if is_called else {word for word in words if not _ASSIGNMENT.match(word)}
     yield from sorted(word for word in used if "/" in word and os.path.basename(word) == os.path.basename(name))
-    if name in used and "/" not in name:
-        yield from _first_on_path(name, words)
-
-
-def _first_on_path(name: str, words: list[str]) -> Iterator[str]:
-    """The paths of ``name`` in the directories that these words put before the stand-ins."""
-    for before, word in pairwise([";", *words]):
+    if name not in used or "/" in name:
+        return
+    for before, word in pairwise(words):
         if word.startswith("PATH="):
             # The stand-ins are at the front of the previous value.
             added = re.split(r"\$\{?PATH", word.removeprefix("PATH="))[0]
