@@ -87,7 +87,9 @@ class Kvs(Hinting):
         self, flux: Connection, namespace: str | None = None, *, at: str | dict[str, Any] | None = None
     ) -> None:
         self.flux = flux
-        self.namespace = namespace or os.environ.get(NAMESPACE_VARIABLE) or PRIMARY
+        if namespace is None:
+            namespace = os.environ.get(NAMESPACE_VARIABLE) or PRIMARY
+        self.namespace = namespace
         if isinstance(at, str):
             at = treeobj.dirref(at).json()
         # A copy, because a snapshot must not change.

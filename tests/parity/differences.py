@@ -495,6 +495,12 @@ DIFFERENCES = {
         "`flux queue list`, `flux queue status` and `flux.queue` list queues in the order of the configuration.",
         "In that of a hash table.",
     ),
+    "properties keep their order": Difference(
+        COSMETIC, "`flux resource list` shows the properties of nodes in a fixed order.", "In that of a hash table."
+    ),
+    "user ids are not negative": Difference(
+        STRICT, "`flux jobs --user=-1 JOBID` fails.", "It ignores any number beside a job id."
+    ),
     "a guest's jobs know the launcher": Difference(
         COSMETIC, "`FLUX_START_URI` is set for a guest, so that leaked processes are found.", "It is unset."
     ),

@@ -84,7 +84,9 @@ def set_dotted(values: dict[str, Any], path: str, value: object, error_message: 
 
 def color_is_on(options: Options, context: Context, stream: TextIO | None = None) -> bool:
     """Return whether to print colors, according to ``--color`` and NO_COLOR (no-color.org). Raises OptionExit."""
-    when = options.get("color", "never" if os.environ.get("NO_COLOR") else "auto") or "always"
+    when = options.get("color", "never" if os.environ.get("NO_COLOR") else "auto")
+    if when is None:
+        when = "always"
     if when not in ("auto", "always", "never"):
         raise context.command.parser().usage_error(f"Invalid argument to --color: '{when}'")
     return when == "always" or (when == "auto" and (stream or sys.stdout).isatty())

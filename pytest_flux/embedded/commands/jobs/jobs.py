@@ -141,9 +141,9 @@ _INSTANCE = "01;34"
 
 def jobs(options: Options, context: Context) -> int:
     """List jobs."""
+    ids = job_ids(options.arguments, context)
     if options.has("json") and (options.has("stats") or options.has("stats-only")):
         raise CommandError("--json incompatible with --stats or --stats-only")
-    ids = job_ids(options.arguments, context)
     form = find_format(options.get("format", "default") or "", FORMATS, "flux-jobs")
     listing = _Listing(options, context, form)
     if options.has("from-stdin"):
@@ -187,10 +187,13 @@ class _Listing:
             self._width = 0
         else:
             self._width = -1
+        # Flux checks these numbers even if it does not use them.
+        levels = integer(options, context, "level", 9999)
+        integer(options, context, "threads", 0)
         self._levels = 0
         self._recurse_all = options.has("recurse-all")
         if options.has("recursive") or self._recurse_all:
-            self._levels = integer(options, context, "level", 9999)
+            self._levels = levels
         self._query = query_of(options, context)
         if options.arguments and self._query.filtered and not options.has("recursive"):
             warn(context, "Filtering options ignored with jobid list")

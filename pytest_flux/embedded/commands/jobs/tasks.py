@@ -74,7 +74,10 @@ def _hosts_of(flux: Flux, jobid: int) -> list[str]:
 def _describe_taskmap(options: Options, taskmap: Taskmap, hosts: list[str] | None) -> str:
     for name in ("taskids", "ntasks", "nodeid", "hostname"):
         if options.has(name):
-            return _describe_place(name, options.integer(name, -1), taskmap, hosts)
+            number = options.integer(name, -1)
+            # With both options, flux-core takes the task from --nodeid and prints its host.
+            asked = "hostname" if name == "nodeid" and options.has("hostname") else name
+            return _describe_place(asked, number, taskmap, hosts)
     form = options.get("to")
     if form == "hosts":
         if hosts is None:

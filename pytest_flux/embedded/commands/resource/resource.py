@@ -161,6 +161,8 @@ def print_list(options: Options, states_text: str, form: str, *, header: bool = 
     lines.sort(key=lambda line: (states.index(line.state), next(iter(line.resources), -1)))
     if options.has("skip-empty") or (options.get("include") and not options.has("no-skip-empty")):
         lines = [line for line in lines if len(line.resources)]
+    if lines and any(key == "ranks" for key, _ in output.sort_keys):
+        raise ValueError("flux-core cannot sort these lines by ranks: sort by nodelist")
     output.print(lines, header=header and not options.has("no-header"))
 
 
@@ -310,10 +312,14 @@ def _ask(options: Options) -> ResourceStatus:
             status = Resources(flux).status()
             if options.has("queue"):
                 queues = queue_tables(config.get())
+    ranks: Collection[int] | None = None
     if options.has("queue"):
-        status.keep(ranks_of_queues(status.resources, queues, options))
+        ranks = ranks_of_queues(status.resources, queues, options)
     if options.get("include"):
-        status.keep(_included(options, status.resources))
+        # In flux-core, the second filter replaces the first one. `flux resource list` applies both.
+        ranks = _included(options, status.resources)
+    if ranks is not None:
+        status.keep(ranks)
     return status
 
 
@@ -503,6 +509,8 @@ def drain(options: Options, context: Context) -> int:
     """Drain ranks or hosts; without arguments, list the drained ones."""
     if not options.arguments:
         return print_status(options, context, drained=True)
+    # `--color node1` takes the target for its value, which must fail although nothing is printed.
+    color_is_on(options, context)
     mode = _mode(options)
     with connect() as flux:
         try:

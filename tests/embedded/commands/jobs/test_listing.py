@@ -1,4 +1,4 @@
-"""Which jobs `flux jobs` and `flux pgrep` list, and what they refuse."""
+"""Borderline command lines on a small instance, with the verdicts of flux-core."""
 
 import pytest
 
@@ -36,7 +36,18 @@ def test_a_count_drops_only_the_last_of_the_named_jobs(site, flux, count, names)
         ("pgrep --count=1 -no {name} .", (0, ["a"])),
         ("pgrep --count=-1 -no {name} .", (1, [])),
         ("pgrep -o {instance.stats.total} a", (1, [])),
+        ("jobs --level=x", (2, [])),
+        ("jobs --color=", (2, [])),
+        ("jobs --json --stats x", (2, [])),
+        ("resource drain --color 0 why", (2, [])),
+        ("kvs put --namespace= a=1", (1, [])),
     ],
 )
-def test_lines(flux, line, expected):
+def test_verdict(flux, line, expected):
     assert flux(line) == expected
+
+
+def test_the_host_of_a_task_wins_over_its_node(site, flux):
+    job = site.submit(["true"])
+    job.result()
+    assert flux(f"job taskmap --nodeid=0 --hostname=0 {int(job.id)}") == flux("hostlist instance")

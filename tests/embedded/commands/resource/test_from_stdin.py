@@ -60,6 +60,20 @@ def test_a_list_takes_a_width_only_as_text(place, monkeypatch, capsys, field) ->
     assert "convert the field with !s" in capsys.readouterr().err
 
 
+def test_include_replaces_the_queue_only_in_status(place, monkeypatch, capsys) -> None:
+    words = ["-q", "a", "-i", "3-4", "-no", "{ranks}", f"--config-file={place}/queues.json"]
+    status = {"R": R, "online": "0-11", "offline": "", "exclude": "", "drain": {}}
+    assert resource(monkeypatch, status, "status", *words) == resource(monkeypatch, {"all": R}, "list", *words) == 0
+    assert capsys.readouterr().out == "3-4\n3\n"
+
+
+def test_list_cannot_sort_by_ranks(place, monkeypatch) -> None:
+    codes = [
+        resource(monkeypatch, {"all": R}, "list", "-o", f"sort:{key} {{state}}") for key in ("ranks", "nodelist")
+    ]
+    assert codes == [1, 0]
+
+
 def test_status(place: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture) -> None:
     status = {
         "R": R,

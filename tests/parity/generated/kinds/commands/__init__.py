@@ -77,8 +77,17 @@ def _pick(random: Random, values: Values) -> str:
 
 
 def known_difference(steps: list[str], real: list[Result], embedded: list[Result]) -> str | None:
-    if re.search(r"flux config set .*work\.[ .]", steps[0]) and real[0].code == 0:
+    (step,), (there,), (here,) = steps, real, embedded
+    if there.code:
+        return None
+    if re.search(r"flux config set .*work\.[ .]", step):
         return "names of keys have no empty part"
+    if "Invalid user -1" in here.stderr:
+        return "user ids are not negative"
+    if "{properties" in step and sorted(re.split(r"[,|\s]", there.stdout)) == sorted(
+        re.split(r"[,|\s]", here.stdout)
+    ):
+        return "properties keep their order"
     return None
 
 
