@@ -191,7 +191,7 @@ def _examine(
         real = "the real program"
     if real is not None:
         fact = f"job {job} may have run the real {name}" if is_called else f"{never}; it may have run {real}"
-        remedy = "a call by path misses a stand-in, and so may one after a change of PATH: use its .path or `flux run`"
+        remedy = "a call by path misses a stand-in, as may one after a change of PATH: use its .path or `flux run`"
         return Finding("stand-in-bypassed", fact, only_tasks(name) if "/" in name else remedy, job.id, is_guess=True)
     return None
 
