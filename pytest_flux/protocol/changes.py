@@ -97,6 +97,11 @@ MISSING_SHELL_ERROR = Change("0.82", "A broker that cannot run the user's shell 
 VALUES_BELOW_VALUES = Change("0.82", "``flux config set`` replaces a value that is in the way of a key")
 SLURM_LIMIT = Change("0.83", "Inheriting the time limit of a Slurm job", installed="The instance has no time limit")
 NODE_NAMES = Change("0.83", "``hosts=`` names the nodes", installed="The resource set has the name of your machine")
+SHELL_LOGS_AFTER_CLOSE = Change(
+    "0.83",
+    "A job shell crashes if it logs to a shared file after its last task",
+    site="``-o verbose`` and ``-o sysmon`` work in a job whose nodes share a file for standard error.",
+)
 CONF = Change(
     "0.84",
     "``conf=`` and ``--conf``",

@@ -563,6 +563,11 @@ DIFFERENCES = {
         is_common=True,
     ),
     "ignored settings": Difference(LENIENT, "The settings listed below are ignored.", "They take effect."),
+    "negative input timeouts": Difference(
+        STRICT,
+        "A job with a negative `input.batch-timeout` fails when it starts.",
+        "Only writing to its standard input fails, as `flux run` does.",
+    ),
     "booleans are not counts": Difference(
         STRICT, "A jobspec with `true` as its version or as a count is rejected when it is submitted."
     ),

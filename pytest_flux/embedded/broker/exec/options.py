@@ -132,6 +132,8 @@ def check_options(options: dict[str, Any], size: int, shell: int = 0) -> list[Me
     seconds = value_at(options, "output", "batch-timeout")
     if seconds is not None:
         expect(seconds, float, "output", (ERROR, "invalid output.batch-timeout option", "output.kvs"))
+    if isinstance(seconds, (int, float)) and seconds < 0:
+        raise plugin_failure("output", (ERROR, f"invalid output.batch-timeout option: {seconds}", "output.kvs"))
     timeout = options.get("rexec-shutdown-timeout")
     if timeout is not None:
         wrong = f"invalid rexec-shutdown-timeout: {os.strerror(errno.EINVAL)}"
@@ -337,7 +339,7 @@ def batch_timeout(options: dict[str, Any]) -> float:
     value = value_at(options, "input", "batch-timeout")
     if value is None:
         return _BATCH_TIMEOUT
-    if isinstance(value, bool) or not isinstance(value, (int, float)):
+    if isinstance(value, bool) or not isinstance(value, (int, float)) or value < 0:
         text = f"invalid input.batch-timeout option: {os.strerror(errno.EINVAL)}"
         failed = (ERROR, "failed to initialize input ctx", "input.util")
         raise plugin_failure("input.service", (ERROR, text, "input.util"), failed)

@@ -130,6 +130,18 @@ class Output:
         """Whether output is only passed on in complete lines."""
         return self._options[stream].by_line
 
+    def logs_through_leader(self, task: TagsOfTask) -> bool:
+        """Whether flux-core's shell would send its log to the leading shell, for a file that they share."""
+        path = self._options["stderr"].path
+        return self._shell != 0 and path is not None and not self._tags.is_per_shell(path, task)
+
+    def check(self, task: TagsOfTask) -> None:
+        """Raise ShellFailure for a combination of streams that flux-core's shell cannot handle."""
+        out, err = self._options["stdout"].path, self._options["stderr"].path
+        if self._shell != 0 and out is not None and err is None and self._tags.is_per_shell(out, task):
+            explain("output.stderr.type=kvs fails if each node or task has its own --output file; pass --error")
+            raise plugin_failure("output", (ERROR, "path for file output not specified", "output.task"))
+
     def open(
         self, tasks: Sequence[TagsOfTask], done: Callable[[ShellFailure | None], None], *, running: bool
     ) -> None:
@@ -143,6 +155,8 @@ class Output:
         """
         wanted: dict[str, int] = {}
         files: dict[tuple[str, int], _File] = {}
+        # A label belongs to the file, so the first stream that opens it decides.
+        labels: dict[str, bool] = {}
         for stream, options in self._options.items():
             if options.path is None or not tasks:
                 continue
@@ -157,7 +171,7 @@ class Output:
                 flags |= os.O_TRUNC
             for task in tasks:
                 path = self._tags.render(options.path, node=self._shell, task=task)
-                files[stream, task.rank] = _File(path, options.label)
+                files[stream, task.rank] = _File(path, labels.setdefault(path, options.label))
                 wanted.setdefault(path, flags)
             if self._copy and stream == "stderr" and options.append and self._shell == 0:
                 self._copy.record_offset(os.path.join(self.directory, files[stream, tasks[0].rank].path))

@@ -51,8 +51,9 @@ from pytest_flux.embedded.broker.exec.task import Task
 from pytest_flux.embedded.broker.exec.task_setup import TaskSetup, job_text
 from pytest_flux.embedded.broker.exec.terminal import Terminal, TerminalOptions, adds_first_task, terminal_options
 from pytest_flux.embedded.broker.lifecycle.runat import program_environ
-from pytest_flux.environment import scratch
+from pytest_flux.environment import scratch, site_environ
 from pytest_flux.findings.pitfalls import explain
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.limits import MAX_CONDENSED_TASKS
 from pytest_flux.protocol.resource_set import ResourceSet
 from pytest_flux.protocol.wait_status import exit_code
@@ -160,7 +161,7 @@ class Shell:
                 marks = options.output_marks(self.options)
                 self.credit = Credit(*marks, lambda count: self.report(CreditRequest(count)), self._broke)
             self._terminal_options = terminal_options(self.options)
-            if "oom" in self.options or is_set(self.options, "sysmon"):
+            if "oom" in self.options or "sysmon" in self.options:
                 self._prepare_usage()
             if not shell and adds_first_task(self.options):
                 self.output.log(WARNING, "pty: adding pty to rank 0 for interactive support", "pty")
@@ -170,6 +171,8 @@ class Shell:
                 text = f"error opening input file '{path}': {os.strerror(errno.ENXIO)}"
                 raise ShellFailure(text, component="input.file")
             self.tasks = [Task(self, task) for task in self._setup.tasks]
+            if self.tasks:
+                self.output.check(self.tasks[0].tags)
             for task in self.tasks:
                 task.terminal = self._terminal_of(task)
             self._start_pmi()
@@ -315,7 +318,8 @@ class Shell:
         from pytest_flux.embedded.broker.exec.usage import Usage, oom_adjustment
 
         self._oom_adjustment = oom_adjustment(self.options)
-        if is_set(self.options, "sysmon"):
+        # flux-core only looks whether the key exists.
+        if "sysmon" in self.options:
             self._usage = Usage(self.reactor.clock, self.options, self.output.log)
 
     def _start_next(self, tasks: Iterator[Task]) -> None:
@@ -414,10 +418,26 @@ class Shell:
         """Exit, because all tasks have ended."""
         if not self._number:
             self._debug("all shells report tasks complete", "tasks-complete")
+        if self._crashes_at_exit():
+            explain(
+                "Flux's job shell crashes at the end of a job with -o verbose or -o sysmon if its nodes share a file "
+                "for standard error; omit the option, or put {{node.id}} in the name of the file"
+            )
+            self._finish(signal.SIGSEGV)
+            return
         if self._usage is not None:
             self._usage.end()
         self._debug(f"exit {self._code}")
         self._finish(self._code << 8)
+
+    def _crashes_at_exit(self) -> bool:
+        """flux-core's shell drops its link to the leading shell after the last task, and then logs through it."""
+        logs = options.verbosity(self.options) > 0 or self._usage is not None
+        return (
+            logs
+            and site_environ.has(changes.SHELL_LOGS_AFTER_CLOSE)
+            and any(self.output.logs_through_leader(task.tags) for task in self.tasks[:1])
+        )
 
     # -- commands
 

@@ -211,6 +211,45 @@ def test_a_terminal_that_nobody_reads_is_refused() -> None:
     assert terminal_options({"pty": {"capture": 0, "interactive": 1}}).interactive
 
 
+@pytest.mark.parametrize("name", ["input", "output"])
+def test_a_negative_batch_timeout_is_refused(name: str) -> None:
+    with pytest.raises(ShellFailure):
+        check_options({name: {"batch-timeout": -1}}, 1)
+
+
+@pytest.mark.parametrize(
+    ("options", "name", "nodes", "status"),
+    [
+        ({"verbose": 1}, "out", 2, signal.SIGSEGV),
+        ({"sysmon": 0}, "out", 2, signal.SIGSEGV),
+        ({"verbose": 1}, "out.{{node.id}}", 2, 0),
+        ({"verbose": 1}, "out", 1, 0),
+        ({}, "out", 2, 0),
+    ],
+)
+def test_a_last_message_for_a_shared_file_crashes_the_shell(runner, tmp_path, options, name, nodes, status):
+    output = {"stdout": {"type": "file", "path": f"{tmp_path}/{name}"}}
+    assert runner.run("true", options={**options, "output": output}, tasks=nodes, nodes=nodes).status == status
+
+
+@pytest.mark.slow
+def test_the_shell_of_an_older_release_does_not_crash(tmp_path):
+    with pytest_flux.start(2, broker="embedded", conf={"pytest-flux": {"flux-version": "0.82.0"}}) as flux:
+        assert flux.run("flux run -N2 -o verbose --output=out true", cwd=tmp_path).returncode == 0
+
+
+@pytest.mark.parametrize(("name", "fails"), [("out", False), ("out.{{node.id}}", True)])
+def test_errors_in_the_kvs_need_a_shared_output_file(runner, tmp_path, name, fails):
+    output = {"stdout": {"type": "file", "path": f"{tmp_path}/{name}"}, "stderr": {"type": "kvs"}}
+    assert bool(runner.run("true", options={"output": output}, tasks=2, nodes=2).status) == fails
+
+
+def test_streams_in_one_file_have_the_label_of_the_first(runner, tmp_path):
+    output = {"stdout": {"type": "file", "path": f"{tmp_path}/out", "label": True}, "stderr": {"label": False}}
+    runner.run("sh", "-c", "echo error >&2", options={"output": output})
+    assert (tmp_path / "out").read_text() == "0: error\n"
+
+
 def test_a_fanout_that_is_too_large(runner: Runner) -> None:
     ended = runner.run("true", options={"pmi-simple": {"exchange": {"k": 3}}})
     assert ended.messages == ["requested exchange fanout too large, using k=1"]

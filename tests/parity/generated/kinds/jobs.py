@@ -4,7 +4,9 @@ The verdict is the success of ``flux run``, each task's report of its rank, node
 
 These inputs are left out, because their result on real Flux varies:
 
-* a failing task together with ``exit-timeout`` or ``exit-on-error``, which kill the others at an arbitrary point;
+* a short ``exit-timeout``, or a failing task with that option or ``exit-on-error``, which kill the other tasks at an
+  arbitrary point;
+* a negative ``input.batch-timeout``, which fails ``flux run`` unless the job finishes first;
 * input that the tasks do not read, which fails ``flux run`` if the job finishes first;
 * a template that gives several nodes the same output file, where they overwrite each other's lines.
 
@@ -88,6 +90,7 @@ _SETTINGS = {
 }
 """Values that mean something to an option. Every option of ``TYPES`` also gets values of each JSON type."""
 _JSON_VALUES = ("0", "1", "2", "-1", "1.5", "true", "false", "null", "word", '""', "[]", "{}")
+_LEFT_OUT = re.compile(r'pty\.capture=0|input\.batch-timeout=-1|exit-timeout=(0|1|2|1\.5|"")')
 
 
 def _paths(table: dict[str, Any], prefix: str = "") -> Iterator[str]:
@@ -166,7 +169,7 @@ def generate(random: Random) -> list[str]:
     options, nodes, tasks = _shape(random)
     lines = [_FILES]
     for _ in range(random.choice((0, 0, 1, 1, 2))):
-        if (option := _shell_option(random)) != "pty.capture=0":
+        if not _LEFT_OUT.fullmatch(option := _shell_option(random)):
             options += ["-o", option]
     for chance, choices in (
         (0.3, [f"--output={path}" for path in _PATHS]),
@@ -219,6 +222,9 @@ def verdict(steps: list[str], results: list[Result]) -> object:
         for line in text.splitlines()
         if ("task=" in line or line.startswith("./")) and "flux-shell[" not in line
     ]
+    if "-o pty" in steps[0]:
+        # A terminal's output is labeled in pieces as they arrive, not line by line.
+        lines = [re.sub(r"\d+: (?=task=)", "", line) for line in lines]
     return [result.code, *sorted(lines)]
 
 
