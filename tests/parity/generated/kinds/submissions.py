@@ -170,6 +170,8 @@ def known_difference(steps, real, embedded):
     (script,) = steps
     if re.search("bulksubmit|--b?cc", script) and "--resources-" in script:
         return "bulksubmit accepts more"
+    if re.search(r"line \d+: .*(is unexpected: quote|the # starts a comment)", embedded[0].stderr):
+        return "ambiguous files are rejected"
     return None
 
 
