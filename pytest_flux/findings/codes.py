@@ -180,7 +180,7 @@ CODES = {
         NOTICE,
         "real files that were protected from virtual time",
         "Under ``follow(processes=True)``, a Python program got a ``PermissionError`` when it tried to remove a "
-        "`protected file <security.rst#virtual-time-and-your-files>`_ after it had seen a virtual age. Only the "
+        "`protected file <your-files.rst#virtual-time>`_ after it had seen a virtual age. Only the "
         "first such file of each process is reported.",
     ),
     "waits-stretched": Code(
