@@ -231,6 +231,11 @@ DIFFERENCES = {
         "They keep running.",
         lost="t2406 21,37,39-40,45",
     ),
+    "a failed singleton is no longer counted": Difference(
+        INTENDED,
+        "After a pending job has failed because it names `singleton` twice, later singletons with its name run.",
+        "They wait forever.",
+    ),
     "an unread terminal fails its job": Difference(
         INTENDED, "A job with `-o pty.capture=0` fails, unless it has `pty.interactive`.", "It never finishes."
     ),

@@ -183,6 +183,8 @@ def reset(instance: FluxInstance) -> None:
     instance.cancel_all()
     instance.rpc("job-manager.drain")
     instance.rpc("job-manager.purge", {"age_limit": -1.0, "num_limit": 0, "batch": 50, "force": True})
+    # The plugin may still count a job that has failed: see ``known_difference``.
+    instance.rpc("job-manager.jobtap", {"remove": ".dependency-singleton", "load": ".dependency-singleton"})
     instance.rpc("resource.undrain", {"targets": "0-2", "mode": "overwrite"})
     instance.rpc("job-manager.queue-enable", {"enable": True, "all": True})
     instance.rpc("job-manager.queue-start", {"start": True, "all": True})
@@ -193,6 +195,22 @@ def verdict(steps: list[str], results: list[Result]) -> object:
     return [(step, result.code == 0, result.state) for step, result in zip(steps, results, strict=True)]
 
 
+def known_difference(steps: list[str], real: list[Result], embedded: list[Result]) -> str | None:
+    """A singleton waits only on real brokers, after a job with a repeated one has failed."""
+    first = next(
+        index for index, result in enumerate(real) if verdict([""], [result]) != verdict([""], [embedded[index]])
+    )
+    is_repeated = any("singleton --dependency=singleton" in step for step in steps[:first])
+    has_failed = any("exception_type=dependency" in job and "name=long" in job for job in real[first].state)
+    waiting = [
+        sum(f"state={DEPEND} " in job and "name=long" in job for job in results[first].state)
+        for results in (real, embedded)
+    ]
+    if is_repeated and has_failed and waiting[0] > waiting[1]:
+        return "a failed singleton is no longer counted"
+    return None
+
+
 GENERATOR = Generator(
     generate=generate,
     verdict=verdict,
@@ -201,4 +219,5 @@ GENERATOR = Generator(
     prepare="flux queue start --all",
     settle=settle,
     reset=reset,
+    known_difference=known_difference,
 )
