@@ -200,7 +200,7 @@ def test_every_field_of_a_pending_job() -> None:
     values = {name: record.field(name) for name in HEADINGS if name not in ("success", "uri.local")}
     assert values["contextual_info"] == "held"
     assert values["status"] == "SCHED"
-    assert values["id"] == "ƒ2"
+    assert str(values["id"]) == "ƒ2"
 
 
 @pytest.mark.parametrize("text", ["{id:>1000000000}", "{id:.99999999999999999999999}", "{id:>" + "9" * 5000 + "}"])

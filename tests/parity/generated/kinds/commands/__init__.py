@@ -94,7 +94,7 @@ def known_difference(steps: list[str], real: list[Result], embedded: list[Result
 GENERATOR = Generator(
     generate=generate,
     verdict=output.verdict,
-    count=150,
+    count=160,
     settings=prepared.SETTINGS,
     prepare=prepared.SCRIPT,
     known_difference=known_difference,

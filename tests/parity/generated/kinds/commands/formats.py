@@ -45,7 +45,8 @@ class Formats:
         key = random.choice(fields)
         if random.random() < 0.15 and not _UNORDERED.fullmatch(key):
             prefix = f"sort:{random.choice(['', '-'])}{key} "
-        return prefix + "|".join(columns)
+        # A dropped column takes the text before it along, which must not be the mark of a varying field.
+        return prefix + re.sub(rf"(?<={VARIES}\|)\?:?", "", "|".join(columns))
 
 
 def _column(random: Random, field: str) -> str:
