@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from string import Formatter
 
 from pytest_flux.client import Flux
-from pytest_flux.embedded.commands.argument_values import color_is_on, integer, job_ids, positional
+from pytest_flux.embedded.commands.argument_values import color_is_on, integer, job_ids, positional, queue_names
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
 from pytest_flux.embedded.commands.command import CommandError, print_error, reason
 from pytest_flux.embedded.commands.format import Format, find_format
@@ -194,7 +194,13 @@ class _Listing:
         self._recurse_all = options.has("recurse-all")
         if options.has("recursive") or self._recurse_all:
             self._levels = levels
-        self._query = query_of(options, context)
+        if self._stats_only:
+            # Flux neither applies nor checks the other filters.
+            integer(options, context, "count", 0)
+            self._query = Query()
+            self._query.queues = queue_names(options)
+        else:
+            self._query = query_of(options, context)
         if options.arguments and self._query.filtered and not options.has("recursive"):
             warn(context, "Filtering options ignored with jobid list")
         try:
@@ -367,14 +373,16 @@ def _range_of(word: str) -> tuple[int, int] | None:
         return None
 
 
-def find(flux: Flux, options: Options, context: Context, query: Query) -> list[JobRecord]:
+def find(options: Options, context: Context, fields: Sequence[str]) -> list[JobRecord]:
     """Return the jobs that match the expressions. Raises CommandError, OptionExit."""
     try:
         expression = _Expression(options.arguments)
     except ValueError as error:
         raise CommandError(f"expression error: {error}", 2) from None
+    query = _query_of(options, context, fields)
     query.count = integer(options, context, "max-entries", _SEARCHED)
-    records, _ = fetch(flux, query, [])
+    with connect() as flux:
+        records, _ = fetch(flux, query, [])
     query.truncate(records)
     count = integer(options, context, "count", _PRINTED)
     if count < 0:
@@ -404,9 +412,7 @@ def pgrep(options: Options, context: Context) -> int:
         output = Format(form, headings_for(form))
     except ValueError as error:
         raise ValueError(f"Error in user format: {error}") from None
-    query = _query_of(options, context, output.fields)
-    with connect() as flux:
-        records = find(flux, options, context, query)
+    records = find(options, context, output.fields)
     if not records:
         return 1
     if fields := [field for field in output.fields if field.startswith("instance.")]:
@@ -417,12 +423,11 @@ def pgrep(options: Options, context: Context) -> int:
 
 def pkill(options: Options, context: Context) -> int:
     """Cancel jobs; the exit code is 1 if none matches, or if some cannot be canceled."""
-    query = _query_of(options, context, ["state"])
+    records = find(options, context, ["state"])
+    if not records:
+        return 1
     failed = canceled = 0
     with connect() as flux:
-        records = find(flux, options, context, query)
-        if not records:
-            return 1
         calls = [(record.id, flux.jobs.begin_raise(record.id)) for record in records]
         try:
             for jobid, call in calls:

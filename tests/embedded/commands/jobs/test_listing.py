@@ -36,6 +36,7 @@ def test_a_count_drops_only_the_last_of_the_named_jobs(site, flux, count, names)
         ("pgrep --count=1 -no {name} .", (0, ["a"])),
         ("pgrep --count=-1 -no {name} .", (1, [])),
         ("pgrep -o {instance.stats.total} a", (1, [])),
+        ("pgrep --filter=all *", (2, [])),
         ("jobs --level=x", (2, [])),
         ("jobs --color=", (2, [])),
         ("jobs --json --stats x", (2, [])),
@@ -45,6 +46,11 @@ def test_a_count_drops_only_the_last_of_the_named_jobs(site, flux, count, names)
 )
 def test_verdict(flux, line, expected):
     assert flux(line) == expected
+
+
+def test_statistics_alone_ignore_the_filters(flux):
+    code, words = flux("jobs --stats-only --filter=R")
+    assert (code, words[6:8]) == (0, ["3", "pending,"])
 
 
 def test_the_host_of_a_task_wins_over_its_node(site, flux):

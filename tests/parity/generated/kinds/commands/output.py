@@ -21,7 +21,7 @@ _MASKS = {
     r"\b(local|ssh)://[^\s\"]+": r"\1://PLACE",
     r"\b[A-Z][a-z]{2}\d\d \d\d:\d\d\b|\d{4}-\d\d-\d\dT[\d:.]+(Z|\+00:?00)?": "DATE",
     r"[+-]?\b\d+\.\d{3,}[smhd]?|\b\d{10,}\.\d+": "TIME",
-    r"\b\d{9,}\b": "NUMBER",
+    r"\b\d{9,}\b|(?<=job-)\d+": "NUMBER",
     r"\bsha1-\w+": "BLOB",
 }
 _DURATION = r"\b\d+(\.\d+)?[smhd]\b"
