@@ -123,14 +123,14 @@ def inside(job: Job, how: Mapping[str, Any], lifecycle: Lifecycle, add_outer: Ad
         try:
             with own_requests():
                 allocation = Allocation(job, _wait_until_ready(instance, lifecycle), lifecycle, add_outer)
-            if how.get("cwd") is not None:
-                _enter_directory(stack, how["cwd"], instance.directory)
-            stack.enter_context(entering(lifecycle, make_environ, allocation=allocation))
         except BaseException:
             _cancel(instance, lifecycle)
             raise
         # End the job inside the block, so that a thread which is still at work cannot reach the outer instance.
         try:
+            if how.get("cwd") is not None:
+                _enter_directory(stack, how["cwd"], instance.directory)
+            stack.enter_context(entering(lifecycle, make_environ, allocation=allocation))
             yield
         except BaseException as error:
             try:

@@ -354,13 +354,14 @@ def test_conf_that_the_broker_rejects(engine):
         pass
 
 
-def test_missing_directory(tmp_path):
+def test_missing_directory(engine, tmp_path):
     message = r"^allocation\(\): cwd='.*/missing': the block cannot run in "
-    with pytest_flux.start(broker="embedded") as site:
+    # A real nested broker leaves its directories behind if it is killed, as it would be after a cancellation.
+    with pytest_flux.start(broker=engine, conf={"exec": {"kill-timeout": "0.01s"}}) as site:
         before = os.getcwd(), dict(os.environ)
         with pytest.raises(FileNotFoundError, match=message), site.allocation(cwd=tmp_path / "missing"):
             pass
-        assert site.jobs[0].wait().status == "CANCELED"
+        assert site.jobs[0].wait().status == "COMPLETED"
         assert (os.getcwd(), dict(os.environ)) == before
 
 
