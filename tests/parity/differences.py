@@ -682,6 +682,11 @@ DIFFERENCES = {
         "Under pytest-flux, which leaves out `job-exec`, the job stays in RUN, and its dependents stay in DEPEND.",
         since=changes.RECOVERY_WITHOUT_EXECUTION,
     ),
+    "a new urgency leaves no gap": Difference(
+        UNDETECTED,
+        "A job that blocks the queue goes on blocking it while `flux job urgency` changes its urgency.",
+        "It leaves the queue for a moment, in which a smaller job behind it can start.",
+    ),
     "jobs are scheduled at once": Difference(RACE, "A job has R as soon as it is submitted."),
     "eventlogs are committed at once": Difference(
         RACE, "The eventlog is up to date after `submit`, `cancel`, `wait`, `urgency`, `memo` and `update`."

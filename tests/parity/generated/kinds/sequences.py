@@ -10,6 +10,7 @@ one, the jobs compete, but each command moves at most one of them, and the sched
 These inputs are also left out, because their result on real Flux varies:
 
 * canceling several jobs with one command if they depend on each other;
+* a new urgency for a job that waits for nodes, which takes it out of the scheduler's queue for a moment;
 * a time limit that expires, which races the start of the job;
 * a repeated ``singleton`` among short jobs, where the result depends on which one finishes first;
 * a ``singleton`` before a dependency that is rejected, which leaves a dangling pointer in flux-core's plugin.
@@ -47,6 +48,7 @@ class _Sequence:
     def __init__(self, random: Random) -> None:
         self._random = random
         self._jobs = 0
+        self._held: set[str] = set()
 
     def _one_of(self, *choices: str) -> str:
         return self._random.choice(choices)
@@ -65,6 +67,8 @@ class _Sequence:
             *options,
             f"true >job{self._jobs}",
         ]
+        if "--urgency=hold" in words:
+            self._held.add(f"$(<job{self._jobs})")
         self._jobs += 1
         return " ".join(filter(None, words))
 
@@ -87,6 +91,13 @@ class _Sequence:
 
     def urgency(self) -> str:
         return f"flux job urgency {self._job()} {self._one_of(*_URGENCIES)}"
+
+    def hold_or_release(self) -> str:
+        job, urgency = self._job(), self._one_of(*_URGENCIES)
+        if job not in self._held:
+            urgency = "hold"
+        self._held ^= {job}
+        return f"flux job urgency {job} {urgency}"
 
     def update(self) -> str:
         return f"flux update {self._job()} {self._one_of(*_UPDATES)} {self._maybe(0.15, *_UPDATES)}"
@@ -113,8 +124,10 @@ class _Sequence:
 
 def generate(random: Random) -> list[str]:
     sequence = _Sequence(random)
-    commands = [sequence.urgency, sequence.cancel] * 3 + [sequence.drain, sequence.enable]
-    if random.random() < 0.7:
+    is_roomy = random.random() < 0.7
+    urgency = sequence.urgency if is_roomy else sequence.hold_or_release
+    commands = [urgency, sequence.cancel] * 3 + [sequence.drain, sequence.enable]
+    if is_roomy:
         submit = sequence.submit_small
         commands += [sequence.update] * 3 + [sequence.start] * 2
     else:
