@@ -172,6 +172,8 @@ def known_difference(steps, real, embedded):
         return "bulksubmit accepts more"
     if re.search(r"line \d+: .*(is unexpected: quote|the # starts a comment)", embedded[0].stderr):
         return "ambiguous files are rejected"
+    if "duration=-1" in script and "duration must be" in embedded[0].stderr:
+        return "negative time limits"
     return None
 
 
