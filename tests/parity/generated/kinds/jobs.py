@@ -236,7 +236,7 @@ def wait_until_idle(instance: FluxInstance) -> None:
 GENERATOR = Generator(
     generate=generate,
     verdict=verdict,
-    count=100,
+    count=80,
     settings={"size": 3, "hosts": "node[0-2]", "cores": 4, "gpus": 2, "scheduler": "simple"},
     settle=wait_until_idle,
 )

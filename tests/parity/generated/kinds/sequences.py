@@ -183,12 +183,16 @@ def settle(instance: FluxInstance) -> list[str]:
             looks = 0
             time.sleep(0.005)
         before = jobs
+    return [_describe(job) for job in jobs]
+
+
+def _describe(job: dict[str, Any]) -> str:
     fields = ("state", "result", "exception_type", "urgency", "queue", "name", "duration")
-    return [
-        " ".join(f"{name}={job[name]}" for name in fields if name in job)
-        + f" dependencies={len(job.get('dependencies', ()))}"
-        for job in jobs
-    ]
+    text = " ".join(f"{name}={job[name]}" for name in fields if name in job)
+    # A job that has failed keeps the dependencies that the plugins had not yet removed, which depends on their order.
+    if job["state"] == DEPEND:
+        text += f" dependencies={len(job['dependencies'])}"
+    return text
 
 
 def reset(instance: FluxInstance) -> None:
