@@ -79,8 +79,21 @@ jobs:
         run: .venv/bin/tox -e soak
 
   # Fails when flux-core has a release that we do not follow yet: see docs/maintaining/flux-core.rst.
+  new-release:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      - uses: actions/setup-python@6d4fd22b20465ccc0f7354476588e8df7c9ca0e0 # v7.1.0
+        with:
+          python-version-file: .python-version
+      - name: The newest tag of flux-core
+        run: python3 -m tests.parity.newest_release https://github.com/flux-framework/flux-core
+
+  # Only informs: its failures show what the next release will change.
   latest-flux:
     runs-on: ubuntu-24.04
+    continue-on-error: true
     container:
       # This tag follows the main branches of flux-core and flux-sched.
       image: fluxrm/flux-sched:bookworm
