@@ -26,7 +26,7 @@ from __future__ import annotations
 import sys
 
 from pytest_flux.environment import child_environment
-from pytest_flux.protocol.changes import PYPI_DEFAULT
+from pytest_flux.protocol.release_policy import PYPI_DEFAULT
 from pytest_flux.system.package import PACKAGE
 from pytest_flux.system.unpatched import open, os
 

@@ -19,8 +19,8 @@ from pytest_flux.environment.environ_changes import outside_blocks
 from pytest_flux.launcher.engine import find_engine, installed_release
 from pytest_flux.launcher.recovery.old_broker import find_reused_database
 from pytest_flux.launcher.recovery.recovery_risk import find_recovery_risk
-from pytest_flux.protocol.changes import SUPPORT
 from pytest_flux.protocol.release import FOLLOWED, describe_newer, format_release, parse_release
+from pytest_flux.protocol.release_policy import SUPPORT
 
 if TYPE_CHECKING:
     from pytest_flux.client import Flux

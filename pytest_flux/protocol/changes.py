@@ -13,7 +13,7 @@ flux-sched and flux-accounting are released with flux-core each month, so its ve
 
 from __future__ import annotations
 
-from pytest_flux.protocol.release import FOLLOWED, Release, parse_release
+from pytest_flux.protocol.release import Release, parse_release
 
 
 class Change:
@@ -36,7 +36,6 @@ class Change:
 
 
 RESOURCE_EVENTS = Change("0.62", "The resource eventlog has its present form")
-SUPPORT = Change("0.63", "Support by pytest-flux")
 PROCESS_MATCHTAGS = Change("0.64", "``rexec.write`` finds a process by its matchtag instead of its pid")
 KEPT_RUNDIR = Change("0.64", "A broker keeps a ``rundir`` that it has created on request")
 SINGLE_EVENT_TRACES = Change("0.65", "``overlay.trace`` reports each event once")
@@ -157,8 +156,6 @@ SAME_ANSWERS = Change(
     "Jobs are refused at the same stage, and placed on the same cores, as by embedded brokers",
     installed="``--flux-verify`` reports such differences as not checked",
 )
-FULLY_TESTED = Change("0.88", "The oldest release on which our longer tests are checked")
-PYPI_DEFAULT = Change("0.88", "The ``flux-python`` that ``flux-start --install-bindings`` installs by default")
 VIRTUAL_QUEUES = Change(
     "0.89",
     'Virtual queues (``queues.NAME.parent``), ``exec.method = "bgexec"``',
@@ -299,7 +296,6 @@ TEST_TMPDIR = Change("0.92", "``flux start --test-tmpdir``", site="``flux start`
 SSH_CHARACTERS = Change(
     "0.92", "An ``ssh://`` URI may have only plain characters", site="An ``ssh://`` URI may end with a newline."
 )
-NEWEST = Change(FOLLOWED, "The wording and layout that embedded brokers and commands imitate")
 
 COMMAND_LINE = {
     spelling: Change(since, f"``{spelling}``")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import release_policy
 from tests.conftest import find_system_flux
 from tests.corpus import running
 from tests.corpus.bugs import BUGS, CANNOT_RUN, CAUGHT, KINDS
@@ -16,7 +16,7 @@ from tests.sampling import sample
 from tests.verdicts import Session, run_session
 
 DOCS = Path(__file__).parents[2] / "docs"
-WITH_FLUX = [pytest.mark.system_flux, pytest.mark.since(changes.FULLY_TESTED)]
+WITH_FLUX = [pytest.mark.system_flux, pytest.mark.since(release_policy.FULLY_TESTED)]
 # The ways to a verdict: an assertion, check(), findings in different phases, a leak, and a mere notice.
 FEW_BUGS = ("gpus_forgotten", "copy_fails", "directory_not_created", "module_left_loaded", "fault_after_the_job")
 FEW_BUGS += ("program_called_by_path", "job_of_fixture_fails")

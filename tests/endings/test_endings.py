@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import release_policy
 from tests import sampling
 from tests.endings import judge
 from tests.endings.rows import DIRECTORIES, ENDINGS, LAUNCHERS, MOMENTS, Row, all_pairs, one_per_ending
@@ -53,7 +53,7 @@ def check(row: Row, engine: str) -> None:
         assert not problems, "\n".join([*problems, stage.output])
 
 
-@pytest.mark.since(changes.FULLY_TESTED)
+@pytest.mark.since(release_policy.FULLY_TESTED)
 @pytest.mark.parametrize("row", [QUICK, *(pytest.param(row, marks=pytest.mark.slow) for row in SLOW)], ids=str)
 def test_sample(row: Row, engine: str) -> None:
     check(row, engine)
@@ -61,7 +61,7 @@ def test_sample(row: Row, engine: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.soak
-@pytest.mark.since(changes.FULLY_TESTED)
+@pytest.mark.since(release_policy.FULLY_TESTED)
 @pytest.mark.parametrize("row", SOAKED, ids=str)
 def test_all_pairs(row: Row, engine: str) -> None:
     check(row, engine)

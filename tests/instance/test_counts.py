@@ -6,7 +6,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux import SettingsError
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import changes, release_policy
 from pytest_flux.protocol.hwloc import encode_topology
 from pytest_flux.protocol.literals import MAX_TEST_CORES, MAX_TEST_GPUS
 from pytest_flux.system.optional_features import allowed_cpus, use_cpus
@@ -73,7 +73,7 @@ def test_eight_mpi_ranks_and_a_gpu_job_on_one_cpu(engine, flux_instance_factory)
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("one_cpu")
-@pytest.mark.since(changes.FULLY_TESTED)
+@pytest.mark.since(release_policy.FULLY_TESTED)
 def test_nested_instances(engine):
     step = "flux run -n3 -o cpu-affinity=per-task true"
     with pytest_flux.start(broker=engine, cores=5, gpus=1) as flux:

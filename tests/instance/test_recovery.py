@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import release_policy
 from pytest_flux.storage.dump_archive import may_be_archive
 from tests.findings.support import avoids, produces, recorded
 
@@ -70,7 +70,7 @@ def test_a_truncated_archive_opens_only_on_request(engine, tmp_path, length):
 
 @pytest.mark.slow
 @pytest.mark.system_flux
-@pytest.mark.since(changes.FULLY_TESTED)
+@pytest.mark.since(release_policy.FULLY_TESTED)
 @pytest.mark.parametrize("compressor", ["pzstd", "lz4 -l"])
 def test_formats_that_only_flux_reads(system_flux, tmp_path, compressor):
     if not shutil.which(compressor.split()[0]):

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import pytest_flux
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import release_policy
 from tests.launcher.sessions import DEADLINE
 
 FLUX_START = [sys.executable, "-m", "pytest_flux.launcher.flux_start"]
@@ -73,7 +73,7 @@ def can_observe():
 
 @pytest.mark.slow
 @pytest.mark.skipif(not can_observe(), reason="needs the /proc of Linux")
-@pytest.mark.since(changes.FULLY_TESTED)
+@pytest.mark.since(release_policy.FULLY_TESTED)
 @pytest.mark.parametrize("mode", ["test", "normal", "report", "attach"])
 def test_inherited_state(engine, mode, request, tmp_path):
     environ = {name: os.environ[name] for name in ("PATH", "PYTHONPATH", "HOME", "TMPDIR") if name in os.environ}

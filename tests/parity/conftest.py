@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from pytest_flux.client import Flux
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import release_policy
 from tests.parity.instances import Engine, Running
 
-AS_FOLLOWED = pytest.mark.since(changes.NEWEST)
+AS_FOLLOWED = pytest.mark.since(release_policy.NEWEST)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -12,7 +12,7 @@ import psutil
 import pytest
 
 from pytest_flux.findings.codes import CODES, NOTICE
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import release_policy
 from tests import leaks
 from tests.capabilities import lacks
 from tests.conftest import WITHOUT_RETRIES
@@ -120,7 +120,7 @@ def test_starter_notices_a_misspelled_option(pytester, run_pytest):
 
 
 @pytest.mark.slow
-@pytest.mark.since(changes.NEWEST)
+@pytest.mark.since(release_policy.NEWEST)
 def test_instance_for_several_ci_steps(pytester, engine, monkeypatch):
     write_snippets(ROOT / "docs" / "ci.rst", pytester.path)
     pytester.makepyfile("def test(flux_instance): assert flux_instance.run('flux job last').returncode == 0")
@@ -146,7 +146,7 @@ def test_instance_for_several_ci_steps(pytester, engine, monkeypatch):
 
 def _pages():
     """The pages with snippets. The tutorial works with every supported Flux."""
-    as_followed = pytest.mark.since(changes.NEWEST)
+    as_followed = pytest.mark.since(release_policy.NEWEST)
     for page in sorted((ROOT / "docs").glob("*.rst")):
         if SNIPPET.search(page.read_text(encoding="utf-8")):
             yield pytest.param(page, id=page.stem, marks=() if page.stem == "tutorial" else as_followed)

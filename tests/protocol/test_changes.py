@@ -30,7 +30,7 @@ def sources(folder):
 
 
 def test_only_the_table_names_releases():
-    allowed = {PACKAGE / "protocol/changes.py", PACKAGE / "protocol/release.py"}
+    allowed = {PACKAGE / "protocol" / name for name in ("changes.py", "release.py", "release_policy.py")}
     # These pin the wheels of each release by their hashes.
     allowed.update((PACKAGE / "launcher/flux-python").iterdir())
     found = [

@@ -11,7 +11,7 @@ import pytest
 import pytest_flux
 from pytest_flux.instance.rundir_owner import MARKER, identify
 from pytest_flux.plugin.features import sweep
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import release_policy
 from tests.findings.support import recorded
 from tests.integration import FLUX_START
 from tests.stored_data.record import CONFIG, SAMPLES, WORKLOAD
@@ -170,7 +170,7 @@ def test_restart(samples, form, config, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.system_flux
-@pytest.mark.since(changes.FULLY_TESTED)
+@pytest.mark.since(release_policy.FULLY_TESTED)
 @pytest.mark.parametrize("form", ["statedir", "dump.tar.gz"])
 @pytest.mark.parametrize("writer", ["embedded", "real"])
 def test_each_broker_restarts_from_the_data_of_the_other(system_flux, writer, form, config, tmp_path):

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import release_policy
 from tests.embedded.commands.jobs.commands import mask
 from tests.embedded.commands.jobs.conftest import Instance, instance  # noqa: F401, a fixture
 from tests.shell import PYTHON
@@ -94,7 +94,7 @@ def test_our_commands_print_what_the_real_ones_do(
 
 
 @pytest.mark.system_flux
-@pytest.mark.since(changes.NEWEST)
+@pytest.mark.since(release_policy.NEWEST)
 @pytest.mark.parametrize("name", _NAMES)
 def test_the_real_commands_print_it(
     name: str,

@@ -5,7 +5,7 @@ import json
 import pytest
 
 import pytest_flux
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import release_policy
 from tests.findings.support import recorded
 
 pytestmark = pytest.mark.slow
@@ -42,7 +42,7 @@ def _script(tmp_path, monkeypatch):
     (tmp_path / "job.sh").write_text("#!/bin/sh\ntrue\n")
 
 
-@pytest.mark.since(changes.NEWEST)
+@pytest.mark.since(release_policy.NEWEST)
 def test_both_brokers_agree(engine):
     with pytest_flux.start(broker=engine) as flux:
         for words, expected in BATCHES.items():

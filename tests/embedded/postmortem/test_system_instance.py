@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import release_policy
 from tests.embedded.postmortem.instances import RECORDED, shell
 from tests.launcher.sessions import DEADLINE
 
@@ -130,7 +130,7 @@ def test_only_one_broker_starts(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.system_flux
-@pytest.mark.since(changes.NEWEST)
+@pytest.mark.since(release_policy.NEWEST)
 def test_both_engines_recover_a_real_instance_alike(tmp_path, leader_socket, system_flux):
     def real(*arguments):
         done = subprocess.run(

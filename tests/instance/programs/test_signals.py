@@ -11,7 +11,7 @@ from datetime import timedelta
 import pytest
 
 import pytest_flux
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import release_policy
 
 SAVE = {"takes": "3m", "writes": {"state": "saved"}, "stdout": "saved\n", "status": 75}
 SAVE_AND_RESUME = {"takes": "3m", "stdout": "saved\n", "resume": True}
@@ -36,7 +36,7 @@ def minutes(job):
 
 
 @pytest.mark.slow
-@pytest.mark.since(changes.FULLY_TESTED)
+@pytest.mark.since(release_policy.FULLY_TESTED)
 def test_a_script_checkpoints_and_resubmits_itself(engine, tmp_path):
     (tmp_path / "job.sh").write_text(CHAIN)
     with pytest_flux.start(broker=engine, cores=2, timeout=120) as flux:

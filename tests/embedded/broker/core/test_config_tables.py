@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from pytest_flux.embedded.broker.modules.config_check import TableError, check_start, check_tables
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import release_policy
 from pytest_flux.protocol.errors import FluxError
 from tests.starter import Starter
 
@@ -171,7 +171,7 @@ def test_a_broker_does_not_start(conf: str, line: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.system_flux
-@pytest.mark.since(changes.NEWEST)
+@pytest.mark.since(release_policy.NEWEST)
 def test_real_flux_accepts_and_rejects_configs_as_recorded(
     flux_instance_factory: Starter, system_flux: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

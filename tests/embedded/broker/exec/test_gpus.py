@@ -6,7 +6,7 @@ import pytest_flux
 from pytest_flux.embedded.broker.exec.gpus import GpuBinding
 from pytest_flux.embedded.broker.exec.options import ShellFailure
 from pytest_flux.environment import site_environ
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import changes, release_policy
 from pytest_flux.protocol.hwloc import encode_topology
 
 CUDA, ROCR = "CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES"
@@ -101,7 +101,7 @@ resource.config = [{hosts = "node", cores = "0-1", gpus = "4-7"}]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("version", "expected"), [(changes.NEWEST.since, "0,1"), ("0.88.0", "4,5")])
+@pytest.mark.parametrize(("version", "expected"), [(release_policy.NEWEST.since, "0,1"), ("0.88.0", "4,5")])
 def test_a_site_that_confines_jobs_to_their_devices(tmp_path, version, expected):
     site = tmp_path / "site.toml"
     site.write_text(f'{CONSTRAINED_SITE}pytest-flux.flux-version = "{version}"')

@@ -11,13 +11,13 @@ from pytest_flux.client import Flux
 from pytest_flux.client.jobspec import from_command
 from pytest_flux.launcher.engine import find_engine
 from pytest_flux.launcher.scheduler import has_fluxion
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import release_policy
 from pytest_flux.protocol.schedulers import FLUXION_MODULES, QMANAGER, RESOURCE
 
 NODES = {"fake-resources": {"nnodes": 3, "cores-per-node": 4, "gpus-per-node": 2}}
 UNSATISFIABLE = 'alloc denied due to type="unsatisfiable"'
 
-pytestmark = pytest.mark.since(changes.NEWEST)
+pytestmark = pytest.mark.since(release_policy.NEWEST)
 
 
 @pytest.fixture

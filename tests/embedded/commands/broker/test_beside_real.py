@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import changes, release_policy
 
 FLUX = (sys.executable, "-m", "pytest_flux.embedded.commands.flux")
 WAIT = 30.0
@@ -207,7 +207,7 @@ def both(system_flux: str) -> Iterator[tuple[str, str]]:
 
 @pytest.mark.slow
 @pytest.mark.system_flux
-@pytest.mark.since(changes.NEWEST)
+@pytest.mark.since(release_policy.NEWEST)
 @pytest.mark.parametrize(
     "line",
     [

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 import pytest_flux
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import release_policy
 
 
 @pytest.mark.slow
-@pytest.mark.since(changes.NEWEST)
+@pytest.mark.since(release_policy.NEWEST)
 def test_the_root_of_new_namespaces_is_kept(engine, tmp_path):
     with pytest_flux.start(broker=engine, statedir=tmp_path, conf={"content-sqlite": {"max_checkpoints": 1}}) as flux:
         script = "flux kvs namespace create new && flux kvs getroot -N new -b && flux kvs namespace remove new"

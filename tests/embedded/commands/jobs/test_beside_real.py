@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from pytest_flux.protocol import changes
+from pytest_flux.protocol import release_policy
 from tests.embedded.commands.jobs.commands import Commands, Result
 
-pytestmark = [pytest.mark.system_flux, pytest.mark.since(changes.NEWEST)]
+pytestmark = [pytest.mark.system_flux, pytest.mark.since(release_policy.NEWEST)]
 
 CASES = """
 jobs -a
