@@ -52,12 +52,21 @@ CLOSED_DESCRIPTORS = Change("0.68", "The programs of ``flux exec`` inherit no st
 VERIFY = Change("0.69", "``--flux-verify``", installed="No request is checked")
 NO_CALIPER = Change("0.70", "Brokers can no longer be built with Caliper")
 UNBUFFERED_EVENTS = Change("0.70", "``flux job wait-event`` prints each line immediately")
-OUTPUT_FOR_EACH_TASK = Change("0.71", "The shell can write an output file for each task or node")
+OUTPUT_FOR_EACH_TASK = Change(
+    "0.71",
+    "The shell can write an output file for each task or node",
+    site="Streams that share a file keep their own ``label``, and ``-o output.stderr.type=kvs`` always works.",
+)
 NO_NATIVE_PMI_KVS = Change(
     "0.71", "``-o pmi-simple.kvs=native`` is removed", site="``-o pmi-simple.kvs=native`` is accepted."
 )
 PLAIN_PYTHON_PATH = Change("0.71", "Not every command adds to ``PYTHONPATH``")
 RESOURCE_JOURNAL = Change("0.72", "``resource.journal``")
+TRUNCATED_LISTS = Change(
+    "0.75",
+    "``flux jobs`` reports a truncated list, and applies ``--count`` to job ids",
+    site="``flux jobs`` lists every job that you name, whatever ``--count`` is.",
+)
 SUBMISSION_PLUGINS = Change("0.77", "Plugins for the submission commands")
 MODPROBE = Change(
     "0.77", "``flux modprobe``", installed="A startup script loads the broker modules that ``personality=`` selects"

@@ -685,7 +685,7 @@ DIFFERENCES = {
     "a new urgency leaves no gap": Difference(
         UNDETECTED,
         "A job that blocks the queue goes on blocking it while `flux job urgency` changes its urgency.",
-        "It leaves the queue for a moment, in which a smaller job behind it can start.",
+        "It leaves the queue for a moment, in which a smaller job behind it usually starts, but not always.",
     ),
     "jobs are scheduled at once": Difference(RACE, "A job has R as soon as it is submitted."),
     "eventlogs are committed at once": Difference(

@@ -20,7 +20,9 @@ from pytest_flux.embedded.broker.exec.options import ERROR, OutputOptions, Shell
 from pytest_flux.embedded.broker.exec.shell_process import ShellProcess
 from pytest_flux.embedded.broker.exec.streams import is_stream
 from pytest_flux.embedded.stderr_copy import StderrCopy
+from pytest_flux.environment import site_environ
 from pytest_flux.findings.pitfalls import explain
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.eventlog import encode_event, make_event
 from pytest_flux.protocol.ioencode import decode_io
 from pytest_flux.protocol.json_value import compact
@@ -137,6 +139,8 @@ class Output:
 
     def check(self, task: TagsOfTask) -> None:
         """Raise ShellFailure for a combination of streams that flux-core's shell cannot handle."""
+        if not site_environ.has(changes.OUTPUT_FOR_EACH_TASK):
+            return
         out, err = self._options["stdout"].path, self._options["stderr"].path
         if self._shell != 0 and out is not None and err is None and self._tags.is_per_shell(out, task):
             explain("output.stderr.type=kvs fails if each node or task has its own --output file; pass --error")
@@ -157,6 +161,7 @@ class Output:
         files: dict[tuple[str, int], _File] = {}
         # A label belongs to the file, so the first stream that opens it decides.
         labels: dict[str, bool] = {}
+        shares_labels = site_environ.has(changes.OUTPUT_FOR_EACH_TASK)
         for stream, options in self._options.items():
             if options.path is None or not tasks:
                 continue
@@ -171,7 +176,8 @@ class Output:
                 flags |= os.O_TRUNC
             for task in tasks:
                 path = self._tags.render(options.path, node=self._shell, task=task)
-                files[stream, task.rank] = _File(path, labels.setdefault(path, options.label))
+                label = labels.setdefault(path, options.label) if shares_labels else options.label
+                files[stream, task.rank] = _File(path, label)
                 wanted.setdefault(path, flags)
             if self._copy and stream == "stderr" and options.append and self._shell == 0:
                 self._copy.record_offset(os.path.join(self.directory, files[stream, tasks[0].rank].path))

@@ -373,6 +373,11 @@ class Shell:
         chosen, rank = self._terminal_options, task.tags.rank
         if chosen is None or not chosen.covers(rank):
             return None
+        if chosen.interactive and not rank and self._number:
+            explain(
+                "a job with -o pty.interactive never finishes if its task map moves task 0 off the first node, where "
+                "Flux looks for the terminal; keep task 0 on the first node"
+            )
         # Clients can only attach to the terminal of task 0. Write the output of all other terminals to the job's
         # output.
         captured = task.captured if chosen.capture or rank or not chosen.interactive else None

@@ -18,7 +18,8 @@ from pytest_flux.embedded.commands.jobs.instance_record import add_instances
 from pytest_flux.embedded.commands.jobs.job_record import JobRecord
 from pytest_flux.embedded.commands.jobs.query import FILTERS, Query, fetch, query_of, sum_stats
 from pytest_flux.embedded.commands.lost_broker import overlook_lost_broker
-from pytest_flux.environment import site_options
+from pytest_flux.environment import site_environ, site_options
+from pytest_flux.protocol import changes
 from pytest_flux.protocol.errors import FluxError
 from pytest_flux.protocol.fluid import f58, parse_fluid
 from pytest_flux.protocol.json_value import dumps
@@ -223,7 +224,8 @@ class _Listing:
             if self._stats_only:
                 return 0 if active else 1
         records, errors = fetch(flux, self._query, ids, self._names)
-        truncated = self._query.truncate(records)
+        is_limited = not ids or site_environ.has(changes.TRUNCATED_LISTS)
+        truncated = is_limited and self._query.truncate(records)
         add_instances(records, self._format.fields)
         print_error("".join(f"{line}\n" for line in errors))
         return self.show(records, ids, truncated=truncated)

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Iterator
 from pytest_flux.client.resources import STATES, ResourceList, Resources, ResourceStatus, in_queue, ranks_of
 from pytest_flux.embedded.commands.argument_values import color_is_on, invalid, json_or_text, positional, queue_names
 from pytest_flux.embedded.commands.arguments import ArgumentCommand, connect, warn
-from pytest_flux.embedded.commands.command import CommandError, reason
+from pytest_flux.embedded.commands.command import CommandError, explain, reason
 from pytest_flux.embedded.commands.event_format import OPTIONS as FORMAT_OPTIONS
 from pytest_flux.embedded.commands.event_format import EventFormatter
 from pytest_flux.embedded.commands.field_values import Composite
@@ -316,7 +316,11 @@ def _ask(options: Options) -> ResourceStatus:
     if options.has("queue"):
         ranks = ranks_of_queues(status.resources, queues, options)
     if options.get("include"):
-        # In flux-core, the second filter replaces the first one. `flux resource list` applies both.
+        if ranks is not None:
+            explain(
+                "`flux resource status` and `drain` ignore --queue beside --include; pass one of them, or use "
+                "`flux resource list`, which applies both"
+            )
         ranks = _included(options, status.resources)
     if ranks is not None:
         status.keep(ranks)

@@ -15,6 +15,7 @@ from pytest_flux.embedded.broker.exec.options import ShellFailure, check_options
 from pytest_flux.embedded.broker.exec.terminal import terminal_options
 from pytest_flux.environment import site_environ
 from tests.embedded.broker.exec.conftest import DEADLINE, Runner
+from tests.findings.support import recorded
 
 _NO_FILE = "shell_init: No such file or directory"
 
@@ -236,6 +237,23 @@ def test_a_last_message_for_a_shared_file_crashes_the_shell(runner, tmp_path, op
 def test_the_shell_of_an_older_release_does_not_crash(tmp_path):
     with pytest_flux.start(2, broker="embedded", conf={"pytest-flux": {"flux-version": "0.82.0"}}) as flux:
         assert flux.run("flux run -N2 -o verbose --output=out true", cwd=tmp_path).returncode == 0
+
+
+@pytest.mark.slow
+def test_the_streams_of_an_older_release_are_independent(tmp_path):
+    with pytest_flux.start(2, broker="embedded", conf={"pytest-flux": {"flux-version": "0.70.0"}}) as flux:
+        flux.run("flux run -N2 -o output.stderr.type=kvs --output={{node.id}} true", cwd=tmp_path, check=True)
+        flux.run("flux run -o output.stderr.label=true --output=out sh -c 'echo e >&2'", cwd=tmp_path, check=True)
+    assert (tmp_path / "out").read_text() == "0: e\n"
+
+
+@pytest.mark.slow
+def test_an_interactive_terminal_on_a_later_node_is_explained():
+    with recorded() as found, pytest_flux.start(2, broker="embedded") as flux:
+        for taskmap in ("0;1", "1;0"):
+            submit = f"flux submit -N2 -o pty.interactive '--taskmap=manual:{taskmap}' true"
+            flux.run(f"flux job wait-event -p exec $({submit}) shell.start && flux cancel --all", check=True)
+    assert sum("pty.interactive never finishes" in finding.fact for finding in found) == 1
 
 
 @pytest.mark.parametrize(("name", "fails"), [("out", False), ("out.{{node.id}}", True)])

@@ -4,6 +4,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.embedded.commands.flux import main
+from pytest_flux.environment import site_environ
 
 
 @pytest.fixture(scope="module")
@@ -28,6 +29,12 @@ def flux(site, monkeypatch, capsys):
 def test_a_count_drops_only_the_last_of_the_named_jobs(site, flux, count, names):
     ids = " ".join(str(int(job.id)) for job in site.jobs)
     assert flux(f"jobs -c{count} -no {{name}} {ids}") == (0, list(names))
+
+
+def test_an_older_release_lists_all_named_jobs(site, flux, monkeypatch):
+    monkeypatch.setenv(site_environ.VERSION, "0.74.0")
+    ids = " ".join(str(int(job.id)) for job in site.jobs if job.name in ("a", "b", "c"))
+    assert flux(f"jobs -c1 -no {{name}} {ids}") == (0, list("abc"))
 
 
 @pytest.mark.parametrize(

@@ -63,8 +63,11 @@ def test_a_list_takes_a_width_only_as_text(place, monkeypatch, capsys, field) ->
 def test_include_replaces_the_queue_only_in_status(place, monkeypatch, capsys) -> None:
     words = ["-q", "a", "-i", "3-4", "-no", "{ranks}", f"--config-file={place}/queues.json"]
     status = {"R": R, "online": "0-11", "offline": "", "exclude": "", "drain": {}}
+    found = []
+    monkeypatch.setattr("pytest_flux.findings.forward", found.append)
     assert resource(monkeypatch, status, "status", *words) == resource(monkeypatch, {"all": R}, "list", *words) == 0
     assert capsys.readouterr().out == "3-4\n3\n"
+    assert [finding.code for finding in found] == ["flux-pitfall"]
 
 
 def test_list_cannot_sort_by_ranks(place, monkeypatch) -> None:
