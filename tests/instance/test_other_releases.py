@@ -12,7 +12,7 @@ import pytest
 
 import pytest_flux
 from pytest_flux.client.connection import Connection
-from pytest_flux.instance.lifecycle import Lifecycle
+from pytest_flux.instance.broker_run import BrokerRun
 from pytest_flux.instance.preparation import with_capable_broker
 from pytest_flux.launcher.engine import EMBEDDED_BROKER, find_engine
 from pytest_flux.launcher.recovery.old_broker import find_reused_database
@@ -40,7 +40,7 @@ def test_support_depends_on_the_version_of_a_real_broker(monkeypatch, version, i
     if is_real:
         monkeypatch.setattr(Connection, "rpc", without_extension)
     # As for an attached instance, the kind of broker is unknown.
-    monkeypatch.setattr(Lifecycle, "engine", lambda _: None)
+    monkeypatch.setattr(BrokerRun, "engine", lambda _: None)
     conf = {"pytest-flux": {"flux-version": version}}
     with recorded() as found, pytest_flux.start(broker="embedded", conf=conf):
         assert {each.code for each in found} == (set() if is_supported else {"unsupported-flux"})
