@@ -214,9 +214,14 @@ class SubmitSession:
                 overlook_lost_broker(self._context, error, self._watch.exit_code)
             else:
                 self._watch.run(self._context)
+        return self._watch.exit_code
+
+    def __enter__(self) -> SubmitSession:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
         for log in self._logs.values():
             log.close()
-        return self._watch.exit_code
 
 
 SUBMIT_OPTIONS = (*COMMON, *TASKS, *BULK)
@@ -230,9 +235,9 @@ def submit(options: Options, context: Context) -> int:
         raise ValueError(
             f"the idset {request.get('cc') or request.get('bcc')} is empty, so there is no job to submit"
         )
-    session = SubmitSession(request, total, context)
-    session.submit(request)
-    return session.finish()
+    with SubmitSession(request, total, context) as session:
+        session.submit(request)
+        return session.finish()
 
 
 BULKSUBMIT_OPTIONS = (
@@ -266,13 +271,13 @@ def bulksubmit(options: Options, context: Context) -> int:
     dry = request.has("dry-run")
     if dry and request.has("progress"):
         print(f"bulksubmit: submitting a total of {total} jobs")
-    session = SubmitSession(request, total, context)
-    for each in requests:
-        if dry or request.has("verbose"):
-            print(f"bulksubmit: submit {each}")
-        if not dry:
-            session.submit(each)
-    return session.finish()
+    with SubmitSession(request, total, context) as session:
+        for each in requests:
+            if dry or request.has("verbose"):
+                print(f"bulksubmit: submit {each}")
+            if not dry:
+                session.submit(each)
+        return session.finish()
 
 
 def _separator(request: Request) -> str | None:
