@@ -21,6 +21,7 @@ pytest_plugins = [
     "tests.time_limit",
     "tests.skip_summary",
     "tests.login_node",
+    "tests.sampling",
 ]
 
 # Containers often set it. Tests start over a thousand Python processes; without compiled files each would compile

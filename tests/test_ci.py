@@ -9,8 +9,6 @@ from typing import NamedTuple
 
 import pytest
 
-from tests import sampling
-
 ROOT = Path(__file__).parent.parent
 
 pytestmark = pytest.mark.skipif(not (ROOT / ".ci").exists(), reason="the sdist has no files for CI")
@@ -30,7 +28,9 @@ python3.*" -c "*) [ "${0##*/}" != "$MISSING" ] && echo "$0" || exit 1 ;;
     for name in flux-start lint-imports mypy pip pytest python ruff; do ln -sf "$target" "$3/bin/$name"; done ;;
 "python --version") cat "${0%/*}/../version" ;;
 "pytest -m readme") echo "$SKIPPED" ;;
-pytest*) echo "=== ${PYTEST_FLUX_SYSTEM##*/}, $SAMPLE_SEED, $ENDINGS_SEED, $WORKERS_PER_CPU, $4, $5 ===" ;;
+pytest*)
+    echo "=== ${PYTEST_FLUX_SYSTEM##*/}, $SAMPLE_SEED, $ENDINGS_SEED, $WORKERS_PER_CPU, $4, ${call##*"$4" } ===" ;;
+*.changed_tests*) printf 'tests/test_%s.py\n' new old ;;
 *flux" version") echo "commands: $FLUX_VERSION" ;;
 flux-start*) printf 'local://%s\n' $URIS ;;
 *" tests.lanes hardened -q -n "*) echo "lane hardened: skipped, no cc on PATH" ;;
@@ -131,11 +131,52 @@ def test_each_step_of_a_release_has_its_own_tests(run_ci):
 
 
 @pytest.mark.slow
+def test_a_change_is_checked_with_samples(run_ci):
+    changed = "--sample-seed=7.0.0 --sample-all-of=tests/test_new.py --sample-all-of=tests/test_old.py"
+    always = "--sample-all-of=tests/test_docs.py --sample-all-of=tests/stored_data"
+    run = run_ci(FAILING=f"*tests.lanes * {changed} --sample-one-in=3 *")
+    lanes = ["macos-like", "musl-like+conda-like", "oldkernel", "hardened", "elsewhere"]
+    assert run.problems[1:] == [f"FAILED: lane {lane} (exit 1)" for lane in lanes]
+    assert run.gates[-2] == (
+        f"slow tests: , , , 1, slow and not heavy and not soak and not system_flux, tests {changed} {always}"
+    )
+    assert [gate.removeprefix("README on ") for gate in run.gates if gate.startswith("README")] == [
+        "3.14: an instance",
+        "3.14: the version",
+        "3.15: an instance",
+        "3.15: the version",
+        "3.15: the bindings",
+        "3.15: the tests",
+        "3.15: no skips for the bindings",
+    ]
+
+
+@pytest.mark.slow
+def test_a_change_fails_if_its_changed_tests_are_unknown(run_ci):
+    run = run_ci("slow-sample", FAILING="*.changed_tests*")
+    assert (run.code, run.problems[-1]) == (1, "FAILED: choose the sample (exit 1)")
+
+
+@pytest.mark.slow
+def test_github_runs_all_steps_that_need_no_flux_in_full(run_ci):
+    yaml = pytest.importorskip("yaml")
+    job = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text(encoding="utf-8"))["jobs"]["without-flux"]
+    assert job["steps"][-1]["run"] == "bash .ci/run ${{ matrix.steps }}"
+    calls = job["strategy"]["matrix"]["steps"]
+    assert {"3.14 slow", "3.15 slow"} <= set(calls)
+    left_out = [set(run_ci(*call.split()).problems[-1].removeprefix("not run: the steps").split()) for call in calls]
+    assert set.intersection(*left_out) == {"wheel", "system", "older-flux", "endings"}
+
+
+@pytest.mark.slow
 def test_the_summary_names_what_did_not_run(run_ci):
     packages = "not run: the tests that need a missing package of .ci/packages (the installation failed)"
     release = "wheel system older-flux endings"
     run = run_ci(INSTALL_STATUS="1", PYTEST_FLUX_SYSTEM="")
-    assert (run.code, run.problems) == (0, [packages, HARDENED, f"not run: the steps {release}"])
+    assert (run.code, run.problems) == (
+        0,
+        [packages, HARDENED, f"not run: the steps readme-3.14 lanes slow {release}"],
+    )
     run = run_ci("3.15", "readme-3.15", "slow", FAILING="mypy*", MISSING="python3.14")
     assert (run.code, run.problems) == (0, [f"not run: the steps lint readme-3.14 lanes {release}"])
 
@@ -167,12 +208,3 @@ def test_a_tag_is_published_only_after_the_tests():
     jobs = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text(encoding="utf-8"))["jobs"]
     assert "tests" in jobs["publish"]["needs"]
     assert "\n  workflow_call:\n" in (ROOT / jobs["tests"]["uses"]).read_text(encoding="utf-8")
-
-
-def test_a_sample_depends_only_on_its_seed(monkeypatch):
-    def sample(seed):
-        monkeypatch.setenv(sampling.VARIABLE, seed)
-        return sampling.sample(list(range(100)), one_in=5)
-
-    assert sample("1.0") == sample("1.0") != sample("1.1")
-    assert (len(sample("1.0")), len(sample(""))) == (20, 100)

@@ -15,7 +15,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.14", "3.15"]
+        # Not the samples of a plain `.ci/run`: all slow tests on both Pythons, and all lanes.
+        steps: ["lint readme-3.14 readme-3.15 lanes", "3.14 slow", "3.15 slow"]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
@@ -27,8 +28,8 @@ jobs:
             3.14
       - name: Packages and user namespaces
         run: sudo bash .ci/prepare-runner
-      - name: All steps, or the slow tests on the other Python
-        run: bash .ci/run ${{ matrix.python == '3.15' && '3.15 slow' || '' }}
+      - name: The checks that need no Flux
+        run: bash .ci/run ${{ matrix.steps }}
 
   coverage:
     runs-on: ubuntu-24.04
