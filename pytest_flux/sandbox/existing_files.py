@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 
 from pytest_flux import _host, _safeguards
-from pytest_flux.sandbox.policy import is_within
+from pytest_flux.sandbox.policy import is_within_any
 from pytest_flux.system.birth_time import birth_time
 from pytest_flux.system.unpatched import os
 
@@ -42,9 +42,9 @@ class ExistingFiles:
         self._writable += _real_paths(writable)
         for directory in filter(os.path.isdir, _real_paths(hidden)):
             self._directories.append(directory)
-            if _is_in_any(directory, self._projects):
+            if is_within_any(directory, self._projects):
                 self._hidden_in_project.append(directory)
-        self._directories += [each for each in _real_paths(copied) if not _is_in_any(each, self._projects)]
+        self._directories += [each for each in _real_paths(copied) if not is_within_any(each, self._projects)]
 
     def has_directories(self) -> bool:
         """Whether there is anything to guard. The site's directories often do not exist on this machine."""
@@ -52,7 +52,7 @@ class ExistingFiles:
 
     def check_change(self, event: str, place: str) -> None:
         """Raise PermissionError if the operation of an audit event would change a guarded file."""
-        if event in _CREATIONS or not _is_in_any(place, self._directories) or not self._applies():
+        if event in _CREATIONS or not is_within_any(place, self._directories) or not self._applies():
             return
         if not self._is_spared(place) and self._changes_old_file(event, place):
             raise PermissionError(
@@ -63,9 +63,9 @@ class ExistingFiles:
             )
 
     def _is_spared(self, place: str) -> bool:
-        if _is_in_any(place, self._projects) and not _is_in_any(place, self._hidden_in_project):
+        if is_within_any(place, self._projects) and not is_within_any(place, self._hidden_in_project):
             return True
-        return _is_in_any(place, [*self._writable, *_temporary_directories()])
+        return is_within_any(place, [*self._writable, *_temporary_directories()])
 
     def _changes_old_file(self, event: str, place: str) -> bool:
         with suppress(OSError):
@@ -95,7 +95,3 @@ def _temporary_directories() -> list[str]:
 
 def _real_paths(paths: Iterable[str]) -> list[str]:
     return [os.path.realpath(path) for path in paths]
-
-
-def _is_in_any(place: str, directories: Iterable[str]) -> bool:
-    return any(is_within(place, directory) for directory in directories)

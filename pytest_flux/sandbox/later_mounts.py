@@ -20,7 +20,7 @@ from contextlib import suppress
 
 from pytest_flux.sandbox import SandboxError
 from pytest_flux.sandbox.bubblewrap import remedy_for_namespaces
-from pytest_flux.sandbox.policy import is_within
+from pytest_flux.sandbox.policy import is_within_any
 from pytest_flux.system.optional_features import O_PATH
 from pytest_flux.system.unpatched import open, os, shutil, subprocess
 
@@ -65,7 +65,7 @@ def keep_mounted(paths: Iterable[str]) -> list[int]:
     """
     points, descriptors = _automount_points(), []
     for path in set(paths):
-        if any(is_within(name, point) for name in (path, os.path.realpath(path)) for point in points):
+        if any(is_within_any(name, points) for name in (path, os.path.realpath(path))):
             directory = os.path.dirname(os.path.realpath(path)) if os.path.isfile(path) else path
             # O_PATH triggers an automount only together with O_DIRECTORY (open(2)).
             with suppress(OSError):
@@ -78,4 +78,4 @@ def _automount_points() -> list[str]:
         rows = [os.fsdecode(line).split(" ") for line in file]
     # The kernel writes a space as \040.
     points = [re.sub(r"\\(\d{3})", lambda match: chr(int(match[1], 8)), row[1]) for row in rows if row[2] == "autofs"]
-    return [point for point in points if not any(is_within(point, each) for each in _WITHOUT_USER_FILES)]
+    return [point for point in points if not is_within_any(point, _WITHOUT_USER_FILES)]

@@ -31,7 +31,7 @@ from pytest_flux import _host
 from pytest_flux.sandbox import existing_files, originals
 from pytest_flux.sandbox.link_calls import acts_on_link, wrap_functions
 from pytest_flux.sandbox.mounts import MAX_LINKS
-from pytest_flux.sandbox.policy import is_within
+from pytest_flux.sandbox.policy import is_within, is_within_any
 from pytest_flux.sandbox.read_only import keep_permissions
 from pytest_flux.sandbox.view import Sandbox
 from pytest_flux.system.acting_for import acting_for
@@ -122,7 +122,7 @@ class _Guard:
         """
         with self._lock:
             tops = self._tops.get(sandbox.directory, (sandbox.directory,))
-            is_new = not any(is_within(directory, top) for top in tops)
+            is_new = not is_within_any(directory, tops)
             self._tops[sandbox.directory] = (*tops, directory) if is_new else tops
             if not is_within(directory, sandbox.directory) and _host.current() is not _host.NO_HOST:
                 self._tests[sandbox.directory] = _host.current().current_test()
@@ -265,7 +265,7 @@ class _Guard:
                 if link in self._later_links.get(sandbox.directory, ()):
                     continue
                 tops = self._tops.get(sandbox.directory, ())
-                if any(is_within(link, top) for top in tops) and sandbox.protects(route.place):
+                if is_within_any(link, tops) and sandbox.protects(route.place):
                     return link
         return None
 

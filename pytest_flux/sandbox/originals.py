@@ -11,7 +11,7 @@ import errno
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from pytest_flux.sandbox.policy import is_within, parse_directories
+from pytest_flux.sandbox.policy import is_within_any, parse_directories
 from pytest_flux.sandbox.view import Sandbox
 from pytest_flux.system.unpatched import _thread, os
 
@@ -25,7 +25,7 @@ class Originals:
 
     def __contains__(self, place: str) -> bool:
         """Whether a real path is in one of them. ``tmp_path`` and the rundir do not count, wherever they are."""
-        return any(is_within(place, each) for each in self._directories) and self.sandbox.protects(place)
+        return is_within_any(place, self._directories) and self.sandbox.protects(place)
 
     def check_writes(self, name: str, cwd: str, paths: Iterable[str]) -> None:
         """Raise PermissionError if a stand-in that runs outside the sandbox would change an original."""

@@ -55,6 +55,11 @@ def is_within(path: str, directory: str) -> bool:
     return path == directory or path.startswith(directory.rstrip("/") + "/")
 
 
+def is_within_any(path: str, directories: Iterable[str]) -> bool:
+    """Whether ``path`` is one of ``directories``, or lies below one."""
+    return any(is_within(path, directory) for directory in directories)
+
+
 def _contains(directory: str, path: str) -> bool:
     return is_within(os.path.realpath(path), os.path.realpath(directory))
 

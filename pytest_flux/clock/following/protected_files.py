@@ -17,7 +17,7 @@ from contextlib import suppress
 
 from pytest_flux import sandbox
 from pytest_flux.environment import following
-from pytest_flux.sandbox.policy import is_within
+from pytest_flux.sandbox.policy import is_within_any
 from pytest_flux.system.unpatched import open, os
 
 
@@ -55,4 +55,4 @@ class ProtectedFiles:
         if os.path.islink(path):
             path = os.path.dirname(path)
         real = os.path.realpath(path)
-        return any(is_within(real, own) for own in self._own)
+        return is_within_any(real, self._own)
