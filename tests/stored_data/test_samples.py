@@ -99,7 +99,7 @@ def assert_pending_jobs_run(flux):
 def test_the_samples_are_present():
     """Without them, the other tests would be skipped."""
     revisions, forms = (
-        ("cd2df29", "5f89c19c", "ae90c7d3", "b08d5a92", "3477f077"),
+        ("cd2df29", "5f89c19c", "ae90c7d3", "b08d5a92", "3477f077", "5524f2e6"),
         ("dump.tar.gz", "statedir", "kept"),
     )
     assert {(revision, form) for revision in revisions for form in forms} <= set(FORMS)
