@@ -789,10 +789,11 @@ class FluxInstance(Hinting):
         return self.jobs or NoJobs(partial(lifecycle.host.looped_over_no_jobs, lifecycle))
 
     def wait_job(self, job: int | str, timeout: Timeout | None = None) -> Job:
-        """Wait until the tested code has submitted a job, and return it. This does not move a manual clock.
+        """Wait until the tested code has submitted a job, and return it.
 
         ``job`` is a name, or a position in the order of submission, counting from 1. A name selects the oldest
         unfinished job of that name, or else the last one. Raises JobTimeout, which lists the jobs that have arrived.
+        This moves a manual clock only inside ``follow()``.
         """
         history = self.lifecycle.history
         arrival = Arrival(job, history.ids, self._own_job, history.job_names(self.lifecycle.run.leader_restarts))
