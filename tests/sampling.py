@@ -44,8 +44,13 @@ def pytest_collection_modifyitems(config, items):
     left_out = set()
     for path, tests in files.items():
         if in_full.isdisjoint([path, *path.parents]):
-            # Each test draws its own number, so that a new test hardly changes the sample.
-            tests.sort(key=lambda test: random.Random(f"{seed} {test.nodeid}").random())
+            tests.sort(key=lambda test: _priority(test, seed))
             left_out.update(tests[math.ceil(len(tests) / config.option.sample_one_in) :])
     config.hook.pytest_deselected(items=list(left_out))
     items[:] = [item for item in items if item not in left_out]
+
+
+def _priority(test, seed):
+    """Each test draws its own number, so that a new test hardly changes the sample."""
+    is_usually_skipped = test.get_closest_marker("tools") is not None
+    return is_usually_skipped, random.Random(f"{seed} {test.nodeid}").random()

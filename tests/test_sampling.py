@@ -23,6 +23,12 @@ def test_quick(number):
 @pytest.mark.parametrize("number", range({}))
 def test_slow(number):
     pass
+
+@pytest.mark.slow
+@pytest.mark.tools
+@pytest.mark.parametrize("number", range(7))
+def test_tool(number):
+    pytest.skip("not installed")
 """
 
 
@@ -39,7 +45,7 @@ def test_a_sample_depends_only_on_its_seed(monkeypatch):
 def run_sample(pytester, monkeypatch):
     """Run a sample of the slow tests of four files, and return the ids of those that have passed."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]))
-    pytester.makeini("[pytest]\nmarkers = slow")
+    pytester.makeini("[pytest]\nmarkers =\n slow\n tools")
     sizes = {"test_one": 1, "test_many": 21, "test_changed": 12, "data/test_stored": 13}
     pytester.makepyfile(**{name: MODULE.format(size) for name, size in sizes.items()})
 
@@ -102,12 +108,12 @@ def test_changes_count_from_the_last_final_version(checkout):
     (checkout / "tests/test_removed.py").unlink()
     commit(checkout, ["0.9", "1.0", "1.1.dev0"], "test_edited.py", "helper.py", "release_check/test_added.py")
     (checkout / "tests/test_uncommitted.py").write_text("")
-    (checkout / "tests/test_untracked.py").touch()
+    (checkout / "tests/test_untracked_é.py").touch()
     assert changed_tests(checkout) == [
         "tests/release_check/test_added.py",
         "tests/test_edited.py",
         "tests/test_uncommitted.py",
-        "tests/test_untracked.py",
+        "tests/test_untracked_é.py",
     ]
 
 

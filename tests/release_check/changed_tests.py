@@ -15,7 +15,9 @@ TEST_FILES = ":(glob)tests/**/test_*.py"
 
 
 def git(checkout, *arguments):
-    return subprocess.run(["git", *arguments], cwd=checkout, stdout=subprocess.PIPE, text=True, check=True).stdout
+    # These settings would change the output.
+    argv = ["git", "-c", "core.quotePath=false", "-c", "log.showSignature=false", *arguments]
+    return subprocess.run(argv, cwd=checkout, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
 def last_release(checkout):
@@ -32,10 +34,8 @@ def changed_tests(checkout):
     if release:
         tracked = git(checkout, "diff", "--name-only", "--diff-filter=d", release, "--", TEST_FILES)
     else:
-        print(
-            "This clone lacks the last release, so all tests count as changed. Run `git fetch --unshallow`.",
-            file=sys.stderr,
-        )
+        problem = "The last release is not in the history, so all tests count as changed."
+        print(problem, "If this clone is shallow, run `git fetch --unshallow`.", file=sys.stderr)
         tracked = git(checkout, "ls-files", "--", TEST_FILES)
     new = git(checkout, "ls-files", "--others", "--exclude-standard", "--", TEST_FILES)
     return sorted((tracked + new).splitlines())
