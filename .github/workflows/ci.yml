@@ -18,7 +18,8 @@ jobs:
         # Not the samples of a plain `.ci/run`: all slow tests on both Pythons, and all lanes.
         steps: ["lint readme-3.14 readme-3.15 lanes", "3.14 slow", "3.15 slow"]
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    # Longer than the limit of a step in `.ci/run`, so that a hang still gets its summary.
+    timeout-minutes: 135
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - uses: actions/setup-python@6d4fd22b20465ccc0f7354476588e8df7c9ca0e0 # v7.1.0
