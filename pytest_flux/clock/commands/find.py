@@ -76,7 +76,7 @@ def _run_with(terms: list[list[str]], search: Search, converter: Converter) -> N
         if not any(MARK in word for word in words):
             run_real_command("find", words)
         run_and_fill_in(
-            "find", words, lambda size, code, stamp: _format_time(size, code, converter.to_virtual(stamp))
+            "find", words, lambda size, code, stamp, _: _format_time(size, code, converter.to_virtual(stamp))
         )
     except OSError as error:
         if error.errno != errno.E2BIG:

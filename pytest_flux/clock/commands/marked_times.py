@@ -15,7 +15,7 @@ from pytest_flux.system.unpatched import os, subprocess
 
 MARK = "\x1f"
 
-_MARKED = rf"{MARK}([-.\d]*),(.?),(-?\d+)(?:[.,](\d{{9}})\d*)?{MARK}"
+_MARKED = rf"{MARK}([-.\d]*),(.?),(-?\d+)(?:([.,])(\d{{9}})\d*)?{MARK}"
 
 
 def mark(size: str, code: str, directive: str) -> str:
@@ -23,12 +23,15 @@ def mark(size: str, code: str, directive: str) -> str:
     return f"{MARK}{size},{code},{directive}{MARK}"
 
 
-def run_and_fill_in(name: str, arguments: list[str], show: Callable[[str, str, int], str]) -> NoReturn:
-    """Run the system's command, and replace each mark with ``show(size, code, stamp)``."""
+def run_and_fill_in(name: str, arguments: list[str], show: Callable[[str, str, int, str], str]) -> NoReturn:
+    """Run the system's command, and replace each mark with ``show(size, code, stamp, separator)``.
+
+    ``separator`` is the decimal separator that the command printed, which can depend on the locale.
+    """
 
     def fill_in(match: re.Match[str]) -> str:
-        size, code, seconds, nanoseconds = match.groups("0" * 9)
-        return show(size, code, int(seconds + nanoseconds))
+        size, code, seconds, separator, nanoseconds = match.groups("")
+        return show(size, code, int(seconds + nanoseconds.zfill(9)), separator or ".")
 
     # The arguments may name inherited descriptors, as in /dev/fd/3.
     done = subprocess.run(

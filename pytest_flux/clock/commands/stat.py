@@ -25,11 +25,11 @@ def run(arguments: list[str], converter: Converter) -> NoReturn:
     if not forms or not paths or not re.search(_TIME, forms[-1][1]):
         run_real_command("stat", arguments)
 
-    def show(size: str, code: str, stamp: int) -> str:
+    def show(size: str, code: str, stamp: int, separator: str) -> str:
         if code in "Ww" and not stamp:
             # The file system does not record when a file was created.
-            return f"%{size}s" % "-" if code == "w" else _format_time(size, code, 0)
-        return _format_time(size, code, converter.to_virtual(stamp))
+            return f"%{size}s" % "-" if code == "w" else _format_time(size, code, 0, separator)
+        return _format_time(size, code, converter.to_virtual(stamp), separator)
 
     option, form = forms[-1]
     run_and_fill_in("stat", [*links, option, re.sub(_TIME, _mark_time, form), "--", *paths], show)
@@ -40,11 +40,11 @@ def _mark_time(match: re.Match[str]) -> str:
     return match[0] if code == "%" else mark(size, code, f"%.9{code.upper()}")
 
 
-def _format_time(size: str, code: str, moment: int) -> str:
+def _format_time(size: str, code: str, moment: int, separator: str) -> str:
     """Format a time as the directive ``%<size><code>`` does."""
     seconds, fraction = divmod(moment, SECOND)
     if code.islower():
         return f"%{size}s" % time.strftime(f"%F %T.{fraction:09} %z", time.localtime(seconds))
     width, point, digits = size.partition(".")
-    decimals = f".{fraction:09}"[: 1 + int(digits or 9)].rstrip(".") if point else ""
+    decimals = f"{separator}{fraction:09}"[: 1 + int(digits or 9)].rstrip(separator) if point else ""
     return f"%{width}s" % f"{seconds}{decimals}"
