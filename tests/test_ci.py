@@ -27,7 +27,7 @@ python3.*" -c "*) [ "${0##*/}" != "$MISSING" ] && echo "$0" || exit 1 ;;
     echo "Python ${WRONG_VERSION:-${target##*/python}}.1" >"$3/version"
     for name in flux-start lint-imports mypy pip pytest python ruff; do ln -sf "$target" "$3/bin/$name"; done ;;
 "python --version") cat "${0%/*}/../version" ;;
-"pytest -m readme") echo "$SKIPPED" ;;
+"pytest -m readme") echo "$PYTEST_OUTPUT" ;;
 pytest*)
     echo "=== ${PYTEST_FLUX_SYSTEM##*/}, $SAMPLE_SEED, $ENDINGS_SEED, $WORKERS_PER_CPU, $4, ${call##*"$4" } ===" ;;
 *.changed_tests*) printf 'tests/test_%s.py\n' new old ;;
@@ -76,7 +76,7 @@ def run_ci(tmp_path):
         print(done.stdout, done.stderr)
         assert list(tmp_path.glob("ci-*")) == []
         output = done.stdout.replace(f"{stubs}/", "")
-        problems = re.findall(r"^(?:FAILED|not run): .*", output, re.MULTILINE)
+        problems = re.findall(r"^(?:FAILED|not run): .*(?:\n    \D.*)*", output, re.MULTILINE)
         return Run(done.returncode, problems, re.findall(r"^ *\d+ s  (.*)", output, re.MULTILINE), done.stderr)
 
     return run
@@ -97,7 +97,7 @@ def on_both(gate):
         ({"URIS": "a b c c"}, on_both("an instance")),
         ({"FAILING": "pytest -m readme"}, on_both("the tests")),
         ({"FAILING": "*--install-bindings"}, ["README on 3.15: the bindings"]),
-        ({"SKIPPED": "   12 flux-python is not installed"}, on_both("no skips for the bindings")),
+        ({"PYTEST_OUTPUT": "   12 flux-python is not installed"}, on_both("no skips for the bindings")),
         ({"WRONG_VERSION": "3.14"}, ["README on 3.15: the version"]),
         ({"FAILING": "*tests.lanes elsewhere *"}, ["lane elsewhere"]),
         ({"FAILING": "pip *hatchling"}, ["install all extras"]),
@@ -113,6 +113,14 @@ def test_a_failure_fails_the_run_but_does_not_stop_it(run_ci, variables, gates):
     run = run_ci("release", **variables)
     assert (run.code, run.problems) == (1, [HARDENED, *(f"FAILED: {gate} (exit 1)" for gate in gates)])
     assert run.gates[-2].startswith("endings")
+
+
+@pytest.mark.slow
+def test_the_summary_names_the_first_failed_tests(run_ci):
+    errors = [f"ERROR tests/test_jobs.py::test_run[{number}] - 100% left behind" for number in range(20)]
+    output = "\n".join(["a traceback", "=== short test summary info ===", *errors])
+    run = run_ci("readme-3.15", FAILING="pytest -m readme", PYTEST_OUTPUT=output)
+    assert run.problems[1:] == ["\n    ".join(["FAILED: README on 3.15: the tests (exit 1)", *errors[:12]])]
 
 
 @pytest.mark.slow
