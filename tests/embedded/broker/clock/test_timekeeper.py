@@ -214,9 +214,7 @@ def scenario(instance: FluxInstance) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["single", "four"])
-def test_event_order_of_mock_jobs_is_deterministic(name: str, request: pytest.FixtureRequest) -> None:
-    instance: FluxInstance = request.getfixturevalue(name)
+def test_event_order_of_mock_jobs_is_deterministic(instance: FluxInstance) -> None:
     # While processes run there is no such order. When they have ended there is.
     process = instance.submit(["cat"], nodes=instance.size, num_tasks=instance.size)
     process.wait_event("start")
