@@ -36,6 +36,21 @@ def test_stat_prints_virtual_times_with_a_comma(german_locale, tmp_path, capfd):
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "darwin", reason="only the GNU commands are converted")
+@pytest.mark.parametrize("ctype", ["de_DE.UTF-8", "UTF-8"], ids=["installed", "sent by ssh from a Mac"])
+def test_commands_in_a_job_use_the_same_locale_as_the_systems(ctype, german_locale, tmp_path, monkeypatch):
+    """Python replaces an LC_CTYPE that is not installed, with which GNU's commands stay in the C locale."""
+    monkeypatch.delenv("LC_ALL")
+    for name in ("LANG", "LC_NUMERIC", "LC_TIME"):
+        monkeypatch.setenv(name, "de_DE.UTF-8")
+    monkeypatch.setenv("LC_CTYPE", ctype)
+    script = "{ stat -c %.3Y .; date -r . +%x; } | tr -d 0-9"
+    with pytest_flux.start(broker="embedded", clock="manual") as flux:
+        output = flux.submit(["sh", "-c", script], cwd=tmp_path).output(text=True).stdout
+    assert output == subprocess.check_output(["sh", "-c", script], cwd=tmp_path, text=True)
+
+
+@pytest.mark.slow
 @pytest.mark.system_flux
 @pytest.mark.parametrize("engine", ["system"], indirect=True)
 def test_the_jobs_of_a_german_broker(engine, german_locale):

@@ -82,8 +82,23 @@ def original_environ() -> dict[bytes, bytes]:
     import binascii
 
     saved = binascii.a2b_base64(os.environ.pop("PYTEST_FLUX_ENVIRON", ""))
+    if not saved:
+        try:
+            with open("/proc/self/environ", "rb") as file:
+                saved = file.read()
+        except OSError:
+            pass
     pairs = (entry.partition(b"=") for entry in saved.split(b"\0"))
     return {name: value for name, _, value in pairs if name} or dict(os.environb)
+
+
+def restore_environ() -> None:
+    """Let the system's command inherit the script's environment. With another LC_CTYPE, it may use another locale."""
+    environ = original_environ()
+    for name in os.environb.keys() - environ.keys():
+        del os.environb[name]
+    # Setting every variable would take quadratic time.
+    os.environb.update(environ.items() - os.environb.items())
 
 
 def find_real_command(name: str) -> str | None:

@@ -8,9 +8,8 @@ from contextlib import suppress
 from typing import NoReturn
 
 from pytest_flux.clock.commands import date, find, stat, touch
-from pytest_flux.clock.commands.common import original_environ, run_real_command
+from pytest_flux.clock.commands.common import run_real_command
 from pytest_flux.clock.commands.converter import Converter
-from pytest_flux.system.unpatched import os
 
 _FILE_COMMANDS = {"stat": stat.run, "find": find.run, "touch": touch.run}
 _OUTSIDE_JOBS = {"find": find.run_in_real_time, "touch": touch.run_in_real_time}
@@ -23,10 +22,6 @@ def main(name: str, mode: str, now: str, arguments: list[str]) -> NoReturn:
     arguments may hold a date that a job has recorded. Otherwise it is "real". ``now`` is the time in seconds with
     nine decimals, if the shell part has read it.
     """
-    if name == "find" and "PYTEST_FLUX_ENVIRON" in os.environ:
-        environ = original_environ()
-        os.environb.clear()
-        os.environb.update(environ)
     # Without a clock, and for arguments that we do not understand, the system's command has the answer.
     with suppress(LookupError, ValueError, FileNotFoundError, getopt.GetoptError):
         if name == "date" and mode == "clock":
