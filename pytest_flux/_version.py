@@ -1,3 +1,3 @@
 """The version of the package, in a module that every layer may import."""
 
-__version__ = "3.2.1.dev1"
+__version__ = "3.2.1"
